@@ -61,8 +61,10 @@ pub struct Backup<S> {
     damaged: u32,
     /// The bytes that were appended to replicas of heads.
     pub(crate) appended: u64,
+    /// The frames that should fit the file system. A file that was made for more keeps them.
+    pub(crate) wanted_frames: usize,
     /// When the file system is next checked for space.
-    next_space_check: Micros,
+    pub(crate) next_space_check: Micros,
     /// `None` if the frames are in tmpfs.
     pub(crate) disk: Option<Box<Disk>>,
     /// Whether this backup has stopped acknowledging permanently.
@@ -87,6 +89,7 @@ impl<S: FrameStore> Backup<S> {
             former: found.superblock.server,
             damaged: found.damaged,
             appended: 0,
+            wanted_frames: count,
             next_space_check: now,
             is_sealing: false,
         };
@@ -271,10 +274,10 @@ impl<S: FrameStore> Backup<S> {
         self.frames_for_recovery()
     }
 
-    /// Whether the file system has no room for all frames.
+    /// Whether the file system has no room for all wanted frames.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
-        self.frames.count() < self.frames.geometry().frames() as usize
+        self.frames.count() < self.wanted_frames
     }
 
     /// Frames that hold a replica, or are pinned by a loan.
@@ -351,6 +354,19 @@ impl<S: FrameStore> Backup<S> {
             Some(disk) => disk.state(now).to_flags(),
             None => 0,
         };
+        self.check_space(now);
+        if self.has_few_frames() {
+            ack.flags |= flags::FEW_FRAMES;
+        }
+        if ack.status == ReplicateStatus::Done && message.has(flags::LEASE) && !fenced {
+            ack.lease_us = self.masters.grant(now, master);
+        }
+        ack
+    }
+
+    /// Looks whether the file system has room, if that is due.
+    #[inline]
+    pub(crate) fn check_space(&mut self, now: Micros) {
         if self.next_space_check <= now {
             self.next_space_check = now + SPACE_CHECK_INTERVAL;
             self.frames.preallocate();
@@ -359,13 +375,6 @@ impl<S: FrameStore> Backup<S> {
                 disk.probe();
             }
         }
-        if self.has_few_frames() {
-            ack.flags |= flags::FEW_FRAMES;
-        }
-        if ack.status == ReplicateStatus::Done && message.has(flags::LEASE) && !fenced {
-            ack.lease_us = self.masters.grant(now, master);
-        }
-        ack
     }
 
     /// Whether messages of this master may change replicas. A backup that has promised to sync

@@ -373,6 +373,12 @@ pub enum Command {
         /// Its last id.
         server: ServerId,
     },
+    /// A server has passed its probation, so masters use it as a backup.
+    EndProbation(ServerId),
+    /// Changes nothing. The votes for it show that the coordinators' journals work.
+    CheckJournals,
+    /// Removes a server that was drained and stopped from the server list.
+    ForgetServer(ServerId),
 }
 
 impl Command {
@@ -386,6 +392,7 @@ impl Command {
                 | Self::OpenClientLease { .. }
                 | Self::ExpireClientLease { .. }
                 | Self::RaiseFloor { .. }
+                | Self::CheckJournals
         )
     }
 
@@ -417,7 +424,10 @@ impl Command {
             Self::SetMinReplicas(_) | Self::MoveFound { .. } | Self::SetTogether { .. } => {
                 ProtocolVersion::V15
             }
-            Self::ServerDiverged { .. } => ProtocolVersion::V16,
+            Self::ServerDiverged { .. }
+            | Self::EndProbation(_)
+            | Self::CheckJournals
+            | Self::ForgetServer(_) => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }

@@ -124,8 +124,24 @@ pub const MIN_LOST_ORDERS: u32 = 2;
 pub const LINK_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// Minimum time between two step-downs of a coordinator that cannot reach the servers.
 pub const STEP_DOWN_COOLDOWN: Duration = Duration::from_secs(60);
-/// How long the links of a server on probation must work. A cut is reported within this time.
-pub const PROBATION: Duration = Duration::from_secs(3);
+/// How long a server that was unfit must stay fit. A cut is reported within the shortest time, which
+/// doubles whenever the server is taken out again.
+pub const PROBATION: Backoff =
+    Backoff { min: Duration::from_secs(3), max: Duration::from_secs(48) };
+/// The interval between the checkups of a server.
+pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest interval between checkups while something waits for their answers.
+pub const MIN_CHECKUP_INTERVAL: Duration = Duration::from_millis(5);
+/// A checkup that takes longer says too little about the server's clock.
+pub const MAX_CLOCK_ROUND_TRIP: Duration = Duration::from_millis(600);
+/// How long a disk must stay full before its server is taken out.
+pub const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
+/// A journal hangs if it has not stored a decision after this time.
+pub const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// What an empty decision counts towards [`SNAPSHOT_AFTER`]: about the size of its record.
+pub const EMPTY_DECISION_BYTES: usize = 64;
+/// How long all data must have had its copies before a drained and stopped server is forgotten.
+pub const RETIREMENT_DELAY: Duration = Duration::from_secs(5);
 /// How long balancing avoids an address, from its second failure on.
 pub const ADDRESS_BACKOFF: Backoff =
     Backoff { min: Duration::from_secs(30), max: Duration::from_secs(16 * 60) };

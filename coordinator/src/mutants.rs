@@ -174,4 +174,10 @@ planted::mutants! {
     TWO_ENDS_OF_A_LOG = "two-ends-of-a-log",
     /// Recovery: the first of several partitions is served before all backups have the end.
     END_UNSECURED = "end-unsecured",
+    /// Coordinator: masters count a server as soon as it has enlisted.
+    NEWCOMERS_COUNT_AT_ONCE = "newcomers-count-at-once",
+    /// Leader: takes out the server whose disk fills first, though the others are no larger.
+    TAKE_OUT_THE_FIRST_FULL = "take-out-the-first-full",
+    /// Leader: takes a decision that a coordinator has learned for one that its disk has.
+    LEARNED_IS_STORED = "learned-is-stored",
 }

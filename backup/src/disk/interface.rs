@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_rpc::Wake;
+use ramkeep_wire::checkup::{DiskVitals, IDLE_SYNC_INTERVAL};
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::{Micros, WallTime};
 
@@ -69,6 +70,7 @@ impl<S: FrameStore> Backup<S> {
         let Some(disk) = &mut self.disk else { return };
         let began = disk.syncing.take().expect("a sync was begun");
         disk.syncs += 1;
+        disk.synced_at = now;
         disk.error = result.err();
         let mut free = Vec::new();
         if disk.has_failed() {
@@ -144,6 +146,35 @@ impl<S: FrameStore> Backup<S> {
     #[must_use]
     pub fn evicts_soon(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| disk.residency.is_over_limit())
+    }
+
+    /// Answers the leader's checkup. It begins a sync if the leader wants one or the disk is idle, and
+    /// looks for free space, because no master talks to an idle backup.
+    pub fn check_disk(&mut self, now: Micros, syncs: bool) -> DiskVitals {
+        if syncs {
+            self.next_space_check = now;
+        }
+        self.check_space(now);
+        let Some(disk) = &mut self.disk else { return DiskVitals::default() };
+        let is_idle =
+            disk.batches.backlog(now).is_none() && now.since(disk.synced_at) >= IDLE_SYNC_INTERVAL;
+        // A probe without writes has no age, so a disk that hangs in one would never count as slow.
+        let has_no_age = disk.batches.backlog(now).is_some_and(|backlog| backlog.lag.is_zero());
+        if syncs || is_idle || has_no_age {
+            disk.batches.record_write(now, 0);
+            disk.is_check_due = true;
+            disk.probe();
+        }
+        DiskVitals {
+            state: disk.state(now),
+            lag_us: disk.batches.backlog(now).map(|backlog| backlog.lag.as_micros() as u64),
+            holds_acks: disk.holds_acks(),
+        }
+    }
+
+    /// Whether the sync that has just begun is a check, which may have nothing to write.
+    pub fn take_disk_check(&mut self) -> bool {
+        self.disk.as_mut().is_some_and(|disk| std::mem::take(&mut disk.is_check_due))
     }
 
     /// The disk's state and statistics, for `status`.

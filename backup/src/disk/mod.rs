@@ -48,6 +48,10 @@ pub(crate) struct Disk {
     /// When the running sync began.
     syncing: Option<Micros>,
     syncs: u64,
+    /// When the last sync ended.
+    synced_at: Micros,
+    /// Whether the next sync is to show that the disk works.
+    is_check_due: bool,
     error: Option<String>,
     /// The frames of inherited replicas, each with the replica that supersedes it (invariant 2).
     superseded: Vec<(ReplicaName, FrameId)>,
@@ -65,6 +69,8 @@ impl Disk {
             due: None,
             syncing: None,
             syncs: 0,
+            synced_at: Micros(0),
+            is_check_due: false,
             error: None,
             superseded: Vec::new(),
             list: ListVersion::default(),

@@ -104,8 +104,10 @@ impl DiskWork {
             Some(due) if due > now => return due.since(now),
             Some(_) => core.begin_sync(now, clock::wall()),
         }
+        let is_check = core.take_disk_check();
         drop(core);
-        let result = self.file.sync().map_err(|error| error.to_string());
+        let touched = if is_check { self.file.touch() } else { Ok(()) };
+        let result = touched.and_then(|()| self.file.sync()).map_err(|error| error.to_string());
         if let Err(error) = &result {
             tracing::error!(%error, "the disk of --data has failed: its copies will not outlive a \
                 power failure. Stop this server, and start it on another disk");

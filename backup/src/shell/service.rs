@@ -84,9 +84,6 @@ impl BackupService {
             let damaged = stats.damaged;
             tracing::warn!(damaged, "frames with a torn or damaged certificate slot");
         }
-        if core.lacks_room() {
-            warn_no_space(&core);
-        }
         let core = Arc::new(Mutex::new(core));
         Ok(Self {
             shared: Arc::new(BackupState {
@@ -97,6 +94,15 @@ impl BackupService {
                 _lock: lock,
             }),
         })
+    }
+
+    /// Sets for how many of the frames the file system should have room, and warns if it has not.
+    pub fn want_frames(&self, frames: u32) {
+        let mut core = self.shared.core.lock();
+        core.wanted_frames = core.wanted_frames.min(frames as usize);
+        if core.lacks_room() {
+            warn_no_space(&core);
+        }
     }
 
     /// Permanently stops acknowledging, and blocks until all replicas are synced. They then

@@ -186,6 +186,21 @@ impl SharedFile {
         self.inner.check_attached()
     }
 
+    /// Sets the file's times. A sync without changes succeeds even on a file system that is frozen or
+    /// read-only, while this waits or fails there.
+    ///
+    /// # Errors
+    /// If the file system is read-only, or has an IO error. Other errors say nothing of the disk.
+    pub fn touch(&self) -> io::Result<()> {
+        use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
+        use rustix::io::Errno;
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        match futimens(&self.inner.file, &Timestamps { last_access: now, last_modification: now }) {
+            Err(error @ (Errno::ROFS | Errno::IO)) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Reads `range` into RAM and maps it, so that a reader does not wait for the disk.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ pub mod backup;
 pub mod bytes;
 pub mod certificate;
 pub mod checksum;
+pub mod checkup;
 pub mod clients;
 pub mod commit;
 pub mod coordinator;

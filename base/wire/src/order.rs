@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::AttemptId;
 use crate::certificate::{Certificate, CertificateKey};
+use crate::checkup::{Checkup, Vitals};
 use crate::clients::EndedClients;
 use crate::coordinator::{BackupStats, ListChanges, MasterStats, ServerList};
 use crate::copies::CopyCount;
@@ -211,6 +212,8 @@ pub enum OrderCommand {
     },
     /// Keep these bytes of the coordinators' journal. Needs cluster version 16.
     Mirror(MirrorPart),
+    /// Report on links, disk and clock. Needs cluster version 16.
+    Checkup(Checkup),
 }
 
 /// An order.
@@ -310,6 +313,8 @@ pub enum OrderReply {
     Mirrored(MirrorProgress),
     /// To `Mirror`: the server has acted on a decision that the leader's lineage has lost, and stops.
     Diverged,
+    /// To `Checkup`.
+    Vitals(Vitals),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -65,7 +65,7 @@ fn say(stage: &mut Stage, kind: Kind, from: Party, payload: &[u8]) {
     let mut out = Vec::new();
     envelope::append(&mut bytes, Header::new(kind, 1, Party::server(ME), from), payload);
     let mut batch = Batch::new(&bytes);
-    let _ = stage.core.handle_requests(stage.now, &mut batch, &mut out);
+    let _ = stage.core.handle_requests(stage.now, Default::default(), &mut batch, &mut out);
     stage.drain();
 }
 

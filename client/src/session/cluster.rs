@@ -229,8 +229,7 @@ impl KnownCluster {
 
     pub(super) fn link_down(&mut self, now: Micros, peer: usize, reason: &str) {
         self.conversation.link_down(now, peer, reason);
-        let peers = self.conversation.peers();
-        if peers.foreign().is_some() && peers.are_all_silent() {
+        if self.conversation.peers().is_replaced() {
             self.fatal_error = Some(Error::ClusterReplaced);
         }
     }

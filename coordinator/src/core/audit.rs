@@ -87,9 +87,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
             renames(names, state) + ", and drop the tables that have those names"
         }
         Request::AcceptLoss(accepted) => {
-            let master = accepted.master;
-            let loss = &accepted.loss;
-            format!("accept what is lost of server {master}'s log: {loss:?}")
+            format!("accept what is lost of server {}'s log: {:?}", accepted.master, accepted.loss)
         }
         Request::ReplaceCoordinator { lost, by } => {
             format!("put coordinator {by} in the place of {lost}")
@@ -125,6 +123,8 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Domains
         | Request::Copies
         | Request::Redundancy
+        | Request::Checkups
+        | Request::Recheck
         | Request::Together
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }

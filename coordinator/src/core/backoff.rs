@@ -11,13 +11,14 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::BackedOffServer;
 use ramkeep_wire::{Micros, ServerId};
 
-use crate::limits::{ADDRESS_BACKOFF, FAILURE_TTL};
+use crate::limits::{ADDRESS_BACKOFF, FAILURE_TTL, PROBATION};
 use crate::state::{Server, State};
 
 /// Why the leader declares a server crashed whose process may still run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailureCause {
     Silence,
+    /// Its links or its disk have made it unfit.
     Cut,
     /// A single link has kept its keys locked.
     Link,
@@ -54,6 +55,12 @@ impl FailedAddresses {
 
     pub(super) fn needs_all_links(&self, server: &Server) -> bool {
         self.records.get(address(server)).is_some_and(|record| record.needs_all_links)
+    }
+
+    /// How long a server that was unfit must stay fit.
+    pub(super) fn probation_of(&self, server: &Server) -> Duration {
+        let failures = self.records.get(address(server)).map_or(0, |record| record.failures);
+        PROBATION.delay(failures.saturating_sub(1))
     }
 
     pub(super) fn cut_off(&mut self, server: &Server) {

@@ -29,6 +29,8 @@ pub(super) enum Origin {
     Crash(ServerId),
     /// A server became ready, or its floor rose.
     Report(ServerId),
+    /// A server has passed its probation.
+    Probation(ServerId),
     /// A step in the recovery of this master.
     Recovery(ServerId),
     /// A server has taken or dropped these pieces.

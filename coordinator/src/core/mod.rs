@@ -17,6 +17,7 @@
 mod audit;
 mod backlog;
 mod backoff;
+mod checkups;
 mod claims;
 mod coordinator;
 mod copies;
@@ -34,6 +35,7 @@ mod publishing;
 mod recovery;
 mod replacements;
 mod request_checks;
+mod retirement;
 mod standbys;
 mod tablet_batch;
 mod tasks;

@@ -55,6 +55,7 @@ impl OrderTask {
             | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted
             | OrderCommand::Mirror(_)
+            | OrderCommand::Checkup(_)
             | OrderCommand::Recall(_) => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),

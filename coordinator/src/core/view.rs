@@ -6,6 +6,7 @@ use paxos::Slot;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::backoff::FailedAddresses;
+use super::checkups::Checkups;
 use super::cuts::Cuts;
 use super::detector::FailureDetector;
 use super::recovery::Partitioning;
@@ -36,6 +37,7 @@ pub(super) struct LeaderView<'a> {
     pub(super) node: &'a paxos::Node,
     pub(super) detector: &'a FailureDetector,
     pub(super) cuts: &'a Cuts,
+    pub(super) checkups: &'a Checkups,
     pub(super) addresses: &'a FailedAddresses,
     pub(super) standbys: &'a Standbys,
     pub(super) diverged: &'a DivergedServers,

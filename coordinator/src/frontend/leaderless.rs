@@ -37,6 +37,19 @@ fn why_no_group(setup: &Setup) -> String {
     }
 }
 
+/// Why a coordinator that has found its group is no member, and what to do.
+fn why_no_member(setup: &Setup, group: &Group) -> String {
+    let me = setup.me;
+    match group.member(me) {
+        Some(_) => "the group has not added this coordinator yet".to_owned(),
+        None => format!(
+            "this coordinator has no vote, because the group cannot grow beyond its size of {}. Stop it, \
+             or put it in a member's place with `ramkeep coordinator replace MEMBER --by {me}`",
+            group.members.len()
+        ),
+    }
+}
+
 impl Frontend {
     /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
     pub(super) fn why_no_leader(&self) -> Option<String> {
@@ -46,7 +59,7 @@ impl Frontend {
             return Some(why_no_group(setup));
         };
         if !node.is_member() {
-            return Some("the group has not added this coordinator yet".to_owned());
+            return Some(why_no_member(setup, group));
         }
         if let (Some(at), Some(was)) = (node.has_moved_to(), group.member(setup.me)) {
             let me = setup.me;
@@ -123,9 +136,10 @@ impl Frontend {
         }
     }
 
-    /// Warns once for each long period without a leader.
+    /// Warns once for each long period without a leader, or outside the group.
     pub(super) fn warn_if_leaderless(&mut self, now: Micros) {
-        if self.core.leads() || self.core.node().leader().is_some() {
+        let node = self.core.node();
+        if self.core.leads() || (node.leader().is_some() && node.is_member()) {
             self.leaderless = None;
             return;
         }

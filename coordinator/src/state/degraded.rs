@@ -75,7 +75,7 @@ impl State {
             return self.replicas();
         }
         let backups = || {
-            let all = self.servers.iter();
+            let all = self.servers.iter().filter(|(id, _)| !self.probation().contains(id));
             all.filter(|(id, server)| server.roles.backup && !server.is_crashed() && counts(*id))
         };
         let own = usize::from(backups().any(|(_, server)| server.roles.master));

@@ -22,6 +22,7 @@ mod moves;
 mod recoveries;
 mod replacing;
 mod servers;
+mod standing;
 mod tables;
 mod together;
 mod version;
@@ -113,6 +114,8 @@ pub struct State {
     lineage: Lineage,
     #[serde(skip)]
     diverged: DivergedServers,
+    #[serde(skip)]
+    standing: standing::Standing,
 }
 
 impl State {
@@ -162,23 +165,15 @@ impl State {
             }
             Command::OpenClientLease { nonce, user } => self.open_client(*nonce, user.as_ref()),
             Command::ExpireClientLease { client } => self.expire_client(*client),
-            Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
-            Command::AssignRecovery { master, attempt, by } => {
-                self.assign_recovery(*master, *attempt, *by)
-            }
-            Command::PartitionRecovered { master, attempt, by, taken } => {
-                self.partition_recovered(*master, *attempt, *by, taken)
-            }
-            Command::PartitionAdopted { master, attempt, by, taken } => {
-                self.partition_adopted(*master, *attempt, *by, taken)
-            }
-            &Command::AdoptionEnded { master, by } => self.adoption_ended(master, by),
-            &Command::AdoptionFound { master, by, takeover } => {
-                self.adoption_found(master, by, takeover)
-            }
-            Command::AcceptLoss(accepted) => self.accept_loss(accepted),
-            Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
-            &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),
+            Command::PlanRecovery { .. }
+            | Command::AssignRecovery { .. }
+            | Command::PartitionRecovered { .. }
+            | Command::PartitionAdopted { .. }
+            | Command::AdoptionEnded { .. }
+            | Command::AdoptionFound { .. }
+            | Command::AcceptLoss(_)
+            | Command::GiveUpPlan { .. }
+            | Command::GiveBackPartition { .. } => self.apply_recovery_step(command),
             Command::TablesDropped { owner, tables } => self.tables_dropped(*owner, tables),
             Command::ChangeAccess { change, by } => self.change_access_once(change, by),
             Command::Block { who, blocked } => self.block(who, *blocked),
@@ -199,11 +194,37 @@ impl State {
                 self.set_together(name, *is_together, by)
             }
             Command::ServerDiverged { address, server } => self.server_diverged(address, *server),
+            Command::EndProbation(server) => Ok(self.end_probation(*server)),
+            Command::ForgetServer(server) => self.forget_retired(*server),
+            Command::CheckJournals => Ok(Applied::Done),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {
                 self.set_index(*table, name, sorted_by.as_ref(), by)
             }
+        }
+    }
+
+    fn apply_recovery_step(&mut self, command: &Command) -> CommandOutcome {
+        match command {
+            Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
+            Command::AssignRecovery { master, attempt, by } => {
+                self.assign_recovery(*master, *attempt, *by)
+            }
+            Command::PartitionRecovered { master, attempt, by, taken } => {
+                self.partition_recovered(*master, *attempt, *by, taken)
+            }
+            Command::PartitionAdopted { master, attempt, by, taken } => {
+                self.partition_adopted(*master, *attempt, *by, taken)
+            }
+            &Command::AdoptionEnded { master, by } => self.adoption_ended(master, by),
+            &Command::AdoptionFound { master, by, takeover } => {
+                self.adoption_found(master, by, takeover)
+            }
+            Command::AcceptLoss(accepted) => self.accept_loss(accepted),
+            Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
+            &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),
+            _ => unreachable!("this is no step of a recovery"),
         }
     }
 

@@ -384,6 +384,9 @@ impl State {
     }
 
     pub(super) fn set_draining(&mut self, server: ServerId, drains: bool) -> CommandOutcome {
+        if drains && self.retire(server) {
+            return Ok(Applied::Done);
+        }
         let unknown = |_| invalid(format!("server {server} is not a living server"));
         self.live_server(server).map_err(unknown)?;
         if drains == self.moves.draining.contains(&server) {
@@ -403,7 +406,9 @@ impl State {
 
     /// Checks that a master stays without `server`, and k other backups for each master that stays.
     fn check_enough_stay(&self, server: ServerId) -> Result<(), Refused> {
-        let stays = |id| id != server && !self.moves.draining.contains(&id);
+        let stays = |id| {
+            id != server && !self.moves.draining.contains(&id) && !self.probation().contains(&id)
+        };
         let staying = self.servers.iter().filter(|(id, server)| stays(*id) && !server.is_crashed());
         let roles = Vec::from_iter(staying.map(|(_, server)| server.roles));
         if !roles.iter().any(|role| role.master) {

@@ -5,8 +5,8 @@
 //! 2. An epoch of a segment only grows; the same epoch always has the same backups.
 //! 3. A floor only rises; epochs of segments below it are not kept.
 //! 4. From the decision that a server crashed, its epochs, floor and key stay as they were.
-//! 5. Only crashed servers that are recovered and own no tablet are ever forgotten, the oldest
-//!    crash first; an id that was issued and is not listed counts as crashed.
+//! 5. Only crashed servers that are recovered and own no tablet are ever forgotten: the drained ones,
+//!    and the oldest of too many. An id that was issued and is not listed counts as crashed.
 //! 6. A server is recovered from when it is fenced and no tablet waits for its log, never before.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -257,8 +257,7 @@ impl State {
         let forgettable = self.forgettable();
         self.check_room(request, &forgettable)?;
         for gone in forgettable {
-            self.servers.forget(gone);
-            self.domains.remove(&gone);
+            self.forget_server(gone);
         }
         if let Some(old) = request.replaces {
             self.crash(old);
@@ -267,7 +266,13 @@ impl State {
         self.list_changed();
         let server = Server::new(request, key, self.list_version);
         let id = self.servers.issue(server);
+        self.note_enlistment(id, request.replaces);
         Ok(Applied::Server(id))
+    }
+
+    pub(super) fn forget_server(&mut self, server: ServerId) {
+        self.servers.forget(server);
+        self.domains.remove(&server);
     }
 
     fn check_room(&self, request: &Enlist, forgettable: &[ServerId]) -> Result<(), Refused> {
@@ -318,6 +323,7 @@ impl State {
             dead.state = ServerState::Crashed;
             dead.crashed_in = Some(version);
         }
+        self.note_crash(server);
         self.moves.server_crashed(server);
         if self.tables.owner_crashed(server) {
             self.map_changed();
@@ -373,7 +379,7 @@ impl State {
             found.state = ServerState::Up;
             self.list_changed();
         }
-        Ok(Applied::Done)
+        Ok(self.end_probation(server))
     }
 
     pub(super) fn record_epoch(

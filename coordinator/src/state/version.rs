@@ -6,8 +6,8 @@
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
 //!    domains, the moves and the indexes follow the state, if there are any. The tables that wait
-//!    to replace others come next, then the adoptions, the state of version 15, the lineage, and the
-//!    diverged servers, each only if it or a later part has contents.
+//!    to replace others come next, then the adoptions, the state of version 15, the lineage, the
+//!    diverged servers, and those on probation or retired, each only if it or a later part has contents.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +39,9 @@ impl State {
         let of_14 = (&self.tables.successors, &self.adoptions);
         let of_commits = (&self.together, &self.recoveries.partly_recovered);
         let up_to_lineage = (self.version, self, later, of_14, of_15, of_commits, &self.lineage);
+        if self.standing != Default::default() {
+            return postcards::encode(&(up_to_lineage, &self.diverged, &self.standing));
+        }
         if !self.diverged.is_empty() {
             return postcards::encode(&(up_to_lineage, &self.diverged));
         }
@@ -84,8 +87,10 @@ impl State {
         let ((together, partly_recovered), rest) = decode_part(rest)?;
         let (lineage, rest) = decode_part(rest)?;
         let (diverged, rest) = decode_part(rest)?;
+        let (standing, rest) = decode_part(rest)?;
         postcards::decode::<()>(rest)?;
         state.diverged = diverged;
+        state.standing = standing;
         state.tables.successors = successors;
         state.moves = moves;
         state.moves.search = search;

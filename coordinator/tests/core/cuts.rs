@@ -65,6 +65,7 @@ fn a_leader_that_alone_reaches_no_server_steps_down_and_the_last_one_stays() {
     let mut world = World::group();
     let servers = [1, 2, 3, 4].map(|nonce| world.up(nonce));
     world.alive.extend(servers);
+    world.loses_checkups = true;
     let lose_orders = |world: &mut World, peers: &[u32], ms: u64| {
         for _ in 0..ms / 100 {
             for peer in peers {

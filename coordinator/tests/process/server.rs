@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use ramkeep_rpc::{Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::{Certificate, SegmentKind};
-use ramkeep_wire::coordinator::{Answer, Enlist, Heartbeat, Request};
+use ramkeep_wire::coordinator::{Answer, Enlist, Heartbeat, Request, ServerState};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
@@ -46,6 +46,7 @@ impl Session for Orders {
                 OrderCommand::TakeRecovered(recovered) => OrderReply::Taken(
                     recovered.iter().map(|tablet| Some(tablet.takeover)).collect(),
                 ),
+                OrderCommand::Checkup(checkup) => crate::healthy_vitals(&checkup),
                 OrderCommand::Probe => {
                     self.probes.fetch_add(1, Ordering::Relaxed);
                     OrderReply::Done
@@ -129,11 +130,19 @@ impl Server {
         };
         self.identity.join(cluster);
         self.identity.set_party(Party::server(server));
-        assert!(matches!(
-            beat(caller, server).await,
-            Answer::Heard { .. } | Answer::HeardWithChanges { .. }
-        ));
-        server
+        for _ in 0..1_000 {
+            let answer = beat(caller, server).await;
+            let Answer::HeardWithChanges { changes, .. } = answer else { continue };
+            if changes
+                .servers
+                .iter()
+                .any(|(it, _)| it.server == server && it.state == ServerState::Up)
+            {
+                return server;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        panic!("{server:?} is not up");
     }
 }
 

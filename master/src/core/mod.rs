@@ -107,6 +107,7 @@ struct ControlPlane {
     replication: Replication,
     ballot: Ballot,
     list: ServerList,
+    heeds_probation: bool,
     gate: Gate,
     /// With k = 0: the lease from the coordinator (SAFETY 7).
     granted: Micros,
@@ -180,6 +181,7 @@ impl Master {
             replication,
             ballot: Ballot::default(),
             list: ServerList::default(),
+            heeds_probation: false,
             gate: Gate::Open,
             granted: Micros(0),
             outputs: Vec::new(),
@@ -276,6 +278,7 @@ impl Master {
             Gate::NotReady
         } else if control.replication.too_few_backups(now) {
             match control.replication.runs_short_of_frames() {
+                _ if control.replication.may_degrade_soon(now) => Gate::NotReady,
                 true if control.replication.frees_frames_soon() => Gate::NotReady,
                 true => Gate::NoFrames,
                 false => Gate::NotEnoughBackups,
@@ -317,7 +320,7 @@ impl Master {
     pub fn link_up(&self, server: ServerId) {
         let mut control = self.control.lock();
         let listed = listed(&control.list, server);
-        if listed.is_some_and(is_live_backup) {
+        if listed.is_some_and(|entry| control.list.takes_replicas(entry)) {
             control.replication.link_up(server);
         }
     }
@@ -455,7 +458,7 @@ impl Master {
         let wanted = control.replication.wanted_links().into_iter();
         let entries = wanted.filter_map(|server| listed(&control.list, server));
         entries
-            .filter(|entry| is_live_backup(entry))
+            .filter(|entry| control.list.takes_replicas(entry))
             .map(|entry| (entry.server, entry.addresses.clone()))
             .collect()
     }
@@ -496,10 +499,6 @@ impl Master {
     pub fn backups_of(&self, segment: SegmentId) -> Vec<ServerId> {
         self.control.lock().replication.backups_of(segment)
     }
-}
-
-fn is_live_backup(entry: &ServerEntry) -> bool {
-    entry.roles.backup && entry.state != ServerState::Crashed
 }
 
 /// A server's entry in a list, which is ordered by id.

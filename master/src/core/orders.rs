@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
-use super::{ControlPlane, Master, is_live_backup, listed};
+use super::{ControlPlane, Master, listed};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
 use crate::store::moves::{offer, offer_adopted, offer_hot, weigh};
@@ -29,8 +29,8 @@ impl Master {
             // The server expands these changes into a full list, because its backup needs that
             // first.
             OrderCommand::ChangeServers(_) => OrderReply::NotReady,
-            // The server keeps the mirror.
-            OrderCommand::Mirror(_) => OrderReply::NotReady,
+            // The server answers these.
+            OrderCommand::Mirror(_) | OrderCommand::Checkup(_) => OrderReply::NotReady,
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
@@ -151,10 +151,21 @@ impl Master {
         }
     }
 
+    /// Makes this master leave out the servers that later lists have on probation. Call it from cluster
+    /// version 16 on. Below that, the leader counts them among the backups of a write.
+    pub fn heed_probation(&self) {
+        self.control.lock().heeds_probation = true;
+    }
+
     /// Applies a server list if it is newer than the current one.
-    pub(super) fn take_list(&self, control: &mut ControlPlane, list: ServerList) {
+    pub(super) fn take_list(&self, control: &mut ControlPlane, mut list: ServerList) {
         if list.version <= control.list.version {
             return;
+        }
+        if control.heeds_probation {
+            let is_joining =
+                |id| listed(&list, id).is_some_and(|entry| entry.state == ServerState::Joining);
+            list.probation = list.draining.iter().copied().filter(|id| is_joining(*id)).collect();
         }
         if list.access != control.list.access {
             self.store.set_access(list.access.clone());
@@ -190,7 +201,7 @@ impl Master {
         self.keep_room_for_recovery(list, replication.min_replicas());
         replication.recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
-        let backups = list.servers.iter().filter(|entry| is_live_backup(entry));
+        let backups = list.servers.iter().filter(|entry| list.takes_replicas(entry));
         let others = backups.map(|entry| entry.server).filter(|id| *id != self.config.me);
         replication.follow_backups(others, list);
         self.publish_links(control);
@@ -215,7 +226,7 @@ impl Master {
         let masters: usize = domains.values().sum();
         let largest = domains.into_values().max().unwrap_or(1);
         let units = if 2 * largest <= masters { masters / largest } else { masters };
-        let backups = list.servers.iter().filter(|entry| is_live_backup(entry)).count();
+        let backups = list.servers.iter().filter(|entry| list.takes_replicas(entry)).count();
         let survives_crash = backups > min_replicas + 1;
         let recovers = list.servers.iter().any(waits_for_recovery);
         self.store.keep_room_for_recovery(match (recovers, survives_crash) {

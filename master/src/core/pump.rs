@@ -32,9 +32,10 @@ impl Master {
             false => replication.pump(now, writer.log_mut(), &mut collect),
             true => pump_with_disks(now, replication, writer.log_mut(), &mut collect),
         };
+        let is_short = replication.runs_short_of_frames();
         writer.update_frame_budget(
-            replication.runs_short_of_frames(),
-            replication.frees_frames_soon(),
+            is_short,
+            replication.frees_frames_soon() || (is_short && replication.may_degrade_soon(now)),
         );
         let guard = self.complete(writer, outputs);
         let until = match self.has_backups() {

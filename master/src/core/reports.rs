@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{Answer, Heartbeat, MasterStats, Refused, Request
 use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
 use ramkeep_wire::{ListVersion, Micros};
 
-use super::{ControlPlane, Master, is_live_backup};
+use super::{ControlPlane, Master};
 
 /// Delay before a failed request to the coordinator is retried.
 const REQUEST_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -33,7 +33,7 @@ impl Master {
         let others = list
             .servers
             .iter()
-            .filter(|entry| is_live_backup(entry) && entry.server != self.config.me);
+            .filter(|entry| list.takes_replicas(entry) && entry.server != self.config.me);
         // A master that knows a lower minimum must notice when that is raised.
         if replicas > 1 && (others.count() <= replicas || replication.min_replicas() < replicas) {
             minimum.is_in_flight = true;

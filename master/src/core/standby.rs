@@ -12,7 +12,7 @@ use ramkeep_wire::standby::{
 };
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
-use super::{ControlPlane, Master, is_live_backup, listed};
+use super::{ControlPlane, Master, listed};
 use crate::mutants;
 use crate::standby::{FetchedRepair, LogOutline};
 use crate::store::{LentReplica, OwnedTablet, StandbyStep};
@@ -200,7 +200,8 @@ impl Master {
             return None;
         }
         let control = self.control.lock();
-        let backups = control.list.servers.iter().filter(|entry| is_live_backup(entry));
+        let backups =
+            control.list.servers.iter().filter(|entry| control.list.takes_replicas(entry));
         let mut repair = self.repair.lock();
         let damaged = self.store.damaged_adopted(repair.last);
         repair.poll(now, damaged, backups.map(|entry| entry.server))

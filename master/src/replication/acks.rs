@@ -24,6 +24,9 @@ impl Replication {
             return self.handle_notice(from, ack);
         }
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
+        if has_few && !self.runs_short_of_frames() {
+            self.had_frames_at = now;
+        }
         self.backups.set_few_frames(from, has_few);
         self.apply_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);

@@ -1,8 +1,8 @@
 //! Decides how many backups a segment needs while servers are missing (`docs/design/machines.md`).
 //!
 //! # Invariants
-//! 1. Only declared crashes lower the number, and never below the cluster's minimum. A slow, full or
-//!    unreachable backup does not (SAFETY 112).
+//! 1. Only the server list lowers the number, and never below the cluster's minimum. Writes wait for a
+//!    full or unreachable backup until the leader has taken it out (SAFETY 112).
 //! 2. Nothing counts as durable, closed or synced on fewer than k backups until the coordinators have
 //!    recorded a head with so few (SAFETY 113).
 
@@ -19,7 +19,7 @@ use crate::mutants;
 pub(super) struct BackupTarget {
     replicas: usize,
     minimum: usize,
-    /// The other backups that are not declared crashed.
+    /// The other backups that are neither declared crashed nor on probation.
     live: usize,
     /// The wait before the target falls. `None` in a cluster that may never have had enough servers.
     delay: Option<Duration>,
@@ -65,6 +65,11 @@ impl BackupTarget {
         self.minimum
     }
 
+    /// Whether the number would fall if the leader took out one more backup.
+    pub(super) fn can_fall(&self) -> bool {
+        self.minimum < self.target && self.live <= self.replicas
+    }
+
     pub(super) fn set_minimum(&mut self, minimum: usize) {
         self.minimum = minimum.max(1).min(self.replicas);
     }
@@ -82,8 +87,8 @@ impl BackupTarget {
     }
 
     pub(super) fn follow(&mut self, me: ServerId, list: &ServerList) {
-        let live = list.servers.iter().filter(|entry| entry.state != ServerState::Crashed);
-        let live = live.filter(|entry| entry.roles.backup && entry.server != me).count();
+        let live = list.servers.iter().filter(|entry| list.takes_replicas(entry));
+        let live = live.filter(|entry| entry.server != me).count();
         if std::mem::replace(&mut self.live, live) != live {
             self.short_since = None;
         }

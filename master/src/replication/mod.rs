@@ -51,6 +51,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ramkeep_wire::checkup::TAKE_OUT_TIME;
 use ramkeep_wire::{
     Certificate, LogPosition, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
 };
@@ -198,6 +199,8 @@ pub struct Replication {
     recovering_since: Option<Micros>,
     /// Since when a head has had fewer backups than it needs.
     short_since: Option<Micros>,
+    /// When the last shortage of frames began.
+    had_frames_at: Micros,
     /// The backups' lease grants.
     leases: Leases,
     /// Whether the lease is being renewed, rather than suspended.
@@ -238,6 +241,7 @@ impl Replication {
             late_acks: BTreeMap::new(),
             recovering_since: None,
             short_since: None,
+            had_frames_at: Micros(0),
             leases: Leases::default(),
             renews: true,
             paces_survivors: false,
@@ -585,6 +589,19 @@ impl Replication {
     pub fn too_few_backups(&self, now: Micros) -> bool {
         let limit = u128::from(self.config.backup_wait_us);
         self.short_since.is_some_and(|since| now.since(since).as_micros() >= limit)
+    }
+
+    /// Whether the leader may be about to take out a backup that is unreachable or full. Writes wait for
+    /// that instead of failing, also beyond `--backup-wait`.
+    #[must_use]
+    pub fn may_degrade_soon(&self, now: Micros) -> bool {
+        let since = match self.runs_short_of_frames() {
+            // It takes out nobody if all disks are full.
+            true if self.backups.run_short_of_frames(self.target.minimum()) => None,
+            true => Some(self.had_frames_at),
+            false => self.short_since,
+        };
+        self.target.can_fall() && since.is_some_and(|since| now.since(since) < TAKE_OUT_TIME)
     }
 
     /// Whether backups are short of frames, so that the log should be cleaned instead of growing.

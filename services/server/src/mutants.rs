@@ -21,4 +21,6 @@ planted::mutants! {
     COMMIT_UNSYNCED_LOCK = "commit-unsynced-lock",
     /// Waits: a master without its lease says that a key is unchanged.
     WAIT_WITHOUT_LEASE = "wait-without-lease",
+    /// Server: goes by its wall clock, however far that is from the cluster's time.
+    TRUST_WALL_CLOCK = "trust-wall-clock",
 }

@@ -169,6 +169,8 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Domains
             | Request::Copies
             | Request::Redundancy
+            | Request::Checkups
+            | Request::Recheck
             | Request::Together
             | Request::Failures
             | Request::Moves

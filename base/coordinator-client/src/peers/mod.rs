@@ -219,6 +219,18 @@ impl Peers {
         self.foreign
     }
 
+    /// Whether another cluster has taken the place of this process's own.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.foreign.is_some() && self.are_all_silent()
+    }
+
+    /// The addresses of the group's members, once a leader has named them.
+    #[must_use]
+    pub fn members(&self) -> &[String] {
+        self.known.as_ref().map_or(&[], |facts| &facts.coordinators)
+    }
+
     /// Whether every known coordinator has failed to answer since the leader last answered.
     #[must_use]
     pub fn are_all_silent(&self) -> bool {
@@ -347,6 +359,13 @@ impl Peers {
             return;
         }
         let named = |peer: &KnownPeer| facts.coordinators.contains(&peer.address);
+        for left in self.all.iter().filter(|peer| peer.configured && peer.member && !named(peer)) {
+            tracing::warn!(
+                "the coordinator at {} has left its group: start this process with the coordinators {} next time",
+                left.address,
+                facts.coordinators.join(",")
+            );
+        }
         let current = self.current;
         self.all.iter_mut().for_each(|peer| peer.member = named(peer));
         if !mutants::ONLY_LEARN_COORDINATORS.is_planted() {

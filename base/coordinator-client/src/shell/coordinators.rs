@@ -89,6 +89,12 @@ impl Coordinators {
         state.client.conversation().peers().cluster_version()
     }
 
+    /// Whether requests have found another cluster in the place of this process's own.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.shared.state.lock().client.conversation().peers().is_replaced()
+    }
+
     /// Asks the leader for at most `time`. A request that [`is_slow`] gets some seconds more, if
     /// a coordinator was reached. The request may be sent more than once.
     ///

@@ -9,6 +9,7 @@ use super::{
 use crate::access::Rights;
 use crate::attempts::HeldAttempt;
 use crate::certificate::CertificateKey;
+use crate::checkup::CheckupReport;
 use crate::clients::EndedClients;
 use crate::copies::{CopyCount, Redundancy};
 use crate::ids::MoveId;
@@ -54,7 +55,7 @@ pub enum Answer {
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
     /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`. Also to `SilentPeers`,
-    /// `Standbys` and `Leaving`.
+    /// `Standbys`, `Leaving` and `Recheck`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -129,6 +130,8 @@ pub enum Answer {
     Together(Vec<String>),
     /// To `EnlistAfter`: a rescue has lost that decision, so the server must keep its directory as it is.
     Diverged,
+    /// To `Checkups`.
+    Checkups(CheckupReport),
 }
 
 impl Answer {
@@ -149,7 +152,7 @@ impl Answer {
             }
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
             Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
-            Self::Diverged => ProtocolVersion::V16,
+            Self::Diverged | Self::Checkups(_) => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }

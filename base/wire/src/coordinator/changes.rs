@@ -24,7 +24,8 @@ pub struct ListChanges {
     pub forgotten: Vec<ServerId>,
     /// The access rules, if they have changed.
     pub access: Option<Access>,
-    /// All draining servers, by id.
+    /// All servers that drain or are on probation, by id. From cluster version 16 on, exactly the
+    /// joining ones among them are on probation.
     pub draining: Vec<ServerId>,
     /// Whether masters give new backups their share of replicas.
     pub is_balancing: bool,

@@ -22,7 +22,7 @@ pub struct FailureReport {
     pub links: Vec<FailingLink>,
     /// Why the leader keeps servers that cannot do their job.
     pub obstacle: Option<String>,
-    /// The servers that stay joining until their links work.
+    /// The servers that stay joining until their links, disks and clocks are checked.
     pub probation: Vec<ServerId>,
     /// The servers to which balancing moves nothing, because they keep failing.
     pub backed_off: Vec<BackedOffServer>,

@@ -135,6 +135,14 @@ pub struct BackupStats {
     pub lacks_room: bool,
 }
 
+impl BackupStats {
+    /// Whether its file system keeps the backup from taking more replicas.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        self.lacks_room && self.nearly_full
+    }
+}
+
 /// A replica that failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DamagedReplica {

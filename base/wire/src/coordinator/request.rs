@@ -255,6 +255,11 @@ pub enum Request {
         /// The last decision on which an owner of the directory may have acted.
         published: DecisionId,
     },
+    /// What the leader's checkups have found.
+    Checkups,
+    /// Make every server and coordinator show anew that its disk and its links work. It is answered at
+    /// once, and `Checkups` has the result.
+    Recheck,
 }
 
 impl Request {
@@ -287,7 +292,7 @@ impl Request {
             | Self::SetMinReplicas(_)
             | Self::SetTogether { .. }
             | Self::Together => ProtocolVersion::V15,
-            Self::EnlistAfter { .. } => ProtocolVersion::V16,
+            Self::EnlistAfter { .. } | Self::Checkups | Self::Recheck => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }
@@ -340,6 +345,8 @@ impl Request {
             | Self::Failures
             | Self::Redundancy
             | Self::Together
+            | Self::Checkups
+            | Self::Recheck
             | Self::Counters => return true,
         };
         senders.contains(&role)

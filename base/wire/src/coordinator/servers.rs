@@ -106,10 +106,24 @@ pub struct ServerList {
     /// The draining servers, by id. They travel like the domains.
     #[serde(skip)]
     pub draining: Vec<ServerId>,
+    /// The servers on probation, by id. A master works them out from `draining`.
+    #[serde(skip)]
+    pub probation: Vec<ServerId>,
     /// Whether masters give new backups their share of replicas. It travels like the domains.
     #[serde(skip)]
     pub is_balancing: bool,
     /// The indexes of all tables. They travel like the domains.
     #[serde(skip)]
     pub indexes: Indexes,
+}
+
+impl ServerList {
+    /// Whether masters give a server replicas, and count it among their backups. Recoveries also read
+    /// from servers on probation.
+    #[must_use]
+    pub fn takes_replicas(&self, entry: &ServerEntry) -> bool {
+        entry.roles.backup
+            && entry.state != ServerState::Crashed
+            && self.probation.binary_search(&entry.server).is_err()
+    }
 }

@@ -417,7 +417,7 @@ impl ServerNode {
             answered
         } else if CONTROL_KINDS.contains(&kind) {
             let mut batch = Batch::new(bytes);
-            self.core.handle_requests(now, &mut batch, &mut out)
+            self.core.handle_requests(now, context.wall(), &mut batch, &mut out)
         } else {
             self.copy(now, inbound, &envelope, &mut out)
         };

@@ -13,6 +13,7 @@ use crate::core::leases::LeaseTimers;
 use crate::core::publishing::Publication;
 use crate::core::waiting::WaitCondition;
 use crate::core::{CoreOutput, DiskJob};
+use crate::limits::EMPTY_DECISION_BYTES;
 use crate::mutants;
 use crate::state::State;
 
@@ -93,6 +94,9 @@ impl Coordinator {
                     if command.is_binding() {
                         self.last_binding = slot;
                         self.bind();
+                    }
+                    if matches!(command, Command::CheckJournals) {
+                        self.unsaved += EMPTY_DECISION_BYTES;
                     }
                     self.led(&command);
                     if let Some(origin) = origin {
@@ -182,6 +186,7 @@ impl Coordinator {
         match origin {
             Origin::Request(token) | Origin::Create(token, ..) => self.redirect(*token),
             Origin::Report(server) => self.leader.reported.forget(*server),
+            Origin::Probation(id) => self.leader.cuts.probation_decided(self.now, &self.state, *id),
             Origin::Crash(server) => _ = self.leader.detector.set_declaring(*server, false),
             Origin::Recovery(master) => {
                 self.dirty |= self.recoveries.decided(self.now, *master, true);
@@ -213,6 +218,7 @@ impl Coordinator {
             Origin::Create(token, name, by) => self.create_decided(token, name, by, outcome),
             Origin::Crash(server) => tracing::warn!(%server, "server declared crashed"),
             Origin::Report(server) => self.leader.reported.forget(server),
+            Origin::Probation(id) => self.leader.cuts.probation_decided(self.now, &self.state, id),
             Origin::Recovery(master) => {
                 if let Err(why) = &outcome {
                     tracing::warn!(%master, %why, "a step of a recovery is refused");

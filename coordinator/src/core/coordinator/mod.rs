@@ -16,6 +16,7 @@ use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, PeerId, ProtocolVers
 use super::audit::Audit;
 use super::backlog::Backlog;
 use super::backoff::FailedAddresses;
+use super::checkups::Checkups;
 use super::claims::DirectoryClaims;
 use super::copies::CopyCounts;
 use super::cuts::{Cuts, StepDown};
@@ -30,6 +31,7 @@ use super::moves::{Handbacks, MoveSearch, MoveWork, Planner};
 use super::publishing::Publisher;
 use super::recovery::{Partitioning, Recoveries};
 use super::replacements::Replacements;
+use super::retirement::Retirement;
 use super::standbys::Standbys;
 use super::tasks::OrderTasks;
 use super::upgrade::PeerVersions;
@@ -53,6 +55,8 @@ struct LeaderState {
     deposed: bool,
     detector: FailureDetector,
     cuts: Cuts,
+    checkups: Checkups,
+    retirement: Retirement,
     addresses: FailedAddresses,
     copies: CopyCounts,
     reported: PendingReports,
@@ -335,11 +339,22 @@ impl Coordinator {
 
     fn view(&self) -> LeaderView<'_> {
         let Self { now, policy, ref state, .. } = *self;
-        let LeaderState { detector, cuts, addresses, standbys, .. } = &self.leader;
+        let LeaderState { detector, cuts, checkups, addresses, standbys, .. } = &self.leader;
         let diverged =
             if state.diverged().is_empty() { &self.leader.diverged } else { state.diverged() };
         let node = self.node();
-        LeaderView { now, state, policy, node, detector, cuts, addresses, standbys, diverged }
+        LeaderView {
+            now,
+            state,
+            policy,
+            node,
+            detector,
+            cuts,
+            checkups,
+            addresses,
+            standbys,
+            diverged,
+        }
     }
 
     fn propose(&mut self, command: &Command, origin: Origin) {

@@ -71,6 +71,7 @@ impl Coordinator {
         self.advance_clock(now);
         if let Some(watch) = self.leader.detector.watch(server) {
             self.leader.cuts.record(server, LinkWatch::lost_order);
+            self.leader.checkups.lost_order(server);
             if refused {
                 watch.refused(now);
                 self.dirty = true;
@@ -167,6 +168,13 @@ impl Coordinator {
             (OrderCommand::Mirror(_), OrderReply::Diverged) => {
                 if let Ok(found) = self.state.live_server(server) {
                     self.record_diverged(&found.addresses.clone(), server);
+                }
+            }
+            (OrderCommand::Checkup(checkup), OrderReply::Vitals(vitals)) => {
+                let is_last = self.leader.checkups.answered(self.now, server, checkup, vitals);
+                if is_last && !self.state.probation().is_empty() {
+                    self.leader.cuts.check_soon(self.now);
+                    self.dirty = true;
                 }
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {

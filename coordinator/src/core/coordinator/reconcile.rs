@@ -36,6 +36,7 @@ impl Coordinator {
             let crashed = leader.detector.follow(now, state);
             leader.reported.follow(state);
             leader.copies.follow(state);
+            leader.checkups.follow(now, state);
             leader.cuts.follow(now, state, &mut leader.addresses);
             leader.tasks.follow(now, state, &leader.detector);
             leader.standbys.follow(state);
@@ -55,7 +56,11 @@ impl Coordinator {
         }
         self.excuse_enlisting();
         self.check_liveness();
+        self.run_checkups();
         self.check_cuts();
+        for command in self.leader.retirement.poll(self.now, &self.state, &self.leader.copies) {
+            self.propose(&command, Origin::Own);
+        }
         self.check_claims();
         self.fence();
         self.advance_recoveries();
@@ -67,7 +72,9 @@ impl Coordinator {
         self.advance_moves();
         self.leader.next_check = self.next_check();
         if !self.leader.detector.holds_crashes(self.now) {
-            self.step_down.check(self.now, &self.leader.cuts, self.consensus.node_mut());
+            let node = self.consensus.node_mut();
+            self.step_down.check(self.now, &self.leader.cuts, node);
+            self.step_down.check_journal(self.now, &self.leader.checkups, node);
         }
     }
 
@@ -80,6 +87,7 @@ impl Coordinator {
             self.leader.tasks.due(),
             self.leader.publisher.due(),
             self.leader.cuts.due(),
+            self.leader.checkups.due(),
             self.leader.moves.due(),
             self.leader.handbacks.due(&self.view()),
             self.leader.move_search.due(),
@@ -114,12 +122,27 @@ impl Coordinator {
         }
     }
 
-    /// Checks the links if that is due, and takes out unfit servers.
+    fn run_checkups(&mut self) {
+        let LeaderState { checkups, detector, .. } = &mut self.leader;
+        let effects = checkups.advance(self.now, &self.state, detector, self.consensus.node());
+        self.execute(effects);
+    }
+
+    /// Checks the links and disks if that is due, ends probations, and takes out unfit servers.
     fn check_cuts(&mut self) {
-        let LeaderState { cuts, detector, addresses, .. } = &mut self.leader;
-        let Some(failing) = cuts.check(self.now, &self.state, detector, addresses) else { return };
+        let LeaderState { cuts, detector, checkups, .. } = &mut self.leader;
+        let Some(failing) = cuts.check(self.now, &self.state, detector, &checkups.disks) else {
+            return;
+        };
+        checkups.clocks.agree(&self.state);
         for server in cuts.to_probe(self.now, detector) {
             self.order(server, OrderCommand::Probe);
+        }
+        for (server, verdict) in self.leader.cuts.judge_probation(&self.view(), &failing) {
+            let LeaderState { cuts, addresses, .. } = &mut self.leader;
+            if cuts.record_verdict(self.now, &self.state, addresses, server, verdict) {
+                self.propose(&Command::EndProbation(server), Origin::Probation(server));
+            }
         }
         let chosen = self.leader.cuts.choose_unfit(&self.view(), &failing);
         for (server, cause) in self.leader.cuts.evict(&self.state, chosen) {

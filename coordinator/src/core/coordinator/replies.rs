@@ -1,13 +1,17 @@
 //! Answers to requests: from the state under the lease, from a decision, or as a redirect.
 
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, CoordinatorReport, FailureReport, GroupCounters, GroupFacts,
-    ListChanges, PowerLoss, RecoveryReport, Refused, Response, ServerReport, Shortage,
+    ListChanges, PowerLoss, RecoveryReport, Refused, Response, ServerReport, ServerState, Shortage,
     SuspicionCounts,
 };
+use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::limits::{MAX_COORDINATORS, MAX_PAYLOAD};
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, Secrets, ServerId};
+use ramkeep_wire::{
+    Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, Secrets, ServerId,
+};
 
 use super::Coordinator;
 use crate::consensus::peer;
@@ -118,7 +122,14 @@ impl Coordinator {
     /// The changes to the server list since `known`. `None` in a cluster of version 12.
     pub(super) fn list_changes(&mut self, known: ListVersion) -> Option<ListChanges> {
         let mut changes = self.leader.lists.changes(&self.state, known)?;
-        changes.draining.extend(self.leader.cuts.on_probation());
+        if self.state.cluster_version() < ProtocolVersion::V16 {
+            changes.draining.extend(self.leader.cuts.on_probation());
+        } else {
+            // Masters would take a joining server that an operator drains for one on probation.
+            let is_up = |id| self.state.live_server(id).is_ok_and(|it| it.state == ServerState::Up);
+            changes.draining.retain(|id| is_up(*id));
+            changes.draining.extend(self.state.probation());
+        }
         changes.draining.sort_unstable();
         changes.draining.dedup();
         Some(changes)
@@ -204,10 +215,27 @@ impl Coordinator {
         members.chain(learners).collect()
     }
 
-    pub(super) fn status(&mut self, token: u64) {
-        let Some(constants) = self.state.constants() else {
-            return self.redirect(token);
-        };
+    pub(super) fn answer_status(&mut self, token: u64) {
+        match self.status() {
+            Some(status) => self.reply(token, Answer::Status(Box::new(status))),
+            None => self.redirect(token),
+        }
+    }
+
+    pub(super) fn answer_copies(&mut self, token: u64) {
+        self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)));
+    }
+
+    /// How many backups writes reach.
+    #[must_use]
+    pub fn redundancy(&self) -> Redundancy {
+        self.leader.copies.redundancy(&self.state)
+    }
+
+    /// The cluster's status, once there is a cluster.
+    #[must_use]
+    pub fn status(&self) -> Option<ClusterStatus> {
+        let constants = self.state.constants()?;
         let entries = self.state.servers().entries();
         let servers = entries.map(|entry| ServerReport {
             heartbeat: self.leader.detector.heartbeat(entry.server).cloned(),
@@ -235,7 +263,7 @@ impl Coordinator {
             status.recoveries.iter_mut().for_each(|r| r.missing = None);
             status.losses.clear();
         }
-        self.reply(token, Answer::Status(Box::new(status)));
+        Some(status)
     }
 
     pub(super) fn moves_report(&self) -> MovesReport {
@@ -254,6 +282,17 @@ impl Coordinator {
     #[must_use]
     pub fn failures(&self) -> FailureReport {
         self.leader.cuts.report(&self.view())
+    }
+
+    /// The disks, journals and clocks that fail, and why servers are kept out.
+    #[must_use]
+    pub fn checkups(&self) -> CheckupReport {
+        self.leader.checkups.report(
+            self.now,
+            &self.state,
+            self.node(),
+            self.leader.cuts.excluded(&self.state),
+        )
     }
 
     /// The recoveries under way, the longest first.

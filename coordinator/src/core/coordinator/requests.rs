@@ -77,16 +77,16 @@ impl Coordinator {
             }
             Request::Map { .. } => self.reply(token, Answer::Map(None)),
             Request::Servers { known } => self.servers(token, user, known),
-            Request::Status => self.status(token),
+            Request::Status => self.answer_status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
-            Request::Copies => {
-                self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)));
-            }
-            Request::Redundancy => self.redundancy(token),
+            Request::Copies => self.answer_copies(token),
+            Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
+            Request::Checkups => self.reply(token, Answer::Checkups(self.checkups())),
+            Request::Recheck => self.recheck(token),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => self.hold_crashes(token),
@@ -248,6 +248,11 @@ impl Coordinator {
             if self.leader.copies.poll(now, &self.state, &report) {
                 self.order(server, OrderCommand::CountCopies);
             }
+            let is_first = self.leader.detector.heartbeat(server).is_none();
+            self.dirty |= self.leader.checkups.record_heartbeat(now, &report, is_first);
+            if self.leader.checkups.disks.has_fault(server) {
+                self.dirty |= self.leader.cuts.start_checks(now, &self.state);
+            }
             self.leader.detector.record_heartbeat(report, version);
         }
         for command in commands {
@@ -332,13 +337,15 @@ impl Coordinator {
         self.reply(token, Answer::Servers(list));
     }
 
-    fn redundancy(&mut self, token: u64) {
-        self.reply(token, Answer::Redundancy(self.leader.copies.redundancy(&self.state)));
-    }
-
     fn tables_together(&mut self, token: u64) {
         let names = self.state.tables_together().map(|table| table.name.clone()).collect();
         self.reply(token, Answer::Together(names));
+    }
+
+    fn recheck(&mut self, token: u64) {
+        self.leader.checkups.recheck(self.now);
+        self.dirty = true;
+        self.reply(token, Answer::Noted);
     }
 
     fn hold_crashes(&mut self, token: u64) {

@@ -1,4 +1,4 @@
-//! Decides from the failing links which servers cannot do their job, and whether the rest can.
+//! Decides from the failing links and disks which servers cannot do their job, and whether the rest can.
 //!
 //! # Invariants
 //! 1. The report of a single server makes no other server unfit (SAFETY 87).
@@ -10,23 +10,28 @@ use std::collections::BTreeMap;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{FailingLink, MAX_PROBED, Roles};
 
+use crate::core::checkups::DiskFault;
 use crate::mutants;
 
 /// Minimum number of servers that must report another one as unreachable.
 const MIN_WITNESSES: usize = 2;
 
-/// Why a server cannot do its job. The server with the greatest variant is taken out first, because
-/// taking out other servers can fix only the first two.
+/// Why a server cannot do its job. Of two servers with equally many failing links, the one with the
+/// greater variant is taken out first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(in crate::core) enum Unfitness {
     #[error("its keys stay locked until it reaches server {0}")]
     LockedKeys(ServerId),
+    #[error("its link with server {0} fails")]
+    Link(ServerId),
     #[error("{0} other servers cannot reach it")]
     Unreachable(usize),
     #[error("it reaches too few backups")]
     FewBackups,
     #[error("the leader cannot reach it")]
     UnreachableFromLeader,
+    #[error("{0}")]
+    Disk(DiskFault),
 }
 
 /// Why taking out the unfit servers would not help.
@@ -47,7 +52,10 @@ pub(super) struct Connectivity<'a> {
     pub(super) failing: &'a [FailingLink],
     /// The servers whose locks wait for a vote, each with the peer that owes it.
     pub(super) needed: BTreeMap<ServerId, ServerId>,
+    pub(super) bad_disks: BTreeMap<ServerId, DiskFault>,
     pub(super) replicas: usize,
+    /// The fewest backups that each master must keep.
+    pub(super) min_replicas: usize,
 }
 
 impl Connectivity<'_> {
@@ -66,24 +74,65 @@ impl Connectivity<'_> {
             Ok(chosen)
         } else if masters.peek().is_none() {
             Err(CutObstacle::NoMaster)
-        } else if masters.any(|(master, _)| self.backups_beside(*master) < self.replicas) {
+        } else if masters.any(|(master, _)| self.backups_beside(*master) < self.min_replicas) {
             Err(CutObstacle::FewBackups)
         } else {
             Ok(chosen)
         }
     }
 
-    /// Whether a further server could do its job among the members.
-    pub(super) fn admits(mut self, server: ServerId, roles: Roles) -> bool {
-        self.members.insert(server, roles);
-        self.unfitness(server).is_none()
+    /// Why a further server must not join the members: it would be unfit, or make one of them unfit.
+    /// With `needs_all_links`, it must reach every server.
+    pub(super) fn objection(
+        &self,
+        server: ServerId,
+        roles: Roles,
+        needs_all_links: bool,
+    ) -> Option<Unfitness> {
+        if let Some(fault) = self.bad_disks.get(&server) {
+            return Some(Unfitness::Disk(*fault));
+        }
+        let outgoing = self.failing.iter().find(|link| link.from == Some(server));
+        if let Some(link) = outgoing.filter(|_| needs_all_links) {
+            return Some(Unfitness::Link(link.to));
+        }
+        outgoing.or_else(|| self.failing.iter().find(|link| link.to == server))?;
+        let mut joined = self.clone();
+        joined.members.insert(server, roles);
+        // The fault may be that of a member, which cannot be taken out before this server counts.
+        let spares_it = |chosen: BTreeMap<ServerId, Unfitness>| !chosen.contains_key(&server);
+        if self.clone().choose().is_err() && joined.clone().choose().is_ok_and(spares_it) {
+            return None;
+        }
+        let is_harmed =
+            |id: &ServerId| joined.unfitness(*id).is_some() && self.unfitness(*id).is_none();
+        let harmed = || self.cut_from(server).find(is_harmed).map(Unfitness::Link);
+        joined.unfitness(server).or_else(harmed)
     }
 
+    /// The unfit member that goes first. Among three servers, a closed port makes all three unfit: two
+    /// lack a backup. But these have one failing link each, and the sick one has two.
     fn worst(&self) -> Option<(Unfitness, ServerId)> {
-        self.members.keys().filter_map(|server| Some((self.unfitness(*server)?, *server))).max()
+        let unfit = self.members.keys().filter_map(|id| Some((self.unfitness(*id)?, *id)));
+        unfit.max_by_key(|&(why, id)| {
+            let is_own_fault = why >= Unfitness::UnreachableFromLeader;
+            (is_own_fault, self.cut_from(id).count(), why, id)
+        })
+    }
+
+    /// The member at the other end of each failing link of a server.
+    fn cut_from(&self, server: ServerId) -> impl Iterator<Item = ServerId> {
+        let ends = self.failing.iter().filter_map(move |link| match link.from? {
+            from if from == server => Some(link.to),
+            from => (link.to == server).then_some(from),
+        });
+        ends.filter(|end| self.members.contains_key(end))
     }
 
     fn unfitness(&self, server: ServerId) -> Option<Unfitness> {
+        if let Some(fault) = self.bad_disks.get(&server) {
+            return Some(Unfitness::Disk(*fault));
+        }
         let incoming = || self.failing.iter().filter(move |link| link.to == server);
         if incoming().any(|link| link.from.is_none()) {
             return Some(Unfitness::UnreachableFromLeader);
@@ -132,17 +181,59 @@ mod tests {
 
     const LEADER: u64 = 0;
 
-    /// Chooses among the servers from 1 to `count`.
-    fn choose(count: u64, replicas: usize, links: &[(u64, u64)]) -> Result<Vec<u64>, CutObstacle> {
-        let failing = Vec::from_iter(links.iter().map(|(from, to)| FailingLink {
+    fn failing(links: &[(u64, u64)]) -> Vec<FailingLink> {
+        Vec::from_iter(links.iter().map(|(from, to)| FailingLink {
             from: (*from != LEADER).then_some(ServerId(*from)),
             to: ServerId(*to),
             for_us: 0,
-        }));
-        let members = (1..=count).map(|id| (ServerId(id), Roles::BOTH)).collect();
-        let needed = BTreeMap::new();
-        let chosen = Connectivity { members, failing: &failing, needed, replicas }.choose()?;
-        Ok(chosen.keys().map(|server| server.0).collect())
+        }))
+    }
+
+    /// The servers from 1 to `count`, which want two backups and need one.
+    fn cluster(count: u64, failing: &[FailingLink]) -> Connectivity<'_> {
+        Connectivity {
+            members: (1..=count).map(|id| (ServerId(id), Roles::BOTH)).collect(),
+            failing,
+            needed: BTreeMap::new(),
+            bad_disks: BTreeMap::new(),
+            replicas: 2,
+            min_replicas: 1,
+        }
+    }
+
+    /// Chooses in a cluster without degraded writes.
+    fn choose(count: u64, replicas: usize, links: &[(u64, u64)]) -> Result<Vec<u64>, CutObstacle> {
+        let failing = failing(links);
+        let strict = Connectivity { replicas, min_replicas: replicas, ..cluster(count, &failing) };
+        Ok(strict.choose()?.keys().map(|server| server.0).collect())
+    }
+
+    #[test]
+    fn one_of_three_servers_goes_for_any_bad_link() {
+        let cases: [(&[_], _); 5] = [
+            (&[(2, 1), (3, 1)], 1),
+            (&[(1, 2), (1, 3)], 1),
+            (&[(LEADER, 1), (2, 1)], 1),
+            (&[(1, 2)], 1),
+            (&[(1, 2), (2, 1)], 2),
+        ];
+        for (links, expected) in cases {
+            let chosen = cluster(3, &failing(links)).choose().unwrap();
+            assert_eq!(Vec::from_iter(chosen.into_keys()), [ServerId(expected)], "{links:?}");
+        }
+    }
+
+    #[test]
+    fn a_newcomer_stays_out_if_it_would_make_anybody_unfit() {
+        let objection = |count, links: &[_]| {
+            cluster(count, &failing(links)).objection(ServerId(9), Roles::BOTH, false)
+        };
+        assert_eq!(objection(2, &[]), None);
+        assert_eq!(objection(2, &[(1, 9)]), Some(Unfitness::Link(ServerId(1))));
+        assert_eq!(objection(2, &[(9, 1)]), Some(Unfitness::FewBackups));
+        assert_eq!(objection(3, &[(1, 9), (9, 1)]), None);
+        // Server 2 is behind a closed port, and can go only when the newcomer counts.
+        assert_eq!(objection(2, &[(1, 2), (9, 2)]), None);
     }
 
     #[test]

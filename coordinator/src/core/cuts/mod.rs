@@ -1,4 +1,4 @@
-//! Ends partial cuts: takes out servers whose heartbeats arrive, but that cannot do their job.
+//! Takes out servers whose heartbeats arrive, but whose links or disks keep them from doing their job.
 //!
 //! # Invariants
 //! 1. A link fails only while the heartbeats of its servers come without a gap. So no pause, restart
@@ -6,7 +6,7 @@
 //! 2. A link must fail for as long as the failure detector's longest timeout.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
 //!    (SAFETY 88).
-//! 4. While all links work, nothing here runs.
+//! 4. While all links and disks work and nobody is on probation, nothing here runs.
 
 mod fitness;
 mod probation;
@@ -23,12 +23,13 @@ use self::fitness::{Connectivity, Unfitness};
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
+use super::checkups::Disks;
 use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
 use crate::limits::{LINK_WARNING_DELAY, MAX_GRACE, PROBE_INTERVAL};
 use crate::mutants;
-use crate::state::State;
+use crate::state::{Server, State};
 
 /// The links of all live servers, and the result of the leader's last check of them.
 #[derive(Debug, Default)]
@@ -40,6 +41,8 @@ pub(super) struct Cuts {
     next_check: Option<Micros>,
     named: Vec<FailingLink>,
     obstacle: Option<String>,
+    /// The servers that this leader has taken out, until a successor is up.
+    taken_out: BTreeMap<ServerId, Unfitness>,
 }
 
 impl Cuts {
@@ -51,13 +54,17 @@ impl Cuts {
                 continue;
             }
             addresses.inherit_failures(state, server);
-            let watch = self.first_watch(now, state, found, addresses.is_cut_off(found));
+            let watch = self.first_watch(now, state, server, found, addresses.is_cut_off(found));
             if watch.is_on_probation() {
-                tracing::info!(%server, "a server is on probation until its links work");
                 self.start_checks(now, state);
             }
             self.links.insert(server, watch);
         }
+        self.taken_out.retain(|id, _| {
+            let mut up = state.servers().iter().filter(|(_, new)| new.state == ServerState::Up);
+            state.servers().by_id(*id).is_some()
+                && !up.any(|(next, server)| next > *id && succeeds(state, server, *id))
+        });
         self.has_followed = true;
     }
 
@@ -84,6 +91,17 @@ impl Cuts {
         }
     }
 
+    /// The servers that are on probation or were taken out, each with the reason.
+    pub(super) fn excluded(&self, state: &State) -> impl Iterator<Item = (ServerId, String)> {
+        let is_alone = |id: ServerId| {
+            let mut live = state.servers().iter().filter(|(_, server)| !server.is_crashed());
+            !live.any(|(_, server)| succeeds(state, server, id))
+        };
+        let gone = Vec::from_iter(self.taken_out.iter().filter(|(id, _)| is_alone(**id)));
+        let gone = gone.into_iter().map(|(id, why)| (*id, why.to_string()));
+        self.verdicts().map(|(id, verdict)| (id, verdict.to_string())).chain(gone)
+    }
+
     /// Whether the link from one server to the other is reported to operators as failing.
     pub(super) fn is_link_failing(&self, from: ServerId, to: ServerId) -> bool {
         self.named.iter().any(|link| link.from == Some(from) && link.to == to)
@@ -99,6 +117,11 @@ impl Cuts {
         starts
     }
 
+    /// Makes the next check due at once, because a checkup has news of servers on probation.
+    pub(super) fn check_soon(&mut self, now: Micros) {
+        self.next_check = Some(now);
+    }
+
     pub(super) fn due(&self) -> Option<Micros> {
         self.next_check
     }
@@ -109,13 +132,13 @@ impl Cuts {
         now: Micros,
         state: &State,
         detector: &FailureDetector,
-        addresses: &mut FailedAddresses,
+        disks: &Disks,
     ) -> Option<Vec<FailingLink>> {
         self.next_check.filter(|at| *at <= now)?;
         let failing = self.failing_links(now, detector);
         self.report_links(state, &failing);
-        self.review_probation(now, state, addresses, &failing);
-        let continues = !failing.is_empty() || self.links.values().any(LinkWatch::needs_probes);
+        let continues = !failing.is_empty()
+            || self.links.iter().any(|(id, links)| links.needs_probes() || disks.has_fault(*id));
         self.next_check = continues.then_some(now + PROBE_INTERVAL);
         Some(failing)
     }
@@ -127,11 +150,12 @@ impl Cuts {
         chosen: Result<BTreeMap<ServerId, Unfitness>, String>,
     ) -> Vec<(ServerId, FailureCause)> {
         if let (Err(why), None) = (&chosen, &self.obstacle) {
-            tracing::warn!(%why, "a partial cut lasts, and no server can be taken out");
+            tracing::warn!(%why, "a server is unfit, and cannot be taken out");
         }
         self.obstacle = chosen.as_ref().err().cloned();
         let evicted = chosen.into_iter().flatten().map(|(server, why)| {
             tracing::warn!("taking out {}, because {why}", describe_server(state, server));
+            self.taken_out.insert(server, why);
             let is_one_link = matches!(why, Unfitness::LockedKeys(_));
             (server, if is_one_link { FailureCause::Link } else { FailureCause::Cut })
         });
@@ -189,14 +213,28 @@ impl Cuts {
     }
 
     /// The servers that are in service, with these links.
-    fn connectivity<'a>(&self, state: &State, failing: &'a [FailingLink]) -> Connectivity<'a> {
-        let up = state.servers().iter().filter(|(_, server)| server.state == ServerState::Up);
+    fn connectivity<'a>(
+        &self,
+        view: &LeaderView<'_>,
+        failing: &'a [FailingLink],
+    ) -> Connectivity<'a> {
+        let state = view.state;
+        // Below version 16, masters would count the successor of a server that is taken out.
+        let may_degrade = state.cluster_version() >= ProtocolVersion::V16;
+        let members = self.links.iter().filter_map(|(id, links)| {
+            let server = state.live_server(*id).ok()?;
+            let counts =
+                server.state == ServerState::Up || (may_degrade && !links.is_being_tested());
+            counts.then_some((*id, server.roles))
+        });
         let watches = self.links.iter();
         Connectivity {
             needed: watches.filter_map(|(server, watch)| Some((*server, watch.needed?))).collect(),
-            members: up.map(|(server, entry)| (server, entry.roles)).collect(),
+            members: members.collect(),
             failing,
-            replicas: state.settings().map_or(0, |all| usize::from(all.replicas)),
+            bad_disks: view.checkups.disks.unfit(view.now, state, view.addresses),
+            replicas: state.replicas().into(),
+            min_replicas: if may_degrade { state.min_replicas() } else { state.replicas() }.into(),
         }
     }
 
@@ -207,7 +245,7 @@ impl Cuts {
         failing: &[FailingLink],
     ) -> Result<BTreeMap<ServerId, Unfitness>, String> {
         let lasting = older_than(failing, view.state.suspect_after() + MAX_GRACE);
-        let cluster = self.connectivity(view.state, &lasting);
+        let cluster = self.connectivity(view, &lasting);
         let chosen = cluster.clone().choose().map_err(|why| why.to_string())?;
         if chosen.is_empty() {
             return Ok(chosen);
@@ -219,8 +257,7 @@ impl Cuts {
             return Err(format!("server {late} may have crashed"));
         }
         // The links of one cut are noticed one after another, and the later ones may change the choice.
-        let predicted =
-            self.connectivity(view.state, failing).choose().map_err(|why| why.to_string())?;
+        let predicted = self.connectivity(view, failing).choose().map_err(|why| why.to_string())?;
         if !predicted.keys().eq(chosen.keys()) {
             return Err("further links have just begun to fail".to_owned());
         }
@@ -264,6 +301,12 @@ impl Cuts {
             lost.values().filter(|backup| backup.replaces.is_none_or(|id| !lost.contains_key(&id)));
         firsts.count()
     }
+}
+
+/// Whether a server has the directory or the address of `former`.
+fn succeeds(state: &State, server: &Server, former: ServerId) -> bool {
+    server.replaces == Some(former)
+        || state.servers().by_id(former).is_some_and(|old| old.addresses == server.addresses)
 }
 
 fn describe_server(state: &State, server: ServerId) -> String {

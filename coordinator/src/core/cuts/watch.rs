@@ -10,6 +10,7 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED, PEER_SILENT_AFTER};
 use ramkeep_wire::{ListVersion, Micros, ServerId};
 
+use super::probation::Probation;
 use crate::limits::{LINK_REPORT_TTL, MIN_LOST_ORDERS, STEADY_SLACK};
 
 /// The links of a live server.
@@ -28,19 +29,13 @@ pub(in crate::core) struct LinkWatch {
     pub(super) needed: Option<ServerId>,
     /// The newest server list under which its log had all its copies.
     pub(super) replicated_in: Option<ListVersion>,
-    /// Set while the server is on probation: since when it has been fit.
-    pub(super) probation: Option<Micros>,
+    pub(super) probation: Option<Probation>,
 }
 
 impl LinkWatch {
     /// The watch of a server whose predecessor was cut off. It is unreachable until it answers.
     pub(super) fn after_cut(now: Micros) -> Self {
-        Self {
-            unanswered_since: Some(now),
-            lost_orders: MIN_LOST_ORDERS,
-            probation: Some(now),
-            ..Self::default()
-        }
+        Self { unanswered_since: Some(now), lost_orders: MIN_LOST_ORDERS, ..Self::default() }
     }
 
     /// Records a heartbeat. The next one is due after `interval`.
@@ -74,6 +69,11 @@ impl LinkWatch {
 
     pub(in crate::core) fn is_on_probation(&self) -> bool {
         self.probation.is_some()
+    }
+
+    /// Whether the server is on probation, and has not passed it.
+    pub(super) fn is_being_tested(&self) -> bool {
+        self.probation.is_some_and(|probation| !probation.is_passed())
     }
 
     pub(in crate::core) fn is_unreachable(&self) -> bool {

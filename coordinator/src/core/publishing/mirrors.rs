@@ -44,6 +44,8 @@ struct MirrorSource {
 struct RemoteMirror {
     /// Whether the server knows its id. Until then it refuses orders.
     is_listening: bool,
+    /// Whether its disk is known to hang, or it is on probation and out of reach.
+    is_sick: bool,
     /// The bytes that it has of the source.
     received: usize,
     /// The last slot on its disk.
@@ -61,7 +63,7 @@ struct RemoteMirror {
 
 impl RemoteMirror {
     fn is_awaited(&self) -> bool {
-        self.is_listening && self.excused_until.is_none()
+        self.is_listening && !self.is_sick && self.excused_until.is_none()
     }
 
     fn due(&self, source: &MirrorSource, wanted: Wanted) -> Option<Micros> {
@@ -109,6 +111,9 @@ impl Mirrors {
         for (id, remote) in &mut self.remotes {
             let is_up = state.live_server(*id).is_ok_and(|found| found.state == ServerState::Up);
             remote.is_listening |= is_up || view.detector.heartbeat(*id).is_some();
+            let links = view.cuts.links(*id);
+            remote.is_sick = view.checkups.disks.is_slow(*id)
+                || links.is_some_and(|links| links.is_on_probation() && links.is_unreachable());
             remote.excused_until.take_if(|until| *until <= view.now);
         }
     }

@@ -35,9 +35,11 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
         .servers()
         .iter()
         .filter(|(_, server)| server.roles.master && !server.is_crashed());
-    let masters =
-        Vec::from_iter(live.map(|(id, _)| id).filter(|id| !view.cuts.is_on_probation(*id)));
-    let mut all = Vec::from_iter(masters.iter().filter_map(|by| view.lacks_backups(*by)));
+    let (tested, masters): (Vec<_>, Vec<_>) =
+        live.map(|(id, _)| id).partition(|id| view.cuts.is_on_probation(*id));
+    // A lone server stays on probation, and the operator must learn that it waits for backups.
+    let writers = if masters.is_empty() { &tested } else { &masters };
+    let mut all = Vec::from_iter(writers.iter().filter_map(|by| view.lacks_backups(*by)));
     let mut domains = BTreeMap::<String, Vec<ServerId>>::new();
     for (server, domain) in view.state.domains() {
         domains.entry(domain.to_string()).or_default().push(server);

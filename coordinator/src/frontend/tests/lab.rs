@@ -7,12 +7,14 @@ use paxos::Stored;
 use paxos::limits::Timing;
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
+use ramkeep_wire::checkup::{ClockReading, Vitals};
 use ramkeep_wire::coordinator::{Answer, Enlist, GroupFacts, Heartbeat, Request, Response};
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{
-    ClusterId, LogPosition, Micros, Party, PeerId, ProtocolVersion, Role, ServerId, postcards,
+    ClusterId, ListVersion, LogPosition, Micros, Party, PeerId, ProtocolVersion, Role, ServerId,
+    postcards,
 };
 
 use super::super::{Frontend, FrontendOutput, SessionId};
@@ -245,6 +247,14 @@ impl Lab {
             let heard = self.frontends[to].handle_envelope(self.now, session, &envelope);
             return heard.unwrap();
         }
+        // Servers answer checkups by themselves, so that they pass their probation.
+        let envelope = parsed(bytes);
+        if envelope.header.kind == Kind::Order
+            && let Ok(Order { command: OrderCommand::Checkup(_), .. }) =
+                postcards::decode(envelope.payload)
+        {
+            return self.reply_to(connection, bytes);
+        }
         let mut servers = self.servers.values_mut();
         if let Some(server) = servers.find(|server| server.connection == Some(connection)) {
             server.unanswered.push(bytes.to_vec());
@@ -330,6 +340,8 @@ impl Lab {
             panic!("not enlisted");
         };
         let report = Heartbeat { list: list.version, ..Heartbeat::of(server) };
+        self.ask(session, &Request::Heartbeat(report.clone()));
+        self.until(|lab| lab.leads_ref().core().state().probation().is_empty());
         self.ask(session, &Request::Heartbeat(report));
         server
     }
@@ -354,6 +366,11 @@ impl Lab {
             OrderCommand::TakeTablets(grants) => {
                 OrderReply::Taken(grants.iter().map(|_| Some(LogPosition(9))).collect())
             }
+            OrderCommand::Checkup(checkup) => OrderReply::Vitals(Vitals {
+                list: ListVersion(u64::MAX),
+                clock: ClockReading { now: checkup.sent, wall_us: checkup.sent.0, origin_us: 0 },
+                ..Vitals::default()
+            }),
             _ => OrderReply::Done,
         };
         let mut bytes = Vec::new();

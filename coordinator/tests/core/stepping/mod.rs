@@ -313,6 +313,8 @@ fn a_false_suspicion_is_cleared_by_any_answer() {
     let server = world.up(1);
     let other = world.up(2);
     world.alive.remove(&server);
+    // Discards the probes of their probation.
+    world.orders(is_probe);
     for _ in 0..100 {
         world.ask(Request::Suspect { server, by: other, symptom: Symptom::Silent });
         world.input(ALONE, |core, now| core.handle_link_down(now, server));

@@ -90,14 +90,19 @@ impl World {
         self.alive.insert(server);
         self.beat(server);
         if !self.is_alone() {
-            self.run(20);
+            self.run(10);
+            self.beat(server);
+            self.run(10);
         }
         assert_eq!(self.state_of(server), ServerState::Up);
         server
     }
 
-    /// A server reports.
+    /// A server reports. Its first report only ends its probation, so it sends two.
     pub fn beat(&mut self, server: ServerId) -> Answer {
+        if self.state().probation().contains(&server) {
+            self.answer(Request::Heartbeat(self.report(server)));
+        }
         let report = self.report(server);
         self.answer(Request::Heartbeat(report))
     }
@@ -162,6 +167,7 @@ pub fn done(command: &OrderCommand) -> OrderReply {
         OrderCommand::TakeRecovered(recovered) => {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
+        OrderCommand::Checkup(checkup) => crate::healthy_vitals(checkup),
         OrderCommand::NextMove(_) => OrderReply::NextMove(None),
         OrderCommand::Mirror(part) => OrderReply::Mirrored(MirrorProgress {
             received: part.offset + part.bytes.len() as u64,

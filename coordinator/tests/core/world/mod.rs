@@ -82,6 +82,8 @@ pub struct World {
     beat: Micros,
     /// Report, and do what they are ordered to when the test says so.
     pub alive: BTreeSet<ServerId>,
+    /// No server answers a checkup.
+    pub loses_checkups: bool,
     /// Report, and answer by themselves.
     pub servers: BTreeMap<ServerId, Fake>,
     /// The `servers` at whose addresses no process listens.
@@ -134,6 +136,7 @@ impl World {
             answered: BTreeSet::new(),
             beat: Micros(0),
             alive: BTreeSet::new(),
+            loses_checkups: false,
             servers: BTreeMap::new(),
             killed: BTreeSet::new(),
             mail: None,

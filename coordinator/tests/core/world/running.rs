@@ -32,6 +32,36 @@ impl World {
         self.check_ends(peer);
     }
 
+    fn send_order(&mut self, peer: u32, server: ServerId, order: Order) {
+        let now = self.now;
+        let machine = self.machines.get_mut(&peer).unwrap();
+        let core = machine.core.as_ref().expect("it runs");
+        assert_eq!(order.ballot, core.ballot());
+        let is_checkup = matches!(order.command, OrderCommand::Checkup(_));
+        let hears = match self.servers.get(&server) {
+            Some(fake) => !fake.is_deaf && !self.killed.contains(&server),
+            None => self.alive.contains(&server) || core.state().probation().contains(&server),
+        };
+        match &mut self.mail {
+            // Checkups take no time, so that a server is up as soon as it has reported.
+            _ if is_checkup && hears && !self.loses_checkups => {
+                let core = machine.core.as_mut().expect("it runs");
+                core.handle_order_reply(now, server, &order.command, done(&order.command));
+            }
+            None if is_checkup => {}
+            Some(mail) => mail.push_back(Mail::Order(server, order)),
+            // No test answers for a mirror, and decisions would wait for it.
+            None if matches!(order.command, OrderCommand::Mirror(_)) => {
+                if !self.alive.contains(&server) {
+                    return;
+                }
+                let core = machine.core.as_mut().expect("it runs");
+                core.handle_order_reply(now, server, &order.command, done(&order.command));
+            }
+            None => machine.orders.push((server, order)),
+        }
+    }
+
     fn take(&mut self, peer: u32, output: CoreOutput) {
         let now = self.now;
         let alone = self.is_alone();
@@ -66,21 +96,7 @@ impl World {
                 let response = core.map_response(known);
                 machine.answers.insert(token, (response, until));
             }
-            CoreOutput::Order { server, order, .. } => {
-                assert_eq!(order.ballot, core.ballot());
-                match &mut self.mail {
-                    Some(mail) => mail.push_back(Mail::Order(server, order)),
-                    // No test answers for a mirror, and decisions would wait for it.
-                    None if matches!(order.command, OrderCommand::Mirror(_)) => {
-                        if !self.alive.contains(&server) {
-                            return;
-                        }
-                        let core = machine.core.as_mut().expect("it runs");
-                        core.handle_order_reply(now, server, &order.command, done(&order.command));
-                    }
-                    None => machine.orders.push((server, order)),
-                }
-            }
+            CoreOutput::Order { server, order, .. } => self.send_order(peer, server, order),
             CoreOutput::Ask { server, token, request, .. } => {
                 // A test that answers orders itself asks for no more.
                 if let Some(mail) = &mut self.mail {

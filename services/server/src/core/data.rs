@@ -162,7 +162,8 @@ impl<C: LinkCarrier> DataConnection<C> {
             let send = batch.direct().map(|to| |out: &mut _, value: &_| to.send(out, value));
             let held = session.held_replies();
             let syncing = session.syncing_replies();
-            let mut operations = session.begin(master.store(), wall, out);
+            let time = || self.plane.time().correct(clock(), wall.0());
+            let mut operations = session.begin(master.store(), WallClock(&time), out);
             if let Some(send) = &send {
                 operations.send_directly(DirectReplies { lease, send });
             }
@@ -252,7 +253,8 @@ impl<C: LinkCarrier> DataConnection<C> {
     ) {
         let master = self.plane.master();
         let held = self.session.held_replies();
-        let mut operations = self.session.begin(master.store(), wall, out);
+        let time = || self.plane.time().correct(clock(), wall.0());
+        let mut operations = self.session.begin(master.store(), WallClock(&time), out);
         operations.answer_waits();
         self.work += operations.work();
         let (reads, mutations, table) = operations.counts();
@@ -285,6 +287,8 @@ impl<C: LinkCarrier> DataConnection<C> {
         let session = &mut self.session;
         let master = plane.master();
         let store = plane.master().store();
+        let time = || plane.time().correct(clock(), wall.0());
+        let wall = WallClock(&time);
         // Another worker may renew the lease between two checks, and then wakes no connection.
         let lacked_lease = Cell::new(false);
         let lease = || {

@@ -10,13 +10,15 @@ use ramkeep_master::core::Master;
 use ramkeep_rpc::outbound::{
     OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
 };
+use ramkeep_wire::checkup::{Checkup, Vitals};
 use ramkeep_wire::coordinator::{
     Answer, Domain, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand};
-use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId};
+use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
+use super::cluster_time::ClusterTime;
 use super::fetching::Fetches;
 use super::interface::{
     OutboundPurpose, Outbox, RequestPurpose, ServerConfig, ServerOutput, SharedBackup,
@@ -136,9 +138,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Applies the first server list, under the ballot of the enlistment.
-    pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList) {
+    pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList, outbox: &Outbox) {
         self.take_list(list);
         if let Some(plane) = &self.plane {
+            if outbox.has_version(ProtocolVersion::V16) {
+                plane.master().heed_probation();
+            }
             let command = OrderCommand::UpdateServers(list.clone());
             plane.master().handle_order(Order { ballot, command });
         }
@@ -188,6 +193,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     plane.master().request_min_replicas();
                 }
                 if outbox.has_version(ProtocolVersion::V16) {
+                    plane.master().heed_probation();
                     self.surveys.handle_tick(now, plane.master().store(), &self.list);
                 }
                 self.connect_backups(now, &plane);
@@ -241,6 +247,21 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             let until = Some(now + SUSPICION_TIMEOUT);
             // If the queue is full, a later probe sees the symptom again.
             let _ = outbox.leader.ask(now, RequestPurpose::Suspicion, request, until);
+        }
+    }
+
+    /// Answers the leader's checkup.
+    pub(super) fn vitals(&mut self, now: Micros, wall: WallTime, checkup: &Checkup) -> Vitals {
+        // Without a master nothing expires, but the wall clock still has a vote.
+        let unused = ClusterTime::default();
+        let time = self.plane.as_ref().map_or(&unused, |plane| plane.time());
+        let disk =
+            self.backup.as_ref().map(|backup| backup.lock().check_disk(now, checkup.is_thorough));
+        Vitals {
+            list: self.list.version,
+            unanswered: self.probes.probe_unanswered(now, checkup.is_thorough),
+            disk: disk.unwrap_or_default(),
+            clock: time.set(now, wall, checkup.origin_us),
         }
     }
 

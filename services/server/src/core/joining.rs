@@ -91,6 +91,7 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
     config: &ServerConfig,
     backup: Option<SharedBackup<S>>,
     response: &Response,
+    outbox: &Outbox,
 ) -> Result<Enlisted<S, C>, ServerEnd> {
     let (server, cluster, key, secrets, settings, list) = match &response.answer {
         Answer::Enlisted { server, cluster, key, secrets, settings, list } => {
@@ -128,6 +129,6 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
         plane = Some(Arc::new(DataPlane::new(master)));
     }
     let mut enlisted = Enlisted::new(now, cluster, server, config, settings, backup, plane);
-    enlisted.begin(response.ballot, list);
+    enlisted.begin(response.ballot, list, outbox);
     Ok(enlisted)
 }

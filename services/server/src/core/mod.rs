@@ -16,6 +16,7 @@
 
 mod adaptive_timeout;
 mod clients;
+mod cluster_time;
 mod data;
 mod enlisted;
 mod fetching;
@@ -36,6 +37,7 @@ mod standby;
 mod surveys;
 mod traffic;
 
+pub use cluster_time::ClusterTime;
 pub use data::DataConnection;
 pub use interface::{
     CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT_DELAY, SCRUB_INTERVAL, STANDBY_FROM,

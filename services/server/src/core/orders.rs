@@ -14,7 +14,7 @@ use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
 use ramkeep_wire::standby::FollowReply;
 use ramkeep_wire::transaction::Participant;
-use ramkeep_wire::{Ballot, Micros, Party, TableId, postcards};
+use ramkeep_wire::{Ballot, Micros, Party, TableId, WallTime, postcards};
 
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
@@ -33,12 +33,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     pub fn handle_requests(
         &mut self,
         now: Micros,
+        wall: WallTime,
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         while out.len() <= batch.room() {
             let Some(envelope) = batch.next() else { break };
-            self.handle_request(now, &envelope, out)?;
+            self.handle_request(now, wall, &envelope, out)?;
         }
         Ok(())
     }
@@ -56,6 +57,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     pub(crate) fn handle_request(
         &mut self,
         now: Micros,
+        wall: WallTime,
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
@@ -75,28 +77,18 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         };
         match header.kind {
             Kind::Probe => envelope::append(out, header.reply(Kind::ProbeReply), &[]),
-            Kind::StatusRequest => {
-                let table = postcards::decode(envelope.payload).ok();
-                let status = postcards::encode(&enlisted.status(table));
-                envelope::append(out, header.reply(Kind::StatusResponse), &status);
-            }
-            Kind::InspectRequest => {
-                let response = postcards::encode(&enlisted.handle_inspect(now, envelope)?);
-                envelope::append(out, header.reply(Kind::InspectResponse), &response);
-            }
             Kind::Order => {
                 let order = enlisted.read_order(leader_ballot, envelope)?;
                 let reply = match (enlisted.obey(leader_ballot, order.ballot), &order.command) {
                     (Err(known), _) => OrderReply::StaleBallot(known),
                     (Ok(()), OrderCommand::Mirror(part)) => self.handle_mirror_part(part),
+                    (Ok(()), OrderCommand::Checkup(checkup)) => {
+                        OrderReply::Vitals(enlisted.vitals(now, wall, checkup))
+                    }
                     (Ok(()), _) => enlisted.handle_order(now, order),
                 };
                 let reply = postcards::encode(&reply);
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
-            }
-            Kind::Extract => {
-                let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
-                envelope::append(out, header.reply(Kind::ExtractReply), &reply);
             }
             Kind::Pull => {
                 enlisted.handle_pull(now, envelope, out)?;
@@ -108,16 +100,9 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 self.outbox.pump();
             }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
-            Kind::Follow => {
-                let reply = postcards::encode(&enlisted.handle_listing(now, envelope)?);
-                envelope::append(out, header.reply(Kind::FollowReply), &reply);
-            }
-            Kind::QuotaSurvey => {
-                let reply = postcards::encode(&enlisted.handle_quota_survey(envelope)?);
-                envelope::append(out, header.reply(Kind::QuotaSurveyReply), &reply);
-            }
-            other => {
-                return Err(Refusal::Malformed(format!("{other:?} is not a control request")));
+            _ => {
+                let (kind, reply) = enlisted.handle_query(now, envelope)?;
+                envelope::append(out, header.reply(kind), &reply);
             }
         }
         self.finish_input(now);
@@ -138,6 +123,30 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
+    /// Answers a request that needs nothing but its reply, with the kind and the payload of that.
+    fn handle_query(
+        &mut self,
+        now: Micros,
+        envelope: &Envelope<'_>,
+    ) -> Result<(Kind, Vec<u8>), Refusal> {
+        use postcards::encode;
+        Ok(match envelope.header.kind {
+            Kind::StatusRequest => {
+                let table = postcards::decode(envelope.payload).ok();
+                (Kind::StatusResponse, encode(&self.status(table)))
+            }
+            Kind::InspectRequest => {
+                (Kind::InspectResponse, encode(&self.handle_inspect(now, envelope)?))
+            }
+            Kind::Extract => (Kind::ExtractReply, encode(&self.handle_extract(envelope)?)),
+            Kind::Follow => (Kind::FollowReply, encode(&self.handle_listing(now, envelope)?)),
+            Kind::QuotaSurvey => {
+                (Kind::QuotaSurveyReply, encode(&self.handle_quota_survey(envelope)?))
+            }
+            other => return Err(Refusal::Malformed(format!("{other:?} is not a control request"))),
+        })
+    }
+
     fn handle_inspect(
         &self,
         now: Micros,
@@ -328,6 +337,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::OfferExcept { .. }
         | OrderCommand::OfferAdopted
         | OrderCommand::Mirror(_)
+        | OrderCommand::Checkup(_)
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
         | OrderCommand::RecoverEstimated(..)

@@ -20,6 +20,7 @@ use ramkeep_wire::report::TrafficReport;
 use ramkeep_wire::{Micros, WallTime};
 
 use super::clients::Clients;
+use super::cluster_time::ClusterTime;
 use super::links::{BackupLinks, LinkCarrier};
 use super::traffic::Meters;
 
@@ -31,6 +32,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(5);
 pub struct DataPlane<C> {
     master: Arc<Master>,
     links: BackupLinks<C>,
+    time: ClusterTime,
     /// Connections that hold replies, to be woken when more is durable.
     holding: Mutex<Vec<Wake>>,
     holders: AtomicUsize,
@@ -53,6 +55,7 @@ impl<C: LinkCarrier> DataPlane<C> {
         Self {
             master,
             links: BackupLinks::default(),
+            time: ClusterTime::default(),
             holding: Mutex::default(),
             holders: AtomicUsize::new(0),
             wakes: AtomicU64::new(0),
@@ -68,6 +71,12 @@ impl<C: LinkCarrier> DataPlane<C> {
     #[must_use]
     pub fn master(&self) -> &Arc<Master> {
         &self.master
+    }
+
+    /// The time by which objects expire.
+    #[must_use]
+    pub fn time(&self) -> &ClusterTime {
+        &self.time
     }
 
     /// The master's traffic statistics.
@@ -155,6 +164,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     /// Removes some overdue objects, evicts, sends the tombstones, and ends old waits.
     /// Returns when to call again.
     pub fn remove_overdue(&self, now: Micros, wall: WallTime) -> Micros {
+        let wall = self.time.correct(now, wall);
         self.master.store().tick_waits(now);
         let step = self.master.store().remove_overdue(wall);
         let evicted = self.master.store().evict(wall);

@@ -88,6 +88,13 @@ impl Prober {
         Some(&self.peers[at].1)
     }
 
+    /// The peers that this server probes, with their addresses: those with the next ids.
+    pub(super) fn probed(&self) -> impl Iterator<Item = &(ServerId, Vec<String>)> {
+        let (below, above) =
+            self.peers.split_at(self.peers.partition_point(|peer| peer.0 < self.me));
+        above.iter().chain(below).take(MAX_PROBED)
+    }
+
     /// Whether no probe waits for its answer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
@@ -129,14 +136,12 @@ impl Prober {
         let interval = PROBE_INTERVAL * 3 / 4;
         let spread = self.random.below(micros(PROBE_INTERVAL / 2));
         self.next = now + interval + Duration::from_micros(spread);
-        if self.peers.is_empty() {
-            return;
-        }
-        let all = self.peers.len();
-        let first = self.peers.partition_point(|peer| peer.0 < self.me);
         // Round-robin bounds the time until a failing link is noticed.
-        let at = (self.last % all.min(MAX_PROBED) as u64) as usize;
-        let (server, addresses) = self.peers[(first + at) % all].clone();
+        let turn = self.last.checked_rem(self.peers.len().min(MAX_PROBED) as u64);
+        let Some((server, addresses)) = turn.and_then(|at| self.probed().nth(at as usize)).cloned()
+        else {
+            return;
+        };
         self.last += 1;
         let number = self.last;
         self.open_probe = Some(OpenProbe { number, server, since: now, renewed: false });

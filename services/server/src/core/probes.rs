@@ -91,6 +91,19 @@ impl Probes {
         round.report
     }
 
+    /// Probes the peers that have not answered yet, and returns them. `anew` discounts all earlier answers.
+    pub(super) fn probe_unanswered(&mut self, now: Micros, anew: bool) -> Vec<ServerId> {
+        if anew {
+            self.silences.forget_answers();
+        }
+        let new = self.prober.probed().filter(|(peer, _)| !self.silences.has_reached(*peer));
+        let new = Vec::from_iter(new.cloned());
+        for (peer, addresses) in &new {
+            self.probe(now, None, *peer, addresses);
+        }
+        new.into_iter().map(|(peer, _)| peer).collect()
+    }
+
     fn probe(&mut self, now: Micros, number: Option<u64>, server: ServerId, addresses: &[String]) {
         self.silences.probed(now, server);
         let to = Party::server(server);

@@ -331,6 +331,12 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.enlisted().map(|enlisted| &enlisted.list)
     }
 
+    /// The addresses of the coordinators, as their leader has named them last.
+    #[must_use]
+    pub fn coordinators(&self) -> &[String] {
+        self.outbox.leader.conversation().peers().members()
+    }
+
     /// Whether a request of the master, such as one to record new backups, waits for its answer.
     #[must_use]
     pub fn has_open_master_request(&self) -> bool {
@@ -393,7 +399,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let Ok(response) = &answered.outcome else {
             return;
         };
-        match joining::adopt(now, &self.config, self.backup.clone(), response) {
+        match joining::adopt(now, &self.config, self.backup.clone(), response, &self.outbox) {
             Err(end) => self.end(end),
             Ok(enlisted) => {
                 let server = enlisted.me;

@@ -4,7 +4,7 @@
 //! 1. Any answer ends a silence, however late it is. So a link that is only full is not silent.
 //! 2. A server whose peers all answer reports nothing, except once when the last silence ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{MAX_PROBED, PEER_SILENT_AFTER};
@@ -18,6 +18,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Silences {
     /// The time of each peer's first probe since its last answer.
     since: BTreeMap<ServerId, Micros>,
+    /// The peers that have answered since the last thorough checkup.
+    reached: BTreeSet<ServerId>,
     next_round: Micros,
     /// Whether the last report named a peer.
     has_reported: bool,
@@ -39,10 +41,20 @@ impl Silences {
 
     pub(super) fn answered(&mut self, peer: ServerId) {
         self.since.remove(&peer);
+        self.reached.insert(peer);
+    }
+
+    pub(super) fn forget_answers(&mut self) {
+        self.reached.clear();
+    }
+
+    pub(super) fn has_reached(&self, peer: ServerId) -> bool {
+        self.reached.contains(&peer)
     }
 
     pub(super) fn retain(&mut self, is_live: impl Fn(ServerId) -> bool) {
         self.since.retain(|peer, _| is_live(*peer));
+        self.reached.retain(|peer| is_live(*peer));
     }
 
     pub(super) fn poll_round(&mut self, now: Micros) -> SilenceRound {

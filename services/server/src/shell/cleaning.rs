@@ -55,6 +55,7 @@ pub(super) fn clean(
                 true => (steps + 1) % STEPS_PER_EXPIRY,
                 false => 0,
             };
+            let wall = || plane.time().correct(now, clock::wall());
             match cleaned {
                 Cleaned::Worked => pace.end_step(now, gives_way),
                 Cleaned::Sealed => plane.unsent().wake(),
@@ -67,9 +68,7 @@ pub(super) fn clean(
                     thread::park_timeout(DURABLE_WAIT);
                     threads.leave();
                 }
-                Cleaned::Idle
-                    if master.is_quiescent() && !master.store().has_overdue(clock::wall()) =>
-                {
+                Cleaned::Idle if master.is_quiescent() && !master.store().has_overdue(wall()) => {
                     drop(plane);
                     idle_threads.wait(if is_packing { PACK_INTERVAL } else { MAX_IDLE_SLEEP });
                 }

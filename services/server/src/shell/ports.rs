@@ -165,7 +165,9 @@ impl Session for ControlPort {
             }
             let Some(request) = batch.next() else { break };
             let before = out.len();
-            self.bulk.shell.with_core(|core, now| core.handle_request(now, &request, out))?;
+            self.bulk
+                .shell
+                .with_core(|core, now| core.handle_request(now, clock::wall(), &request, out))?;
             match bulk {
                 Some(cause) => self.bulk.end_turn(cause, began, out.len() - before),
                 None => {

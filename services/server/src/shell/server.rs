@@ -240,6 +240,12 @@ impl ServerShell {
         self.core.lock().status()
     }
 
+    /// The addresses of the coordinators, as their leader has named them last.
+    #[must_use]
+    pub fn coordinators(&self) -> Vec<String> {
+        self.core.lock().coordinators().to_vec()
+    }
+
     /// The data plane, once the server is enlisted and if it has a master.
     #[must_use]
     pub fn plane(&self) -> Option<&Arc<DataPlane<Link>>> {

@@ -181,10 +181,10 @@ fn what_does_not_fit_is_left_for_later() {
     let mut batch = Batch::new(&bytes);
     let mut out = vec![0; MAX_UNSENT];
     let now = stage.now;
-    stage.core.handle_requests(now, &mut batch, &mut out).unwrap();
+    stage.core.handle_requests(now, Default::default(), &mut batch, &mut out).unwrap();
     assert_eq!(batch.taken(), bytes.len() / 4, "the one that fills it");
     out.clear();
-    stage.core.handle_requests(now, &mut batch, &mut out).unwrap();
+    stage.core.handle_requests(now, Default::default(), &mut batch, &mut out).unwrap();
     assert_eq!(batch.taken(), bytes.len());
 }
 

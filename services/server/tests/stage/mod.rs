@@ -322,7 +322,7 @@ impl Stage {
         let header = Header::new(kind, 1, self.me(), from);
         envelope::append(&mut bytes, header, payload);
         let mut batch = Batch::new(&bytes);
-        self.core.handle_requests(self.now, &mut batch, &mut out)?;
+        self.core.handle_requests(self.now, Default::default(), &mut batch, &mut out)?;
         self.drain();
         let (reply, _) = envelope::parse(&out).unwrap().unwrap();
         assert_eq!(reply.header.kind.answers(), Some(kind));

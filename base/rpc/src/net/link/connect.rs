@@ -85,6 +85,15 @@ impl ConnectError {
         matches!(self, Self::Handshake { error, .. } if error.is_final())
     }
 
+    /// Whether a process runs there, but the two sides lack a key or certificate that both accept.
+    #[must_use]
+    pub fn is_about_credentials(&self) -> bool {
+        let Self::Handshake { error, .. } = self else { return false };
+        error.is_auth_failure()
+            || matches!(error, HandshakeError::NoCredentials)
+            || matches!(error.refusal(), Some(Refusal::Stranger))
+    }
+
     /// Whether the hello or TLS was rejected, so that another transport or address would fail too.
     fn is_rejection(&self) -> bool {
         use HandshakeError::{Hello, Tls};

@@ -1,0 +1,117 @@
+//! Finds the time that most machines show, and tells it to the others (SAFETY 131).
+//!
+//! Answers arrive at different moments, so each reading is kept as its lead over the leader's monotonic
+//! clock. Say that three wall clocks lead it by 500.0 s, 500.1 s and 7,700 s. Then the cluster's time
+//! leads it by 500.1 s, and the third server is two hours ahead.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
+use ramkeep_wire::{Micros, ServerId};
+
+use crate::limits::MAX_CLOCK_ROUND_TRIP;
+use crate::state::State;
+
+const TOLERANCE_US: u64 = CLOCK_TOLERANCE.as_micros() as u64;
+/// The votes of a machine, which its servers share. Any count up to 16 divides it.
+const MACHINE_VOTES: u64 = 720_720;
+
+/// By how many microseconds a server's clocks lead the leader's monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct ClockLeads {
+    monotonic: i64,
+    wall: i64,
+    /// Its estimate of the cluster's time.
+    estimate: i64,
+}
+
+/// The clocks of the live servers.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Clocks {
+    leads: BTreeMap<ServerId, ClockLeads>,
+    /// The lead of the cluster's time.
+    agreed: Option<i64>,
+    has_majority: bool,
+}
+
+impl Clocks {
+    pub(super) fn follow(&mut self, state: &State) {
+        self.leads.retain(|server, _| state.live_server(*server).is_ok());
+    }
+
+    /// Takes a reading that was made between `sent` and `now`.
+    pub(super) fn record(&mut self, server: ServerId, sent: Micros, now: Micros, of: ClockReading) {
+        if now.since(sent) <= MAX_CLOCK_ROUND_TRIP {
+            let lead = |reading: u64| reading.wrapping_sub(sent.0.midpoint(now.0)).cast_signed();
+            let monotonic = lead(of.now.0);
+            let estimate = monotonic.wrapping_add(of.origin_us);
+            self.leads.insert(server, ClockLeads { monotonic, wall: lead(of.wall_us), estimate });
+        }
+    }
+
+    /// Works out the cluster's time from the readings so far.
+    pub(in crate::core) fn agree(&mut self, state: &State) {
+        let majority = self.majority(state);
+        self.has_majority = majority.is_some();
+        let mut serving =
+            state.servers().iter().filter(|(_, server)| server.is_ready_master()).peekable();
+        // Two servers that disagree keep the time by which the masters have gone so far, also under a
+        // new leader. After a cold start there is none, and the earlier clock expires nothing early.
+        self.agreed = majority.or_else(|| match serving.peek() {
+            Some(_) => serving.filter_map(|(id, _)| Some(self.leads.get(&id)?.estimate)).min(),
+            None => self.leads.values().map(|leads| leads.wall).min(),
+        });
+    }
+
+    /// The median wall clock, if most machines are close to it.
+    fn majority(&self, state: &State) -> Option<i64> {
+        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
+        let mut machines = BTreeMap::<_, u64>::new();
+        for (_, server) in live() {
+            *machines.entry(server.boot.0).or_default() += 1;
+        }
+        let half = MACHINE_VOTES * machines.len() as u64 / 2;
+        let mut votes = Vec::from_iter(live().filter_map(|(id, server)| {
+            Some((self.leads.get(&id)?.wall, MACHINE_VOTES / machines[&server.boot.0]))
+        }));
+        votes.sort_unstable();
+        let mut counted = 0;
+        let &(median, _) = votes.iter().find(|(_, share)| {
+            counted += share;
+            counted > half
+        })?;
+        votes.retain(|(wall, _)| wall.abs_diff(median) <= TOLERANCE_US);
+        // A server that is alone while the others restart must not confirm its own clock.
+        let has_witness = votes.len() > 1 || state.replicas() == 0;
+        (has_witness && votes.iter().map(|(_, share)| share).sum::<u64>() > half).then_some(median)
+    }
+
+    /// What a server should add to its monotonic clock. `None` leaves that as it is.
+    pub(super) fn origin(&self, server: ServerId) -> Option<i64> {
+        let leads = self.leads.get(&server)?;
+        let agreed = self.agreed?;
+        let wanted = if leads.wall.abs_diff(agreed) <= TOLERANCE_US {
+            leads.wall
+        } else if self.has_majority || !self.is_set(server) {
+            agreed
+        } else {
+            // Estimates that were set by each other would add up the errors of all round trips.
+            return None;
+        };
+        Some(wanted.wrapping_sub(leads.monotonic))
+    }
+
+    /// Whether a server is known to go by the cluster's time.
+    pub(in crate::core) fn is_set(&self, server: ServerId) -> bool {
+        let known = self.leads.get(&server).zip(self.agreed);
+        known.is_some_and(|(leads, agreed)| leads.estimate.abs_diff(agreed) <= TOLERANCE_US)
+    }
+
+    /// The servers whose wall clocks are wrong, and by how many microseconds each is ahead.
+    pub(super) fn wrong(&self) -> impl Iterator<Item = (ServerId, i64)> {
+        self.leads.iter().filter_map(|(server, leads)| {
+            let ahead = leads.wall.saturating_sub(self.agreed?);
+            (ahead.unsigned_abs() > TOLERANCE_US).then_some((*server, ahead))
+        })
+    }
+}

@@ -1,0 +1,221 @@
+//! Finds the disks, journals and clocks that fail while their processes still answer.
+//!
+//! The leader asks each server for its vitals once a second. While something waits for an answer, such
+//! as a server on probation, the rounds begin 5 ms apart and slow down from there. These extra rounds
+//! go only to the servers that owe something.
+
+mod clocks;
+mod disks;
+mod journals;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use ramkeep_wire::checkup::{Checkup, CheckupReport, MAX_REPORTED, Vitals};
+use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED};
+use ramkeep_wire::order::OrderCommand;
+use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
+
+use self::clocks::Clocks;
+pub(super) use self::disks::{DiskFault, Disks};
+use self::journals::Journals;
+use super::detector::FailureDetector;
+use super::effects::{LeaderEffect, Origin};
+use crate::command::Command;
+use crate::limits::{CHECKUP_INTERVAL, MIN_CHECKUP_INTERVAL};
+use crate::state::State;
+
+/// The checkups of one server.
+#[derive(Debug, Default)]
+struct ServerCheckups {
+    is_in_flight: bool,
+    /// The server list and the unanswered probes of its last answer.
+    list: ListVersion,
+    unanswered: Vec<ServerId>,
+}
+
+/// The leader's checkups, and their results.
+#[derive(Debug, Default)]
+pub(super) struct Checkups {
+    servers: BTreeMap<ServerId, ServerCheckups>,
+    pub(super) clocks: Clocks,
+    pub(super) disks: Disks,
+    pub(super) journals: Journals,
+    /// The first list that has all live servers, while one of them is on probation.
+    awaited_list: ListVersion,
+    /// `None` below cluster version 16.
+    next_round: Option<Micros>,
+    next_full_round: Micros,
+    /// When something has last begun to wait for answers.
+    hurried_at: Micros,
+    /// When the running recheck began, and when the last one began that has ended.
+    recheck_since: Option<Micros>,
+    rechecked_since: Option<Micros>,
+}
+
+impl Checkups {
+    /// Follows the server list.
+    pub(super) fn follow(&mut self, now: Micros, state: &State) {
+        if state.cluster_version() < ProtocolVersion::V16 {
+            return;
+        }
+        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
+        self.servers.retain(|server, _| state.live_server(*server).is_ok());
+        for (server, _) in live() {
+            if let Entry::Vacant(entry) = self.servers.entry(server) {
+                entry.insert(ServerCheckups::default());
+                // A recheck that has ended says nothing of a server that came later.
+                self.rechecked_since = None;
+            }
+        }
+        self.clocks.follow(state);
+        self.disks.follow(state);
+        let newest = live().map(|(_, server)| server.enlisted_in).max();
+        let awaited = newest.filter(|_| !state.probation().is_empty()).unwrap_or_default();
+        if std::mem::replace(&mut self.awaited_list, awaited) < awaited || self.next_round.is_none()
+        {
+            self.hurry(now);
+        }
+    }
+
+    fn hurry(&mut self, now: Micros) {
+        self.hurried_at = now;
+        self.next_round = Some(now);
+    }
+
+    /// Takes a heartbeat. Returns whether a round has become due.
+    pub(super) fn record_heartbeat(
+        &mut self,
+        now: Micros,
+        report: &Heartbeat,
+        is_first: bool,
+    ) -> bool {
+        self.disks.record_heartbeat(now, report);
+        let hurries = is_first && self.next_round.is_some();
+        if hurries {
+            self.hurry(now);
+        }
+        hurries
+    }
+
+    /// Makes every server and coordinator show anew that it works, unless they are at it.
+    pub(super) fn recheck(&mut self, now: Micros) {
+        if self.next_round.is_some() && self.recheck_since.is_none() {
+            self.recheck_since = Some(now);
+            self.disks.begin_sync();
+            self.journals.begin_sync();
+            self.hurry(now);
+        }
+    }
+
+    pub(super) fn due(&self) -> Option<Micros> {
+        self.next_round
+    }
+
+    /// Begins a round if one is due.
+    pub(super) fn advance(
+        &mut self,
+        now: Micros,
+        state: &State,
+        detector: &FailureDetector,
+        node: &paxos::Node,
+    ) -> Vec<LeaderEffect> {
+        let mut effects = Vec::new();
+        if self.next_round.is_none_or(|due| now < due) {
+            return effects;
+        }
+        let is_full = self.next_full_round <= now;
+        if is_full {
+            self.next_full_round = now + CHECKUP_INTERVAL;
+        }
+        if self.journals.check(now, node, is_full) {
+            effects.push(LeaderEffect::Propose(Command::CheckJournals, Origin::Own));
+        }
+        if self.unproven(node).is_none() {
+            self.rechecked_since = self.recheck_since.take().or(self.rechecked_since);
+        }
+        self.clocks.agree(state);
+        let mut waits = self.recheck_since.is_some();
+        for (&server, known) in &mut self.servers {
+            // A server refuses orders until it has learned its id.
+            if state.probation().contains(&server) && detector.heartbeat(server).is_none() {
+                continue;
+            }
+            let owes = known.list < self.awaited_list
+                || !known.unanswered.is_empty()
+                || !self.disks.has_synced(server)
+                || !self.clocks.is_set(server);
+            waits |= owes;
+            if is_full || (owes && !known.is_in_flight) {
+                known.is_in_flight = true;
+                let is_thorough = self.disks.must_sync(server);
+                let checkup =
+                    Checkup { sent: now, is_thorough, origin_us: self.clocks.origin(server) };
+                effects.push(LeaderEffect::Order(server, OrderCommand::Checkup(checkup)));
+            }
+        }
+        let soon = now + (now.since(self.hurried_at) / 2).max(MIN_CHECKUP_INTERVAL);
+        self.next_round = Some(self.next_full_round.min(if waits { soon } else { Micros::NEVER }));
+        effects
+    }
+
+    /// Takes a server's answer. Returns whether it was the last of its round.
+    pub(super) fn answered(
+        &mut self,
+        now: Micros,
+        server: ServerId,
+        checkup: &Checkup,
+        mut vitals: Vitals,
+    ) -> bool {
+        let Some(known) = self.servers.get_mut(&server) else { return false };
+        vitals.unanswered.truncate(MAX_PROBED);
+        *known = ServerCheckups {
+            is_in_flight: false,
+            list: vitals.list,
+            unanswered: vitals.unanswered,
+        };
+        self.clocks.record(server, checkup.sent, now, vitals.clock);
+        self.disks.record(now, server, checkup, vitals.disk);
+        self.servers.values().all(|known| !known.is_in_flight)
+    }
+
+    /// Lets the next round ask a server again, because an order to it was lost.
+    pub(super) fn lost_order(&mut self, server: ServerId) {
+        self.servers.entry(server).and_modify(|known| known.is_in_flight = false);
+    }
+
+    /// The peers that have not answered a server. `None` until it has tried all that are listed.
+    pub(super) fn unanswered(&self, server: ServerId) -> Option<&[ServerId]> {
+        let known = self.servers.get(&server)?;
+        (known.list >= self.awaited_list).then_some(&known.unanswered)
+    }
+
+    /// Names a process that has not completed the requested sync, or reached all its peers.
+    fn unproven(&self, node: &paxos::Node) -> Option<String> {
+        let owes = |id: &&ServerId| {
+            !self.disks.has_synced(**id) || !self.servers[id].unanswered.is_empty()
+        };
+        let server = self.servers.keys().find(owes);
+        let coordinator = || self.journals.awaited(node).map(|peer| format!("coordinator {peer}"));
+        server.map(|server| format!("server {server}")).or_else(coordinator)
+    }
+
+    /// The findings for operators, with the reasons for which servers are `excluded`.
+    pub(super) fn report(
+        &self,
+        now: Micros,
+        state: &State,
+        node: &paxos::Node,
+        excluded: impl Iterator<Item = (ServerId, String)>,
+    ) -> CheckupReport {
+        CheckupReport {
+            disks: self.disks.slow_or_failed().take(MAX_REPORTED).collect(),
+            clocks: self.clocks.wrong().take(MAX_REPORTED).collect(),
+            journals: self.journals.hung(now).collect(),
+            excluded: excluded.take(MAX_REPORTED).collect(),
+            absent: state.absent_server(),
+            rechecked_within_us: self.rechecked_since.map(|since| now.0.saturating_sub(since.0)),
+            unproven: self.unproven(node),
+        }
+    }
+}

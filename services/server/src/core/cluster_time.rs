@@ -1,0 +1,77 @@
+//! The time by which a master sets deadlines and expires objects (SAFETY 131).
+//!
+//! A wall clock that jumps two hours ahead would expire objects within milliseconds, long before the
+//! leader could notice. So each reading is compared with the cluster's time, which runs on the monotonic
+//! clock between two checkups:
+//!
+//! ```text
+//!  monotonic + origin   wall clock   the master uses
+//!  12:00:00.0           12:00:00.2   12:00:00.2   close enough, and NTP is finer than a checkup
+//!  12:00:00.0           14:00:00.0   12:00:00.0
+//! ```
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
+use ramkeep_wire::{Micros, WallTime};
+
+use crate::mutants;
+
+/// The origin before the first checkup, and so always below cluster version 16.
+const UNSET: i64 = i64::MIN;
+
+/// A server's estimate of the time that most servers show.
+#[derive(Debug)]
+pub struct ClusterTime {
+    origin_us: AtomicI64,
+}
+
+impl Default for ClusterTime {
+    fn default() -> Self {
+        Self { origin_us: AtomicI64::new(UNSET) }
+    }
+}
+
+impl ClusterTime {
+    /// The reading `wall` of the wall clock at `now`, or the cluster's time if that clock is wrong.
+    #[must_use]
+    #[inline]
+    pub fn correct(&self, now: Micros, wall: WallTime) -> WallTime {
+        let origin_us = self.origin_us.load(Ordering::Relaxed);
+        let expected = now.0.saturating_add_signed(origin_us);
+        let is_close = u128::from(wall.0.abs_diff(expected)) <= CLOCK_TOLERANCE.as_micros();
+        match is_close || origin_us == UNSET || mutants::TRUST_WALL_CLOCK.is_planted() {
+            true => wall,
+            false => WallTime(expected),
+        }
+    }
+
+    /// Takes the origin of a checkup, and returns the answer. The first origin is this machine's own.
+    pub(super) fn set(&self, now: Micros, wall: WallTime, origin_us: Option<i64>) -> ClockReading {
+        let known = Some(self.origin_us.load(Ordering::Relaxed)).filter(|known| *known != UNSET);
+        let origin_us = origin_us.or(known).unwrap_or(wall.0.wrapping_sub(now.0).cast_signed());
+        self.origin_us.store(origin_us, Ordering::Relaxed);
+        ClockReading { now, wall_us: wall.0, origin_us }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000_000;
+
+    #[test]
+    fn a_jump_of_the_wall_clock_counts_only_when_the_leader_confirms_it() {
+        let time = ClusterTime::default();
+        let at_9 = |wall| time.correct(Micros(9), WallTime(wall)).0;
+        assert_eq!(at_9(14 * HOUR), 14 * HOUR);
+        time.set(Micros(0), WallTime(12 * HOUR), None);
+        assert_eq!(at_9(12 * HOUR + 200_000), 12 * HOUR + 200_000);
+        assert_eq!([10 * HOUR, 14 * HOUR].map(at_9), [12 * HOUR + 9; 2]);
+        time.set(Micros(5), WallTime(14 * HOUR), None);
+        assert_eq!(at_9(14 * HOUR), 12 * HOUR + 9);
+        time.set(Micros(5), WallTime(14 * HOUR), Some(14 * HOUR as i64));
+        assert_eq!(at_9(14 * HOUR), 14 * HOUR);
+    }
+}
