@@ -37,6 +37,17 @@ impl ReplaceArgs {
             format!("coordinator {by} is in the place of coordinator {lost}"),
             &json!({ "lost": lost, "by": by }),
         )?;
+        let members =
+            coordinators.status().await.into_iter().flat_map(|status| status.coordinators);
+        let addresses = Vec::from_iter(members.filter(|it| it.member).map(|it| it.address));
+        if !addresses.is_empty() {
+            let advice = format!(
+                "give --coordinators {} to all servers, fronts and clients. A client whose list names \
+                 no member cannot connect",
+                addresses.join(",")
+            );
+            output.warn("coordinators_changed", &advice);
+        }
         Ok(())
     }
 

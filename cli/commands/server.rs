@@ -37,7 +37,7 @@ use tokio::task::JoinHandle;
 use crate::http::{HttpArgs, Leader, ServerSite};
 use crate::process::sealing::Sealer;
 use crate::process::stopping::{self, StopCause};
-use crate::process::{self, addresses, data_watch, growth};
+use crate::process::{self, addresses, data_watch, growth, known_coordinators};
 
 /// How long a stopping server waits for backups, to finish its held replies.
 const STOP_GRACE: Duration = Duration::from_secs(2);
@@ -115,8 +115,6 @@ impl ServerArgs {
     fn geometry(&self) -> Result<Geometry, LayoutError> {
         let found = geometry(&self.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        let segments = self.resources.memory.0.div_ceil(segment_size.into());
-        let usual = u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX);
         let stored = found.map_or(0, |found| found.frames());
         if let Some(requested) = self.frames.filter(|requested| *requested < stored) {
             let data = self.data.display();
@@ -124,7 +122,13 @@ impl ServerArgs {
                 "{data} keeps its {stored} frames, not {requested}: frames are never removed"
             );
         }
-        Geometry::new(self.frames.unwrap_or(usual).max(stored), segment_size)
+        Geometry::new(self.wanted_frames(segment_size).max(stored), segment_size)
+    }
+
+    /// The frames that the flags ask for. The disk needs no room for further ones of an earlier start.
+    fn wanted_frames(&self, segment_size: u32) -> u32 {
+        let segments = self.resources.memory.0.div_ceil(segment_size.into());
+        self.frames.unwrap_or(u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX))
     }
 
     /// The addresses that this server advertises for these listeners.
@@ -142,7 +146,14 @@ impl ServerArgs {
         advertised.map(|result| result.map(|address| address.to_string())).collect()
     }
 
+    /// The coordinators of the flag, and then those that the directory remembers.
     fn coordinators(&self) -> Result<Vec<Address>, Failure> {
+        let mut all = self.given_coordinators()?;
+        all.extend(known_coordinators::read(&self.data, &all));
+        Ok(all)
+    }
+
+    fn given_coordinators(&self) -> Result<Vec<Address>, Failure> {
         let usual = || DEFAULT_COORDINATORS.map(str::to_owned).to_vec();
         connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
@@ -152,7 +163,9 @@ impl ServerArgs {
     fn check_machine(&self) {
         let memory = if self.no_master { Size(0) } else { self.resources.memory };
         let found = geometry(&self.data).filter(|_| !self.no_backup);
-        let frames = Size(found.map_or(0, |found| found.file_len() as u64));
+        let size = found.map(|found| found.segment_size());
+        let wanted = size.and_then(|size| Geometry::new(self.wanted_frames(size), size).ok());
+        let frames = Size(wanted.map_or(0, |wanted| wanted.file_len() as u64));
         let in_memory = machine::frames_in_memory(frames, self.disk.replica_memory, &self.data);
         process::report_machine(
             self.listen.len() as u64,
@@ -327,6 +340,9 @@ async fn serve(
         ended = end_of(args, &mut running) => return ended,
     };
     progress.has_joined = true;
+    if !args.no_backup {
+        known_coordinators::keep(&args.data, args.given_coordinators()?, Arc::downgrade(&shell));
+    }
     process::systemd::status(&format!("serving as server {}", server.0));
     let announcement = Announcement {
         role: args.role(),
@@ -421,6 +437,7 @@ async fn open_backup(
         || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::retry_until_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
+    backup.want_frames(args.wanted_frames(geometry.segment_size()));
     data_watch::of_server(&args.data);
     Ok((Some(backup), early))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod data_watch;
 pub(crate) mod growth;
+pub(crate) mod known_coordinators;
 pub(crate) mod sealing;
 pub(crate) mod stopping;
 pub(crate) mod systemd;

@@ -59,7 +59,15 @@ impl DrainArgs {
         let server = ServerId(self.server.id);
         let drains = true;
         let coordinators = connect(&self.server.connect).await?;
+        let known = coordinators.status().await?.servers;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
+        if known.iter().any(|it| it.entry.server == server && it.entry.recovered) {
+            let text = format!(
+                "server {server} has crashed, and is forgotten once all data has its copies"
+            );
+            return Ok(output
+                .line(text, &json!({ "server": server.0, "draining": false, "drained": true }))?);
+        }
         warn_of_domains(&coordinators, server, output).await?;
         let mut waiting = WaitReporter::new(output, "draining");
         loop {

@@ -165,6 +165,16 @@ impl RightsWatcher {
     }
 }
 
+/// Ends when the cluster was made anew. The front's tables, leases and cached keys are of the old one.
+async fn until_replaced(coordinators: Rc<CoordinatorClient>) -> Failure {
+    while !coordinators.is_replaced() {
+        sleep(REFRESH_INTERVAL).await;
+    }
+    Failure::new(
+        "another cluster has taken the place of this front's own: start the front again to serve that one",
+    )
+}
+
 /// Keeps the front informed of the copies that writes have.
 async fn follow_copies(coordinators: Rc<CoordinatorClient>, replicas: u8, front: Rc<Front>) {
     loop {
@@ -295,11 +305,15 @@ impl FrontArgs {
         // The front keeps running when standard output is closed.
         let _ = output.line(announcement.text(), &announcement.json());
         spawn_local(follow_copies(watcher.coordinators.clone(), replicas, front.clone()));
+        let replaced = until_replaced(watcher.coordinators.clone());
         let tasks = [
             spawn_local(watcher.follow(front.clone())),
             spawn_local(front.clone().serve(listener, identity)),
         ];
-        signals.recv().await;
+        tokio::select! {
+            failure = replaced => return Err(failure),
+            () = signals.recv() => {}
+        }
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
         *unready_reason.lock() = Some("the front stops".to_owned());
         if timeout(connect.deadline, front.drain()).await.is_err() {

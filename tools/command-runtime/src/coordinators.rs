@@ -54,6 +54,11 @@ impl CoordinatorClient {
         self.group.cluster_version()
     }
 
+    /// Whether requests have found another cluster in the place of the one that answered first.
+    pub fn is_replaced(&self) -> bool {
+        self.group.is_replaced()
+    }
+
     /// The cluster's status, from the leader.
     pub async fn status(&self) -> Result<Box<ClusterStatus>, Failure> {
         match self.ask(&Request::Status).await?.answer {
