@@ -8,6 +8,7 @@ use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, FailureReport, Request, ServerState};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
@@ -34,11 +35,15 @@ pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView
     let Answer::Status(status) = response.answer else {
         return Err(Failure::unexpected(&response.answer));
     };
+    let checkups = checkups(coordinators).await?;
     let (domains, moves) = match coordinators.domains().await? {
         Some(each) => {
             let moves = coordinators.moves().await?;
             let copies = coordinators.copies().await?;
-            let domains = Domains::of(&status, &each, &moves.draining, &copies);
+            let mut domains = Domains::of(&status, &each, &moves.draining, &copies);
+            if let Some(report) = &checkups {
+                domains.promise.discount_disks(&status, report);
+            }
             (Some(domains), Some(moves))
         }
         None => (None, None),
@@ -52,6 +57,7 @@ pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView
         status,
         domains,
         moves,
+        checkups,
     })
 }
 
@@ -62,6 +68,17 @@ async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Fai
     }
     match coordinators.ask(&Request::Failures).await?.answer {
         Answer::Failures(report) => Ok(report),
+        other => Err(Failure::unexpected(&other)),
+    }
+}
+
+/// The disks, journals and clocks that fail. The leader reports them from cluster version 16 on.
+async fn checkups(coordinators: &CoordinatorClient) -> Result<Option<CheckupReport>, Failure> {
+    if coordinators.cluster_version() < Request::Checkups.since() {
+        return Ok(None);
+    }
+    match coordinators.ask(&Request::Checkups).await?.answer {
+        Answer::Checkups(report) => Ok(Some(report)),
         other => Err(Failure::unexpected(&other)),
     }
 }
@@ -86,7 +103,7 @@ pub(crate) async fn query_timed(
     with_machine: bool,
 ) -> (Process, Option<[WallTime; 2]>) {
     let (role, id) = role_and_id(party);
-    let mut process = Process { role, id, address, version: None, report: None };
+    let mut process = Process { role, id, address, version: None, report: None, refuses: false };
     // Partial results are kept after a failure or a timeout.
     let fetch = fetch_report(&mut process, party, &identity, time_limit, with_machine);
     let asked = timeout(time_limit, fetch).await.ok().flatten();
@@ -108,7 +125,13 @@ async fn fetch_report(
     with_machine: bool,
 ) -> Option<[WallTime; 2]> {
     let address: Address = process.address.parse().ok()?;
-    let link = link_to_server(&address, identity, party).await.ok()?;
+    let link = match link_to_server(&address, identity, party).await {
+        Ok(link) => link,
+        Err(error) => {
+            process.refuses = error.is_about_credentials();
+            return None;
+        }
+    };
     process.version = Some(link.version());
     if link.version() < Kind::ReportRequest.since() {
         return None;

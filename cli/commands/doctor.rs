@@ -6,13 +6,15 @@ use ramkeep_command_runtime::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, one_line,
 };
 use ramkeep_monitor::health::{
-    Evidence, Finding, Health, HealthCheck, Machine, RestoreLeftover, Severity, evaluate,
+    Evidence, Expectations, Finding, Health, HealthCheck, Machine, RestoreLeftover, Severity,
+    evaluate,
 };
 use ramkeep_snapshot::shell::StagingName;
 use ramkeep_wire::coordinator::{MappedTable, TabletState};
 use serde_json::json;
 
 use super::status::certificates::Certificates;
+use super::status::findings::verdict;
 use crate::survey::{REPORT_TIMEOUT, listeners, query_timed};
 
 /// Maximum number of findings that the text lists per check.
@@ -48,6 +50,8 @@ impl DoctorArgs {
             leftovers: &Vec::from_iter(tables.iter().filter_map(leftover)),
             expiring: &certificates.warnings(),
             is_insecure: credentials.insecure,
+            // The followers of a busy leader are always a few slots behind.
+            expected: Expectations { slot: Some(0), ..Expectations::default() },
             ..Evidence::of_view(&view, &processes)
         });
         report(health, output)
@@ -75,15 +79,14 @@ fn marked(finding: &Finding) -> String {
 
 /// Prints each check, and fails if one has a problem.
 fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
-    health.findings.retain(|finding| finding.severity > Severity::Detail);
     health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut lines = Vec::new();
     let mut objects = Vec::new();
     let mut failed = Vec::new();
     for (check, name) in HealthCheck::ALL {
-        let findings = Vec::from_iter(
-            health.findings.iter().filter(|finding| finding.concern.check() == check),
-        );
+        let findings = Vec::from_iter(health.findings.iter().filter(|finding| {
+            finding.concern.check() == check && finding.severity > Severity::Detail
+        }));
         let worst = findings.first().map(|finding| finding.severity);
         failed.extend((worst == Some(Severity::Problem)).then_some(name));
         let result = match worst {
@@ -101,7 +104,12 @@ fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
         }
         objects.push(json!({ "check": name, "result": result, "findings": texts }));
     }
-    output.line(lines.join("\n"), &json!({ "passed": failed.is_empty(), "checks": objects }))?;
+    lines.push(verdict(&health, &lines.concat()));
+    let is_whole = health.missing().is_none();
+    output.line(
+        lines.join("\n"),
+        &json!({ "passed": failed.is_empty(), "whole": is_whole, "checks": objects }),
+    )?;
     match failed.is_empty() {
         true => Ok(()),
         false => Err(FailureKind::NotPassed

@@ -192,6 +192,7 @@ mod tests {
     #[test]
     fn a_process_that_is_old_silent_or_unrecovered_is_named_and_prevents_the_raise() {
         let server = |version| Process {
+            refuses: false,
             role: "server",
             id: 1,
             address: String::new(),

@@ -48,7 +48,7 @@ impl<F: Fn() -> GroupReport> CoordinatorSite<F> {
         let view = self.leader.view().await?;
         let mut members = view.status.coordinators.iter().filter(|report| report.member);
         if !members.any(|member| member.peer == self.id) {
-            return Err("this coordinator is no member of its group".to_owned());
+            return Err("this coordinator is no member of its group, which cannot grow".to_owned());
         } else if (self.group)().applied < view.status.decided {
             return Err("this coordinator has not caught up".to_owned());
         }
@@ -68,7 +68,10 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
             self.caught_up_view().await?;
             self.has_started.set(true);
         }
-        Ok(())
+        match self.leader.prompt_view().await.is_some_and(|view| view.has_hung_journal(self.id)) {
+            true => Err("the journal of this coordinator hangs".to_owned()),
+            false => Ok(()),
+        }
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

@@ -66,6 +66,11 @@ impl Leader {
         cached.insert((Instant::now(), view)).1.clone()
     }
 
+    /// The view for a probe that must succeed in time without a leader too.
+    pub(super) async fn prompt_view(&self) -> Option<Rc<ClusterView>> {
+        timeout(LEADER_TIMEOUT / 2, self.view()).await.ok()?.ok()
+    }
+
     /// The names of the tables; the last known ones if there is no leader.
     pub(super) async fn names(&self, mut wanted: impl Iterator<Item = TableId>) -> TableNames {
         let mut cached = self.names.lock().await;

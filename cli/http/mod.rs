@@ -88,6 +88,7 @@ fn own_process(role: &'static str, id: u64, identity: &Identity) -> Process {
         address: String::new(),
         version: Some(identity.newest()),
         report: Some(ProcessHealth::report(identity)),
+        refuses: false,
     }
 }
 

@@ -33,8 +33,7 @@ impl Site for ServerSite {
         }
         // Its own list has the crash of its predecessor, whose replicas the masters must replace.
         let expected = Expectations { list: own.list, ..Expectations::default() };
-        let failures = Some(&view.failures);
-        evaluate(&Evidence { failures, ..Evidence::of_status(&view.status, expected) }).readiness()
+        evaluate(&Evidence { expected, ..Evidence::of_view(&view, &[]) }).readiness()
     }
 
     async fn self_readiness(&self) -> Result<(), String> {
@@ -44,7 +43,10 @@ impl Site for ServerSite {
             has_started(&*self.leader.view().await?, own.server, own.list)?;
             self.started_as.set(Some(own.server));
         }
-        Ok(())
+        // A disruption budget must count a sick machine as one that is gone.
+        let Some(view) = self.leader.prompt_view().await else { return Ok(()) };
+        let health = evaluate(&Evidence::of_view(&view, &[]));
+        health.sickness_of(own.server).map_or(Ok(()), |finding| Err(finding.text.clone()))
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

@@ -41,7 +41,13 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Servers are down, so writes get fewer copies. Bring them back, or add a server."
+          summary: "Servers are down or sick, so writes get fewer copies. Bring them back, or add a server."
+      - alert: RamkeepNotWhole
+        expr: ramkeep_whole == 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster may not ride out the loss of a machine. Stop none. `ramkeep status` says why."
       - alert: RamkeepCopiesMissing
         expr: ramkeep_segments_under_replicated > 0
         for: 10m

@@ -8,6 +8,7 @@ tests:
       - { series: 'ramkeep_tablets{state="down"}', values: 0x4 2x44 }
       - { series: 'ramkeep_recoveries_stuck', values: 0x4 1x44 }
       - { series: 'ramkeep_degraded', values: 0x4 1x44 }
+      - { series: 'ramkeep_whole', values: 1x4 0x44 }
       - { series: 'ramkeep_power_losses', values: 0x4 1x44 }
       - { series: 'ramkeep_disk_state{server="1",state="failed"}', values: 0x4 1x44 }
       - { series: 'ramkeep_segments_under_replicated{server="1"}', values: 0x4 3x44 }
@@ -36,6 +37,7 @@ tests:
           - { labels: '{alertname="RamkeepKeysNotServed"}', value: 1 }
           - { labels: '{alertname="RamkeepRecoveryStuck"}', value: 1 }
           - { labels: '{alertname="RamkeepPowerLoss"}', value: 1 }
+          - { labels: '{alertname="RamkeepNotWhole"}', value: 1 }
           - { labels: '{alertname="RamkeepDiskFailed"}', value: 1 }
           - { labels: '{alertname="RamkeepShortage"}', value: 1 }
           - { labels: '{alertname="RamkeepDegraded"}', value: 1 }

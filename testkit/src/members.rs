@@ -147,7 +147,7 @@ impl Members {
         let begin = Instant::now();
         loop {
             let status = client.status().await?;
-            let Some(missing) = evaluate(&Evidence::of_status(&status, expected)).missing() else {
+            let Some(missing) = evaluate(&Evidence::of_status(&status, expected)).unhealed() else {
                 return Ok(());
             };
             if begin.elapsed() > READY_TIMEOUT {

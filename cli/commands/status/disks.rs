@@ -3,7 +3,9 @@
 use ramkeep_command_runtime::{Columns, Size};
 use ramkeep_monitor::Process;
 use ramkeep_monitor::disks::disk_state;
-use ramkeep_monitor::health::Concern::{BadDisk, FullDisk, LimitingDisk, ReplicasInMemory};
+use ramkeep_monitor::health::Concern::{
+    BadDisk, FullDisk, LimitingDisk, ReplicasInMemory, SmallDisk,
+};
 use ramkeep_monitor::health::Health;
 use ramkeep_wire::disk::DiskReport;
 
@@ -13,7 +15,8 @@ use super::findings::paragraph;
 pub(super) fn text(processes: &[Process], health: &Health) -> String {
     let all = processes.iter().filter_map(|process| Some((process.id, process.disk()?)));
     let disks = Vec::from_iter(all.filter(|(_, disk)| !disk.is_in_memory));
-    let findings = paragraph(health, &[ReplicasInMemory, FullDisk, BadDisk, LimitingDisk]);
+    let findings =
+        paragraph(health, &[ReplicasInMemory, FullDisk, SmallDisk, BadDisk, LimitingDisk]);
     match disks.is_empty() {
         true => findings,
         false => format!("Disks\n{}\n{findings}", table(&disks)),
@@ -58,6 +61,7 @@ mod tests {
 
     fn shown(disks: &[DiskReport], full: &[ServerId]) -> String {
         let server = |(id, disk): (u64, &DiskReport)| Process {
+            refuses: false,
             role: "server",
             id,
             address: String::new(),

@@ -4,14 +4,18 @@ use ramkeep_command_runtime::one_line;
 use ramkeep_monitor::health::{Concern, Finding, Health};
 
 /// The kinds of findings that are printed first.
-pub(super) const TOP_CONCERNS: [Concern; 11] = [
+pub(super) const TOP_CONCERNS: [Concern; 15] = [
     Concern::Insecure,
     Concern::ExpiringCertificate,
     Concern::Degraded,
     Concern::FailingLink,
     Concern::LastingCut,
+    Concern::TakenOut,
     Concern::Probation,
     Concern::FlappingServer,
+    Concern::HungJournal,
+    Concern::StrayClock,
+    Concern::IdleLearner,
     Concern::LostFiles,
     Concern::DroppedLines,
     Concern::UnfinishedUpgrade,
@@ -28,6 +32,24 @@ pub(super) fn lines(health: &Health, concerns: &[Concern]) -> String {
 pub(super) fn paragraph(health: &Health, concerns: &[Concern]) -> String {
     let text = lines(health, concerns);
     if text.is_empty() { text } else { text + "\n" }
+}
+
+/// Says whether the cluster is whole. It repeats no reason that has been `printed`.
+pub(crate) fn verdict(health: &Health, printed: &str) -> String {
+    let further = health.obstacles().map(|finding| one_line(&finding.text));
+    let further = Vec::from_iter(further.filter(|text| !printed.contains(text.as_str())));
+    match (health.missing(), health.caveats().next()) {
+        (None, None) => "The cluster is whole".to_owned(),
+        (None, Some(_)) => {
+            "The cluster is whole, but too small to ride out the loss of a machine".to_owned()
+        }
+        (Some(_), _) if further.is_empty() => {
+            "The cluster is NOT whole, so stop no machine".to_owned()
+        }
+        (Some(_), _) => {
+            format!("The cluster is NOT whole, so stop no machine: {}", further.join("; "))
+        }
+    }
 }
 
 /// Formats a finding with its prefix. Deliberate choices of the operator get no remedy.

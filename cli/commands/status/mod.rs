@@ -3,7 +3,7 @@
 pub(super) mod certificates;
 mod disks;
 mod domains;
-mod findings;
+pub(super) mod findings;
 mod observation;
 pub(crate) mod recoveries;
 mod server;
@@ -94,6 +94,9 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
 
 async fn once_whole(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let seen = wait::until_whole(&args.connect, args.servers).await?;
+    for caveat in evaluate(&seen.evidence(Expectations::default())).caveats() {
+        output.warn("too_small", &caveat.to_string());
+    }
     if !output.is_json() {
         return Ok(output.line("the cluster is whole", &Value::Null)?);
     }
@@ -113,12 +116,11 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let credentials = &args.connect.credentials;
     let coordinators = CoordinatorClient::of(&args.connect)?;
     let seen = ClusterObservation::make(&coordinators, credentials, StatsSource::Servers).await?;
+    // The followers of a busy leader are always a few slots behind.
+    let expected = Expectations { servers: args.servers, slot: Some(0), ..Expectations::default() };
     if output.is_json() {
         let tables = coordinators.tables().await?;
-        // The followers of a busy leader are always a few slots behind.
-        let expected =
-            Expectations { servers: args.servers, slot: Some(0), ..Expectations::default() };
-        let is_whole = seen.missing(expected).is_none();
+        let is_whole = evaluate(&seen.evidence(expected)).missing().is_none();
         return Ok(output.line("", &cluster_json(args, &seen, &tables, is_whole))?);
     }
     let ClusterObservation { view, processes, certificates, .. } = &seen;
@@ -131,12 +133,13 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         tables: &tables,
         expiring: &certificates.warnings(),
         is_insecure: credentials.insecure,
-        ..Evidence::of_view(view, processes)
+        ..seen.evidence(expected)
     });
     let warnings = findings::lines(&health, &TOP_CONCERNS);
     let listed = if lists_tables { &tables[..] } else { &[] };
     let text = warnings + &text::status(view, processes, &health, listed, args.all);
-    Ok(output.line(text.trim_end(), &Value::Null)?)
+    let verdict = findings::verdict(&health, &text);
+    Ok(output.line(text + &verdict, &Value::Null)?)
 }
 
 fn cluster_json(
@@ -162,6 +165,7 @@ fn cluster_json(
     let adoptions = Adoption::of_view(&seen.view, &seen.processes);
     json["adoptions"] = adoptions.iter().map(Adoption::json).collect();
     failures::add_json(&mut json, status, &seen.view.failures);
+    failures::add_checkups_json(&mut json, &seen.view.checkups.clone().unwrap_or_default());
     with_reports(json, args, &seen.certificates, &seen.processes)
 }
 

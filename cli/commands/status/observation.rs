@@ -2,7 +2,7 @@
 
 use ramkeep_command_runtime::servers::refresh_stats_within;
 use ramkeep_command_runtime::{CoordinatorClient, CredentialArgs, Failure};
-use ramkeep_monitor::health::{Evidence, Expectations, evaluate, newest_list};
+use ramkeep_monitor::health::{Evidence, Expectations, newest_list};
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_wire::ListVersion;
 use ramkeep_wire::order::ServerStatus;
@@ -59,13 +59,12 @@ impl ClusterObservation {
         Ok(Self { view, processes, certificates, answers, list })
     }
 
-    /// Describes why the cluster is not whole. `None` if it is.
-    pub(super) fn missing(&self, expected: Expectations<'_>) -> Option<String> {
-        let evidence = Evidence {
+    /// All of it, as the input of a health evaluation.
+    pub(super) fn evidence<'a>(&'a self, expected: Expectations<'a>) -> Evidence<'a> {
+        Evidence {
             answers: Some(&self.answers),
             expected: Expectations { list: self.list, ..expected },
             ..Evidence::of_view(&self.view, &self.processes)
-        };
-        evaluate(&evidence).missing()
+        }
     }
 }

@@ -18,7 +18,14 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
         text += &format!("Standbys\n{}", table(&failovers));
     }
     for adoption in Adoption::of_view(view, processes) {
-        let wait = adoption.wait().map(|why| format!("; {why}")).unwrap_or_default();
+        // The warning below has the reason of an adoption that is stuck.
+        let is_told =
+            |why: &String| health.about(Concern::StuckAdoption).any(|it| it.text.ends_with(why));
+        let wait = adoption
+            .wait()
+            .filter(|why| !is_told(why))
+            .map(|why| format!("; {why}"))
+            .unwrap_or_default();
         text += &one_line(&format!("Copying: {}{wait}", adoption.text()));
         text.push('\n');
     }

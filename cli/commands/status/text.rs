@@ -40,7 +40,7 @@ pub(super) fn status(
     );
     let settings = crate::settings::cluster::text(&status.settings);
     let _ = writeln!(text, "{settings}\nmin-replicas is {}\n", view.redundancy.min_replicas);
-    let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
+    let _ = writeln!(text, "Coordinators\n{}", coordinators(view));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
     text += &super::standbys::text(view, processes, health);
     text.extend(
@@ -65,7 +65,10 @@ pub(super) fn status(
         let _ = writeln!(text, "Recoveries\n{}", recoveries(status));
     }
     text += &paragraph(health, &[Concern::SilentCoordinator]);
-    text += &paragraph(health, &[Concern::Shortage, Concern::ShortageAfterCrash]);
+    text += &paragraph(
+        health,
+        &[Concern::Shortage, Concern::ShortageAfterCrash, Concern::ShortageByDesign],
+    );
     if !status.damaged.is_empty() {
         let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
     }
@@ -85,10 +88,12 @@ fn copies(view: &ClusterView) -> String {
     }
 }
 
-fn coordinators(status: &ClusterStatus) -> Columns<5> {
+fn coordinators(view: &ClusterView) -> Columns<5> {
+    let status = &view.status;
     let mut columns = Columns::new([">id", "address", "", ">decided", ">heard"]);
     for coordinator in &status.coordinators {
         let role = match coordinator.member {
+            true if view.has_hung_journal(coordinator.peer) => "hangs",
             true if coordinator.peer == status.leader => "leads",
             _ if is_silent(status, coordinator) => "silent",
             true => "follows",

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Heartbeats alone never end the wait, because the leader keeps those of a stopped process for a
-//!    while. Each process must answer, and the leader must hear each coordinator during the wait.
+//!    while. During the wait, each process must answer, sync its disk and reach its peers.
 //! 2. The other processes are asked only when the leader misses nothing, so that the wait takes no
 //!    time from a recovery.
 
@@ -13,8 +13,10 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ramkeep_command_runtime::FailureKind::{NoCluster, NoQuorum, Timeout, Unavailable};
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure};
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
+use ramkeep_wire::coordinator::Request;
 
 use super::observation::{ClusterObservation, StatsSource};
+use crate::survey::view;
 
 /// Interval between polls of the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,20 +61,25 @@ struct WholeWait<'a> {
 impl WholeWait<'_> {
     /// Asks the leader, and after a pause all processes. Fails with what is missing.
     async fn attempt(&mut self) -> Result<ClusterObservation, Failure> {
-        let status = self.leader().status().await?;
+        let known = view(self.leader()).await?;
         // The followers get the pause to learn the leader's last slot.
         let mut expected =
             Expectations { servers: self.servers, slot: Some(0), ..Expectations::default() };
-        if let Some(missing) = evaluate(&Evidence::of_status(&status, expected)).missing() {
+        if let Some(missing) =
+            evaluate(&Evidence { expected, ..Evidence::of_view(&known, &[]) }).missing()
+        {
             return Err(Timeout.with_message(missing));
         }
+        if known.version >= Request::Recheck.since() {
+            self.leader().ask(&Request::Recheck).await?;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
-        expected.slot = Some(status.decided);
+        expected.slot = Some(known.status.decided);
         expected.waited = Some(self.began.elapsed());
         let credentials = &self.connect.credentials;
         let seen =
             ClusterObservation::make(self.leader(), credentials, StatsSource::Servers).await?;
-        match seen.missing(expected) {
+        match evaluate(&seen.evidence(expected)).missing() {
             Some(missing) => Err(Timeout.with_message(missing)),
             None => Ok(seen),
         }

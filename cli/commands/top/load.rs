@@ -138,10 +138,15 @@ impl Sampler {
         let reports =
             processes.iter().filter_map(|process| Some((process.id, process.traffic()?.clone())));
         let (then, earlier) = std::mem::replace(&mut self.last, (now, reports.collect()));
+        let verdict = verdict(&view, &processes);
         let servers = view.shown_servers().map(|report| {
             let id = report.entry.server.0;
-            let (state, level) =
-                server_state(&view, report, processes.iter().find(|process| process.id == id));
+            let (state, level) = server_state(
+                &view,
+                &verdict.health,
+                report,
+                processes.iter().find(|process| process.id == id),
+            );
             let traffic = self.last.1.get(&id);
             let both = earlier.get(&id).zip(traffic);
             ServerLoad {
@@ -153,6 +158,6 @@ impl Sampler {
                 rates: both.map(|(old, new)| Rates::between(old, new, now - then)),
             }
         });
-        Ok(ClusterLoad { servers: servers.collect(), verdict: verdict(&view, &processes) })
+        Ok(ClusterLoad { servers: servers.collect(), verdict })
     }
 }

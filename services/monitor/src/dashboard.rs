@@ -4,14 +4,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ramkeep_wire::coordinator::{CoordinatorReport, ServerEntry, ServerReport, ServerState};
+use ramkeep_wire::coordinator::{CoordinatorReport, ServerReport};
 use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
 use ramkeep_wire::{ServerId, TableId};
 use serde_json::{Value, json};
 
 use crate::adoptions::Adoption;
-use crate::health::follows;
+use crate::failures::without_successor;
+use crate::health::{Health, follows};
 use crate::standbys::Failover;
 use crate::traffic::OperationCounts;
 use crate::verdict::{server_state, verdict};
@@ -43,7 +44,7 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
     let failovers = Failover::of_view(view, processes);
     let servers = listed_servers(view).into_values().map(|report| {
         let at = processes.binary_search_by_key(&report.entry.server.0, |process| process.id);
-        let mut json = server(view, report, at.ok().map(|at| &processes[at]));
+        let mut json = server(view, &verdict.health, report, at.ok().map(|at| &processes[at]));
         let own = failovers.iter().find(|failover| failover.master == report.entry.server);
         json["failover"] = own.map(failover).into();
         json
@@ -80,14 +81,7 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
 
 /// The servers on the page. A dead one stays until another takes its address or its directory.
 fn listed_servers(view: &ClusterView) -> BTreeMap<ServerId, &ServerReport> {
-    let all = &view.status.servers;
-    let has_successor = |dead: &ServerEntry| {
-        let mut later =
-            all.iter().map(|report| &report.entry).filter(|entry| entry.server > dead.server);
-        later.any(|entry| entry.replaces == Some(dead.server) || entry.addresses == dead.addresses)
-    };
-    let crashed = all.iter().rev().filter(|server| server.entry.state == ServerState::Crashed);
-    let dead = crashed.filter(|server| !has_successor(&server.entry)).take(DEAD_SHOWN);
+    let dead = without_successor(&view.status).take(DEAD_SHOWN);
     view.shown_servers().chain(dead).map(|server| (server.entry.server, server)).collect()
 }
 
@@ -100,6 +94,7 @@ fn domain(view: &ClusterView, id: ServerId) -> Option<String> {
 
 fn coordinator(view: &ClusterView, report: &CoordinatorReport) -> Value {
     let state = match follows(&view.status, report) {
+        _ if view.has_hung_journal(report.peer) => "journal hangs",
         _ if report.peer == view.status.leader => "leads",
         _ if !report.member => "asks to join",
         true => "follows",
@@ -128,11 +123,16 @@ fn move_json(report: &MoveReport) -> Value {
     json!({ "id": id, "from": from, "to": to, "bytes": report.bytes, "closed": report.is_closed, "why": report.why })
 }
 
-fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) -> Value {
+fn server(
+    view: &ClusterView,
+    health: &Health,
+    report: &ServerReport,
+    process: Option<&Process>,
+) -> Value {
     let id = report.entry.server;
     let heartbeat = report.heartbeat.as_ref();
     let replicas = heartbeat.and_then(|heartbeat| heartbeat.backup).map(|backup| backup.used);
-    let (state, level) = server_state(view, report, process);
+    let (state, level) = server_state(view, health, report, process);
     let memory = heartbeat.and_then(|heartbeat| heartbeat.master).map(|stats| {
         json!({ "live": stats.live, "capacity": stats.live + stats.room, "objects": stats.objects })
     });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ClusterStatus, Domain, Roles};
+use ramkeep_wire::coordinator::{ClusterStatus, Domain, Roles, ServerState};
 use ramkeep_wire::copies::CopyCount;
 use serde_json::{Value, json};
 
@@ -36,6 +36,10 @@ impl Domains {
         for (id, _, domain) in known() {
             servers.entry(domain.clone()).or_default().push(id);
         }
+        // A server that is joining may be on probation, and then takes no copies.
+        let states = status.servers.iter().map(|server| (server.entry.server, server.entry.state));
+        let up = BTreeSet::from_iter(states.filter(|it| it.1 == ServerState::Up).map(|it| it.0));
+        let known = || known().filter(|(id, ..)| up.contains(id));
         // A domain whose backups all drain is about to lose its copies.
         let by_domain = known().map(|(id, roles, domain)| {
             let backup = roles.backup && !draining.contains(&id);

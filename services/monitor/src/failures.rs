@@ -1,7 +1,10 @@
-//! The failing links and servers as JSON.
+//! The failing links and servers: their names, and their JSON.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ClusterStatus, FailureReport};
+use ramkeep_wire::checkup::CheckupReport;
+use ramkeep_wire::coordinator::{
+    ClusterStatus, FailureReport, ServerEntry, ServerReport, ServerState,
+};
 use serde_json::{Value, json};
 
 /// Adds their fields to the JSON of a cluster's status.
@@ -27,6 +30,36 @@ pub fn add_json(json: &mut Value, status: &ClusterStatus, failures: &FailureRepo
     json["cut_obstacle"] = failures.obstacle.clone().into();
     json["probation"] = failures.probation.iter().map(|server| server.0).collect();
     json["backed_off"] = backed_off.collect();
+}
+
+/// Adds the results of the leader's checkups to the JSON of a cluster's status.
+pub fn add_checkups_json(json: &mut Value, report: &CheckupReport) {
+    let excluded = report.excluded.iter().map(|(id, why)| json!({ "server": id.0, "reason": why }));
+    let clocks = report.clocks.iter().map(|(id, us)| json!({ "server": id.0, "ahead_us": us }));
+    let journals =
+        report.journals.iter().map(|(id, us)| json!({ "coordinator": id.0, "for_us": us }));
+    json["excluded"] = excluded.collect();
+    json["wrong_clocks"] = clocks.collect();
+    json["hung_journals"] = journals.collect();
+}
+
+/// A server with its address, as in "server 2 (10.0.0.2:7110)".
+pub(crate) fn named(status: &ClusterStatus, server: ServerId) -> String {
+    match address(status, server) {
+        Some(address) => format!("server {server} ({address})"),
+        None => format!("server {server}"),
+    }
+}
+
+/// The crashed servers whose directories and addresses no later server has taken, the newest first.
+pub(crate) fn without_successor(status: &ClusterStatus) -> impl Iterator<Item = &ServerReport> {
+    let has_successor = |dead: &ServerEntry| {
+        let all = status.servers.iter().map(|report| &report.entry);
+        let mut later = all.filter(|entry| entry.server > dead.server);
+        later.any(|entry| entry.replaces == Some(dead.server) || entry.addresses == dead.addresses)
+    };
+    let all = status.servers.iter().rev();
+    all.filter(move |it| it.entry.state == ServerState::Crashed && !has_successor(&it.entry))
 }
 
 /// The first address of a listed server.

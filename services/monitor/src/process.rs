@@ -19,6 +19,8 @@ pub struct Process {
     pub version: Option<ProtocolVersion>,
     /// The report. `None` if the process did not answer in time, or its version has no reports.
     pub report: Option<ProcessReport>,
+    /// Whether it runs, but does not accept the asker's credentials.
+    pub refuses: bool,
 }
 
 impl Process {

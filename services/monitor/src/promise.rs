@@ -7,6 +7,7 @@
 use std::fmt;
 
 use ramkeep_wire::ServerId;
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, TabletState};
 use ramkeep_wire::copies::CopyCount;
 
@@ -34,6 +35,8 @@ pub enum Shortfall {
     Replicas(ServerId),
     /// Copies of a segment of this master share a failure domain.
     SharedDomain(ServerId),
+    /// The copies on this backup do not reach its disk.
+    Disk(ServerId),
 }
 
 impl fmt::Display for Shortfall {
@@ -49,6 +52,7 @@ impl fmt::Display for Shortfall {
             Self::Replicas(id) => {
                 write!(f, "segments of server {id} lack a copy: if that stays, add servers")
             }
+            Self::Disk(id) => write!(f, "the copies on server {id} do not reach its disk"),
             Self::SharedDomain(id) => write!(
                 f,
                 "copies of server {id} share a failure domain: if that stays, give the smallest \
@@ -104,6 +108,18 @@ impl Promise {
             promise.limit(Losses::default(), why);
         }
         promise
+    }
+
+    /// Leaves out the copies on the backups whose disks are slow or have failed.
+    pub fn discount_disks(&mut self, status: &ClusterStatus, checkups: &CheckupReport) {
+        let reports = status.servers.iter().filter_map(|server| server.heartbeat.as_ref());
+        let holders = reports.filter(|report| report.backup.is_some_and(|stats| stats.used > 0));
+        for bad in holders.filter(|it| checkups.disks.iter().any(|(id, _)| *id == it.server)) {
+            let Losses { servers, domains } = self.survived;
+            let left =
+                Losses { servers: servers.saturating_sub(1), domains: domains.saturating_sub(1) };
+            self.limit(left, Shortfall::Disk(bad.server));
+        }
     }
 
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {

@@ -4,7 +4,7 @@ use ramkeep_wire::coordinator::{ServerReport, ServerState};
 use ramkeep_wire::disk::DiskReport;
 
 use crate::adoptions::may_be_adopted;
-use crate::health::{Concern, Evidence, Finding, Severity, evaluate};
+use crate::health::{Concern, Evidence, Finding, Health, Severity, evaluate};
 use crate::{ClusterView, Process};
 
 /// The health level of a cluster or a server.
@@ -38,6 +38,8 @@ pub struct Verdict {
     pub title: String,
     /// The reasons, as whole sentences.
     pub reasons: Vec<String>,
+    /// The evaluation that it summarises.
+    pub health: Health,
 }
 
 /// Summarises the cluster's health. `processes` are the live servers.
@@ -46,12 +48,15 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     health.findings.sort_by_key(|finding| finding.concern);
     let mut reasons = Vec::from_iter(health.findings.iter().filter_map(risk));
     reasons.dedup();
+    if let (Err(why), true) = (health.readiness(), reasons.is_empty()) {
+        reasons.push(format!("The cluster is not whole: {why}."));
+    }
     let (level, title) = if health.has(Concern::StuckRecovery) {
         (Level::Down, "No: a recovery needs you".to_owned())
     } else if health.has(Concern::Recovery) {
         (Level::Down, "A crashed server is being recovered".to_owned())
     } else if health.has(Concern::LastingCut) {
-        (Level::Down, "Servers are cut off".to_owned())
+        (Level::Down, "A sick server cannot be taken out".to_owned())
     } else if health.has(Concern::NoServer) {
         (Level::Down, "No server is up".to_owned())
     } else if health.has(Concern::SingleCopy) {
@@ -65,7 +70,7 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     if level == Level::Good {
         reasons.extend(limits(view, processes));
     }
-    Verdict { level, title, reasons }
+    Verdict { level, title, reasons, health }
 }
 
 /// The sentence for a finding that endangers the data. Every problem of `doctor` has one.
@@ -77,6 +82,7 @@ fn risk(finding: &Finding) -> Option<String> {
 /// A server's state in one word. `process` is its own answer.
 pub fn server_state(
     view: &ClusterView,
+    health: &Health,
     report: &ServerReport,
     process: Option<&Process>,
 ) -> (&'static str, Level) {
@@ -96,6 +102,7 @@ pub fn server_state(
             ("silent", Level::Risk)
         }
         ServerState::Up if drains => ("draining", Level::Risk),
+        ServerState::Up if health.sickness_of(id).is_some() => ("sick", Level::Risk),
         ServerState::Up if backup.is_some_and(|backup| backup.lacks_room) => ("up", Level::Risk),
         ServerState::Up => ("up", Level::Good),
     }

@@ -1,11 +1,12 @@
 //! The leader's view of its cluster.
 
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
     ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState,
 };
 use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{Ballot, ProtocolVersion};
+use ramkeep_wire::{Ballot, PeerId, ProtocolVersion};
 
 use crate::adoptions::may_be_adopted;
 use crate::domains::Domains;
@@ -29,12 +30,19 @@ pub struct ClusterView {
     pub failures: FailureReport,
     /// How many backups the writes reach.
     pub redundancy: Redundancy,
+    /// The disks, journals and clocks that fail. `None` in a cluster below version 16.
+    pub checkups: Option<CheckupReport>,
 }
 
 impl ClusterView {
     /// Whether so few servers run that writes get fewer than k backups.
     pub fn is_degraded(&self) -> bool {
         self.redundancy.of_new_writes < self.status.settings.replicas
+    }
+
+    /// Whether a coordinator answers, but stores no decisions.
+    pub fn has_hung_journal(&self, peer: PeerId) -> bool {
+        self.checkups.iter().flat_map(|report| &report.journals).any(|(id, _)| *id == peer)
     }
 
     /// The live servers, and those whose recovery or adoption is not over.

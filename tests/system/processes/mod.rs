@@ -42,6 +42,7 @@ mod surroundings;
 mod tables;
 mod tools;
 mod transactions;
+mod turnover;
 mod typed;
 mod versions;
 mod waiting;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ramkeep_cluster::blocking::Supervised;
 
 use crate::harness::{Cluster, CommandOutput, await_that, run};
+use crate::support::add_server;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ramkeep");
 const SMALL: [&str; 6] = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
@@ -129,6 +130,21 @@ fn a_large_server_runs_on_a_small_tmpfs_and_names_a_full_one() {
         let value = "v".repeat(100_000);
         cluster.json(&["put", "t", "k", &value, "--transport", "shm"]);
         assert_eq!(cluster.run(&["get", "t", "k", "--transport", "shm"]).stdout(), value);
+    });
+}
+
+#[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
+fn less_memory_ends_the_problem_of_a_small_disk() {
+    isolated(|| {
+        shell("mount -t tmpfs none /mnt; mount -t tmpfs -o size=400m none /dev/shm");
+        let cluster = Cluster::start(&[&SMALL[..], &["--data", "/mnt/cluster"]].concat());
+        for (memory, is_named) in [("--memory 512MiB", true), ("--memory 32MiB", false)] {
+            let _server = add_server(&cluster, "/dev/shm/a".as_ref(), memory);
+            cluster.up.until_whole(2).unwrap();
+            let told = cluster.run(&["doctor"]).stdout();
+            assert_eq!(told.contains("full or too small"), is_named, "{told}");
+        }
     });
 }
 

@@ -1,7 +1,7 @@
 //! Checks the masters' memory for shortages, imbalance and waste.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ClusterStatus, MasterStats};
+use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ShortageKind};
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::moves::{Balancing, MovesReport};
 
@@ -21,13 +21,37 @@ pub(crate) fn is_nearly_full(server: ServerId, stats: MasterStats, processes: &[
     stats.room.saturating_sub(sorted) < stats.live.saturating_add(stats.room) / NEARLY_FULL_DIVISOR
 }
 
-pub(super) fn masters(status: &ClusterStatus, processes: &[Process], found: &mut Vec<Finding>) {
+/// Whether the cluster has too few servers to lose one, however much room they have.
+fn is_small(status: &ClusterStatus) -> bool {
+    let masters = up_servers(status).filter(|server| server.entry.roles.master).count();
+    let lacks_backups = status.shortages.iter().any(|short| short.kind == ShortageKind::Backups);
+    masters < 2 || lacks_backups
+}
+
+/// A crashed server without which a small cluster is not as it was built.
+fn absent_server(evidence: &Evidence<'_>) -> Option<Finding> {
+    // A caller that names the number of servers knows better.
+    let id = evidence.checkups?.absent.filter(|_| evidence.expected.servers.is_none())?;
+    let text = format!("server {id} is down, and the others cannot lose a further one");
+    let remedy = format!("start it, or run `ramkeep drain {id}` if it is gone for good");
+    Some(Finding::new(Concern::ShortageAfterCrash, Warning, text).remedy(&remedy))
+}
+
+pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    let processes = evidence.processes;
+    let after_crash = match is_small(status) {
+        true => Concern::ShortageByDesign,
+        false => Concern::ShortageAfterCrash,
+    };
     for shortage in &status.shortages {
         let finding = match shortage.is_now {
             true => Finding::new(Concern::Shortage, Problem, &shortage.text),
-            false => Finding::new(Concern::ShortageAfterCrash, Warning, &shortage.text),
+            false => Finding::new(after_crash, Warning, &shortage.text),
         };
         found.push(finding.risk(format!("Short: {}.", shortage.text)));
+    }
+    if is_small(status) && !status.shortages.is_empty() {
+        found.extend(absent_server(evidence));
     }
     for server in up_servers(status) {
         let Some(stats) = server.heartbeat.as_ref().and_then(|report| report.master) else {

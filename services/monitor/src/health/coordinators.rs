@@ -42,7 +42,10 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         let id = follower.peer.0;
         let is_stale = evidence.expected.waited.is_some_and(|waited| silence(follower) > waited);
         if !follows(status, follower) {
-            let mut absent = evidence.processes.iter().filter(|process| process.version.is_none());
+            let mut absent = evidence
+                .processes
+                .iter()
+                .filter(|process| process.version.is_none() && !process.refuses);
             let is_absent =
                 absent.any(|process| process.role == "coordinator" && process.id == u64::from(id));
             let severity = if is_absent { Detail } else { Problem };
@@ -58,11 +61,23 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         }
         if is_silent(status, follower) {
             let text = format!("coordinator {id} at {} is silent", follower.address);
-            let remedy = "start or replace it before you stop another";
+            let remedy =
+                "start it, check its disk and its link, or replace it, before you stop another";
             found.push(Finding::new(Concern::SilentCoordinator, Detail, text).remedy(remedy));
         }
     }
-    if status.coordinators.iter().filter(|coordinator| coordinator.member).count() == 1 {
+    let members = status.coordinators.iter().filter(|coordinator| coordinator.member).count();
+    for learner in status.coordinators.iter().filter(|it| !it.member && !is_silent(status, it)) {
+        let id = learner.peer;
+        let text = format!(
+            "coordinator {id} has no vote, because the group cannot grow beyond its size of {members}"
+        );
+        let remedy = format!(
+            "stop it, or put it in a member's place with `ramkeep coordinator replace MEMBER --by {id}`"
+        );
+        found.push(Finding::new(Concern::IdleLearner, Warning, text).remedy(&remedy));
+    }
+    if members == 1 {
         let text = "there is one coordinator, and nothing is recovered while it is down";
         let remedy = "a cluster that matters needs three";
         found.push(Finding::new(Concern::SingleCoordinator, Warning, text).remedy(remedy));

@@ -6,9 +6,11 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, Tablet
 use super::evidence::Evidence;
 use super::finding::Severity::{Detail, Problem, Warning};
 use super::finding::{Concern, Finding};
+use crate::Process;
 use crate::adoptions::Adoption;
 use crate::domains::Domains;
 use crate::figures::{masters, total, up_servers};
+use crate::promise::Shortfall;
 
 /// The newest server list that any server has reported.
 pub fn newest_list(status: &ClusterStatus) -> ListVersion {
@@ -62,10 +64,10 @@ fn degraded(status: &ClusterStatus, evidence: &Evidence<'_>) -> Option<Finding> 
     let replicas = status.settings.replicas;
     let backups = Some(evidence.redundancy?.of_new_writes).filter(|backups| *backups < replicas)?;
     let effect = format!("writes get at most {} copies instead of {}", backups + 1, replicas + 1);
-    let text = format!("the cluster is degraded: servers are down, so {effect}");
+    let text = format!("the cluster is degraded: servers are down or sick, so {effect}");
     let finding =
         Finding::new(Concern::Degraded, Warning, text).remedy("bring them back, or add a server");
-    Some(finding.risk(format!("Servers are down, so {effect}.")))
+    Some(finding.risk(format!("Servers are down or sick, so {effect}.")))
 }
 
 fn recoveries(status: &ClusterStatus, found: &mut Vec<Finding>) {
@@ -105,14 +107,21 @@ fn servers(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Find
         let id = server.entry.server;
         let list = server.heartbeat.as_ref().map(|report| report.list);
         let is_recovering = status.recoveries.iter().any(|recovery| recovery.master == id);
-        let is_unresponsive =
-            evidence.answers.is_some_and(|all| all.iter().all(|answer| answer.server != id));
+        let refuses =
+            |process: &Process| process.refuses && process.role == "server" && process.id == id.0;
+        let is_unresponsive = !evidence.processes.iter().any(refuses)
+            && evidence.answers.is_some_and(|all| all.iter().all(|answer| answer.server != id));
         let (concern, what) = match server.entry.state {
             ServerState::Crashed if server.entry.recovered || is_recovering => continue,
             ServerState::Crashed if adoptions.iter().any(|adoption| adoption.master == id) => {
                 continue;
             }
             ServerState::Crashed => (UnsettledServer, "is not recovered yet"),
+            ServerState::Joining
+                if evidence.failures.is_some_and(|all| all.probation.contains(&id)) =>
+            {
+                continue;
+            }
             ServerState::Joining => (UnconfirmedServer, "is joining"),
             ServerState::Up if expected.stopped.contains(&id) => {
                 (UnsettledServer, "is not declared crashed yet")
@@ -146,6 +155,7 @@ fn segments(status: &ClusterStatus, found: &mut Vec<Finding>) {
             found.push(
                 Finding::new(Concern::CorruptMemory, Problem, text)
                     .remedy("check that machine's RAM")
+                    .of_server(id)
                     .risk(format!("Segments with corrupt memory: {}.", sum.rotten)),
             );
         }
@@ -167,7 +177,9 @@ fn domains(domains: &Domains, replicas: usize, found: &mut Vec<Finding>) {
             "spread the servers over {} machines, or name what fails together with --domain",
             replicas + 1
         );
-        found.push(Finding::new(Concern::FewDomains, Warning, text).remedy(&remedy));
+        let concern =
+            if promise.possible.domains == 0 { Concern::SingleDomain } else { Concern::FewDomains };
+        found.push(Finding::new(concern, Warning, text).remedy(&remedy));
     }
     if let Some(why) = promise.shortfall {
         let text = format!(
@@ -175,6 +187,8 @@ fn domains(domains: &Domains, replicas: usize, found: &mut Vec<Finding>) {
             promise.survived.servers, promise.survived.domains
         );
         let risk = format!("{}, because {why}.", domains.sentence());
-        found.push(Finding::new(Concern::MisplacedCopies, Warning, text).risk(risk));
+        let is_in_one = matches!(why, Shortfall::SharedDomain(_)) && promise.survived.domains == 0;
+        let concern = if is_in_one { Concern::CopiesInOneDomain } else { Concern::MisplacedCopies };
+        found.push(Finding::new(concern, Warning, text).risk(risk));
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use humantime::format_duration;
+use ramkeep_wire::ServerId;
 use ramkeep_wire::disk::{DiskLimit, DiskReport, DiskState};
 
 use super::evidence::Evidence;
@@ -18,8 +19,17 @@ pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     let all = evidence.processes.iter().filter_map(|process| Some((process.id, process.disk()?)));
     let (in_tmpfs, on_disk): (Vec<_>, Vec<_>) = all.partition(|(_, disk)| disk.is_in_memory);
     found.extend(in_memory(&in_tmpfs));
-    for (id, disk) in on_disk {
+    for &(id, disk) in &on_disk {
         found.extend(bad(id, disk).or_else(|| limiting(id, disk)));
+    }
+    // A server's own answer is newer than the leader's checkup, and names the error.
+    let checked = evidence.checkups.iter().flat_map(|report| &report.disks);
+    for (id, vitals) in checked.filter(|(id, _)| on_disk.iter().all(|(own, _)| *own != id.0)) {
+        let lag_us = vitals.lag_us.unwrap_or_default();
+        found.extend(bad(
+            id.0,
+            &DiskReport { state: vitals.state, lag_us, ..DiskReport::default() },
+        ));
     }
     let backups = match evidence.status {
         Some(status) => {
@@ -34,12 +44,14 @@ pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
             .collect(),
     };
     for (id, backup) in backups {
-        if backup.is_some_and(|stats| stats.lacks_room) {
+        if let Some(stats) = backup.filter(|stats| stats.lacks_room) {
             let text = format!(
                 "the file system under the --data of server {id} is full or too small, so it takes \
                  fewer replicas"
             );
-            found.push(Finding::new(Concern::FullDisk, Problem, text).remedy("make room there"));
+            let concern = if stats.is_disk_full() { Concern::FullDisk } else { Concern::SmallDisk };
+            found
+                .push(Finding::new(concern, Problem, text).remedy("make room there").of_server(id));
         }
     }
 }
@@ -58,7 +70,7 @@ fn in_memory(servers: &[(u64, &DiskReport)]) -> Option<Finding> {
 }
 
 fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
-    Some(match disk.state {
+    let finding = match disk.state {
         DiskState::Failed => {
             let text = format!(
                 "the disk of server {id} has FAILED ({}), and masters move their replicas away",
@@ -79,7 +91,8 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
                 .risk(format!("Server {id} has a slow disk."))
         }
         DiskState::Good | DiskState::Late | DiskState::AtBudget => return None,
-    })
+    };
+    Some(finding.of_server(ServerId(id)))
 }
 
 fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {

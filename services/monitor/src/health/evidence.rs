@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{ClusterStatus, FailureReport, MappedTable};
 use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
@@ -27,6 +28,8 @@ pub struct Evidence<'a> {
     pub moves: Option<&'a MovesReport>,
     /// The links and servers that fail.
     pub failures: Option<&'a FailureReport>,
+    /// The disks, journals and clocks that fail.
+    pub checkups: Option<&'a CheckupReport>,
     /// The processes that were asked for their reports, also those that did not answer.
     pub processes: &'a [Process],
     /// The servers' own statistics, if they were queried. Heartbeats alone are then not enough.
@@ -55,6 +58,7 @@ impl<'a> Evidence<'a> {
             domains: view.domains.as_ref(),
             moves: view.moves.as_ref(),
             failures: Some(&view.failures),
+            checkups: view.checkups.as_ref(),
             processes,
             ..Self::default()
         }
@@ -79,7 +83,7 @@ pub struct Expectations<'a> {
     /// leader are always a little behind, so a caller that waits names the slot of an earlier status.
     pub slot: Option<u64>,
     /// The time that the caller has waited. The leader must have heard from each coordinator within
-    /// it.
+    /// it, and each disk and link must have worked.
     pub waited: Option<Duration>,
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use ramkeep_wire::ServerId;
+
 /// One problem. It prints as its text, followed by a colon and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -15,15 +17,21 @@ pub struct Finding {
     pub remedy: Option<String>,
     /// If the data is at risk, a short sentence for `top` and the dashboard. Findings may share it.
     pub risk: Option<String>,
+    /// The server on whose machine the fault lies.
+    pub server: Option<ServerId>,
 }
 
 impl Finding {
     pub(super) fn new(concern: Concern, severity: Severity, text: impl Into<String>) -> Self {
-        Self { concern, severity, text: text.into(), remedy: None, risk: None }
+        Self { concern, severity, text: text.into(), remedy: None, risk: None, server: None }
     }
 
     pub(super) fn remedy(self, remedy: &str) -> Self {
         Self { remedy: Some(remedy.to_owned()), ..self }
+    }
+
+    pub(super) fn of_server(self, server: ServerId) -> Self {
+        Self { server: Some(server), ..self }
     }
 
     pub(super) fn risk(self, sentence: String) -> Self {
@@ -62,8 +70,10 @@ pub enum Concern {
     StuckRecovery,
     /// A process cannot reach a server that runs.
     FailingLink,
-    /// Servers are cut off, and the leader cannot take them out.
+    /// Servers are unfit, and the leader cannot take them out.
     LastingCut,
+    /// The leader has taken out a server, which has not come back.
+    TakenOut,
     /// A standby that has taken over cannot go on copying.
     StuckAdoption,
     /// A standby has taken over, and is copying the data.
@@ -76,18 +86,30 @@ pub enum Concern {
     CorruptMemory,
     /// The data survives fewer losses than its servers allow.
     MisplacedCopies,
+    /// All copies of a segment share a failure domain, although there are others.
+    CopiesInOneDomain,
     /// Memory, frames or backups are short.
     Shortage,
     /// Memory, frames or backups would be short after a crash.
     ShortageAfterCrash,
+    /// The same, in a cluster that never had enough servers to lose one.
+    ShortageByDesign,
+    /// A coordinator answers, but stores no decisions.
+    HungJournal,
     /// A member of the group does not follow the leader.
     LaggingCoordinator,
     /// A process that the leader lists does not answer.
     NoAnswer,
     /// A coordinator that is no member does not answer. The cluster does not depend on it.
     AbsentLearner,
+    /// A coordinator that is no member runs.
+    IdleLearner,
     /// A disk is slow or has failed.
     BadDisk,
+    /// A disk or a link has not been tried with success since the caller began to wait.
+    Unproven,
+    /// A server's clock differs from those of the others.
+    StrayClock,
     /// A process has lost its data directory.
     LostFiles,
     /// A member of the group seems to be down.
@@ -102,7 +124,7 @@ pub enum Concern {
     DroppedLines,
     /// A process speaks a newer version than the cluster.
     UnfinishedUpgrade,
-    /// A server stays joining until its links work.
+    /// A server stays joining until its links, its disk and its clock are checked.
     Probation,
     /// Balancing avoids a server that keeps failing.
     FlappingServer,
@@ -132,14 +154,18 @@ pub enum Concern {
     WaitingIndex,
     /// Replicas are in tmpfs.
     ReplicasInMemory,
-    /// A backup's file system has no room.
+    /// A backup's file system has no room for more replicas.
     FullDisk,
+    /// A backup's file system has no room for all its frames.
+    SmallDisk,
     /// Masters wait for a disk.
     LimitingDisk,
     /// A clock differs from the caller's.
     WrongClock,
     /// There are fewer failure domains than copies.
     FewDomains,
+    /// All servers are in one failure domain.
+    SingleDomain,
     /// The masters are uneven, or moves are held up.
     Imbalance,
     /// A certificate expires soon, or has expired.
@@ -157,6 +183,7 @@ impl Concern {
             Self::LaggingCoordinator
             | Self::NoAnswer
             | Self::AbsentLearner
+            | Self::IdleLearner
             | Self::LostFiles
             | Self::SilentCoordinator
             | Self::CatchingUp
@@ -172,6 +199,7 @@ impl Concern {
             | Self::StuckAdoption
             | Self::Adoption
             | Self::NoStandby
+            | Self::TakenOut
             | Self::Degraded
             | Self::LackingCopies
             | Self::CorruptMemory
@@ -184,14 +212,23 @@ impl Concern {
             | Self::SingleCopy => HealthCheck::Copies,
             Self::FewFiles => HealthCheck::Limits,
             Self::Overcommitted => HealthCheck::Memory,
-            Self::Shortage | Self::ShortageAfterCrash | Self::NearlyFull | Self::WaitingIndex => {
-                HealthCheck::Room
-            }
-            Self::BadDisk | Self::ReplicasInMemory | Self::FullDisk | Self::LimitingDisk => {
-                HealthCheck::Disks
-            }
-            Self::WrongClock => HealthCheck::Clocks,
-            Self::MisplacedCopies | Self::FewDomains => HealthCheck::Domains,
+            Self::Shortage
+            | Self::ShortageAfterCrash
+            | Self::ShortageByDesign
+            | Self::NearlyFull
+            | Self::WaitingIndex => HealthCheck::Room,
+            Self::BadDisk
+            | Self::Unproven
+            | Self::HungJournal
+            | Self::SmallDisk
+            | Self::ReplicasInMemory
+            | Self::FullDisk
+            | Self::LimitingDisk => HealthCheck::Disks,
+            Self::WrongClock | Self::StrayClock => HealthCheck::Clocks,
+            Self::MisplacedCopies
+            | Self::CopiesInOneDomain
+            | Self::FewDomains
+            | Self::SingleDomain => HealthCheck::Domains,
             Self::Imbalance => HealthCheck::Balance,
             Self::ExpiringCertificate | Self::Insecure => HealthCheck::Certificates,
             Self::Leftover => HealthCheck::Restores,
@@ -212,6 +249,16 @@ impl Concern {
                 | Self::Adoption
                 | Self::LackingCopies
                 | Self::Shortage
+                | Self::ShortageAfterCrash
+                | Self::TakenOut
+                | Self::Degraded
+                | Self::CorruptMemory
+                | Self::BadDisk
+                | Self::FullDisk
+                | Self::CopiesInOneDomain
+                | Self::HungJournal
+                | Self::StrayClock
+                | Self::LostFiles
         )
     }
 
@@ -222,6 +269,7 @@ impl Concern {
                 self,
                 Self::NoAnswer
                     | Self::CatchingUp
+                    | Self::Unproven
                     | Self::NoServer
                     | Self::ServerCount
                     | Self::UnsettledServer

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_wire::WallTime;
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::report::MachineReport;
 
 use super::finding::{Concern, Finding, Severity};
@@ -80,8 +81,12 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
 }
 
 /// Compares each clock with this machine's. A slow answer is no evidence of a wrong clock.
-pub(super) fn clocks(machines: &[Machine]) -> Vec<Finding> {
-    let findings = machines.iter().filter_map(|machine| {
+/// Clocks that the leader has found wrong have their finding already.
+pub(super) fn clocks(machines: &[Machine], checkups: Option<&CheckupReport>) -> Vec<Finding> {
+    let known = checkups.iter().flat_map(|report| &report.clocks);
+    let known = Vec::from_iter(known.map(|(id, _)| format!("server {id}")));
+    let others = machines.iter().filter(|machine| !known.contains(&machine.process));
+    let findings = others.filter_map(|machine| {
         let (micros, side) = match machine.ahead {
             [least, _] if least > 0 => (least, "ahead of"),
             [_, most] => (most.min(0), "behind"),
@@ -146,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_clock_is_wrong_only_beyond_the_time_of_the_question() {
-        let found = |ahead| clocks(&[server(1, &[], ahead)]).pop().map(|finding| finding.text);
+        let found =
+            |ahead| clocks(&[server(1, &[], ahead)], None).pop().map(|finding| finding.text);
         assert_eq!(found([-900_000, 900_000]), None);
         assert_eq!(found([400_000, 900_000]), None);
         assert!(found([2_000_000, 2_900_000]).is_some_and(|text| text.contains("2.0 s ahead")));

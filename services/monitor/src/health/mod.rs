@@ -3,11 +3,14 @@
 //!
 //! # Invariants
 //! 1. [`evaluate`] depends on nothing but its [`Evidence`].
-//! 2. A cluster is *whole* if it is safe to stop its next process. A whole cluster is also *ready*.
+//! 2. A cluster is *whole* if any one machine may stop, without a loss and without more than the stated
+//!    outage (SAFETY 132). Probes, the dashboard and the alerts ask whether it is *ready*. That is the
+//!    same, except that it overlooks steps of normal work, such as a table being made.
 //! 3. A master counts a replica as lost only when its server list shows the crash. So a report with
 //!    an old list never makes a cluster whole.
 
 mod capacity;
+mod checkups;
 mod coordinators;
 mod copies;
 mod disks;
@@ -22,6 +25,10 @@ mod starting;
 mod tests;
 mod thresholds;
 
+use std::collections::BTreeSet;
+
+use ramkeep_wire::ServerId;
+
 pub(crate) use self::capacity::is_nearly_full;
 pub use self::coordinators::{follows, has_caught_up, is_silent};
 pub use self::copies::{lacking_segments, newest_list};
@@ -35,25 +42,31 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
     let mut found = Vec::new();
     processes::access(evidence, &mut found);
     processes::answers(evidence, &mut found);
+    // Causes come before their effects, because `/readyz` gives only the first reason.
+    disks::check(evidence, &mut found);
     if let Some(status) = evidence.status {
-        // A cut comes before its effects, because `/readyz` gives only the first reason.
         if let Some(failures) = evidence.failures {
-            network::check(status, failures, &mut found);
+            network::check(status, failures, evidence.checkups, &mut found);
+        }
+        if let Some(report) = evidence.checkups {
+            checkups::check(status, report, evidence, &mut found);
         }
         coordinators::check(status, evidence, &mut found);
         copies::check(status, evidence, &mut found);
         standbys::check(status, evidence, &mut found);
-        capacity::masters(status, evidence.processes, &mut found);
+        capacity::masters(status, evidence, &mut found);
     }
     processes::reports(evidence.processes, &mut found);
     found.extend(processes::upgrade(evidence));
     capacity::indexes(evidence, &mut found);
     found.extend(evidence.moves.and_then(capacity::balance));
     found.extend(evidence.leftovers.iter().map(capacity::leftover));
-    disks::check(evidence, &mut found);
     found.extend(machines::limits(evidence.machines));
     found.extend(machines::memory(evidence.machines));
-    found.extend(machines::clocks(evidence.machines));
+    found.extend(machines::clocks(evidence.machines, evidence.checkups));
+    // Several processes may report the same, such as the end of their authority's certificate.
+    let mut texts = BTreeSet::new();
+    found.retain(|finding| texts.insert(finding.text.clone()));
     Health { findings: found }
 }
 
@@ -75,11 +88,36 @@ impl Health {
         self.about(concern).next().is_some()
     }
 
+    /// A fault of a server's own machine that keeps the cluster from being whole.
+    pub fn sickness_of(&self, server: ServerId) -> Option<&Finding> {
+        self.obstacles().find(|finding| finding.server == Some(server))
+    }
+
+    /// The findings that keep the cluster from being whole.
+    pub fn obstacles(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.concern.prevents_whole())
+    }
+
+    /// The findings by which this cluster was never built to ride out the loss of a machine. It is whole
+    /// without that, or nobody could restart or upgrade it.
+    pub fn caveats(&self) -> impl Iterator<Item = &Finding> {
+        use Concern::{ShortageByDesign, SingleCoordinator, SingleCopy, SingleDomain};
+        [SingleCopy, SingleDomain, SingleCoordinator, ShortageByDesign]
+            .into_iter()
+            .flat_map(|it| self.about(it))
+    }
+
     /// Describes in one line why the cluster is not whole. `None` if it is whole.
     pub fn missing(&self) -> Option<String> {
-        let missing = self.findings.iter().filter(|finding| finding.concern.prevents_whole());
-        let texts = Vec::from_iter(missing.map(Finding::to_string));
+        let texts = Vec::from_iter(self.obstacles().map(Finding::to_string));
         (!texts.is_empty()).then(|| texts.join("; "))
+    }
+
+    /// As [`Self::missing`], for a test or a drill that waits for the end of its last fault. The cluster
+    /// need not have room for another.
+    pub fn unhealed(mut self) -> Option<String> {
+        self.findings.retain(|finding| finding.concern != Concern::ShortageAfterCrash);
+        self.missing()
     }
 
     /// The result for `/readyz`. An error has the first reason why the cluster is not ready.

@@ -1,17 +1,19 @@
 //! Checks the links between the processes, and the servers that keep failing.
 
-use ramkeep_wire::ServerId;
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{ClusterStatus, FailureReport};
 
 use super::finding::Severity::{Problem, Warning};
 use super::finding::{Concern, Finding};
-use crate::failures::address;
+use crate::failures::named;
 
-pub(super) fn check(status: &ClusterStatus, failures: &FailureReport, found: &mut Vec<Finding>) {
-    let named = |server: ServerId| match address(status, server) {
-        Some(address) => format!("server {server} ({address})"),
-        None => format!("server {server}"),
-    };
+pub(super) fn check(
+    status: &ClusterStatus,
+    failures: &FailureReport,
+    checkups: Option<&CheckupReport>,
+    found: &mut Vec<Finding>,
+) {
+    let named = |server| named(status, server);
     for link in &failures.links {
         let from = link.from.map_or("the leader".to_owned(), named);
         let text = format!("{from} cannot reach {}", named(link.to));
@@ -20,11 +22,15 @@ pub(super) fn check(status: &ClusterStatus, failures: &FailureReport, found: &mu
         found.push(Finding::new(Concern::FailingLink, Problem, text).remedy(remedy).risk(risk));
     }
     if let Some(why) = &failures.obstacle {
-        let text = format!("the leader takes out no server to end the cut, because {why}");
+        let text = format!("the leader takes out no unfit server, because {why}");
         found.push(Finding::new(Concern::LastingCut, Problem, text));
     }
     for server in &failures.probation {
-        let text = format!("{} gets no data until its links work", named(*server));
+        let mut reasons = checkups.iter().flat_map(|report| &report.excluded);
+        let text = match reasons.find(|(id, _)| id == server) {
+            Some((_, why)) => format!("{} gets no data, because {why}", named(*server)),
+            None => format!("{} gets no data until its links work", named(*server)),
+        };
         found.push(Finding::new(Concern::Probation, Warning, text));
     }
     for entry in &failures.backed_off {

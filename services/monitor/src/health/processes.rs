@@ -16,6 +16,12 @@ pub(super) fn answers(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
                 .any(|report| !report.member && u64::from(report.peer.0) == process.id);
         let concern = if is_learner { Concern::AbsentLearner } else { Concern::NoAnswer };
         found.push(match process.version {
+            None if process.refuses => {
+                let text =
+                    format!("{process} runs, but refuses this user, so only the leader checks it");
+                let remedy = "set RAMKEEP_CERTIFICATE to an operator's certificate";
+                Finding::new(Concern::NoReport, Warning, text).remedy(remedy)
+            }
             None => Finding::new(concern, Problem, format!("{process} does not answer"))
                 .remedy("start it, or check the network to it")
                 .risk(sentence(process, "does not answer")),

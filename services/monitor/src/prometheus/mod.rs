@@ -130,7 +130,9 @@ impl Metrics {
         self.servers(status);
         self.server_stats(status);
         self.tablets(status);
-        self.recoveries(status, &evaluate(&Evidence::of_view(view, &[])));
+        let health = evaluate(&Evidence::of_view(view, &[]));
+        self.recoveries(status, &health);
+        self.single("whole", "1 while the cluster is whole", health.readiness().is_ok().into());
         self.shortages(status);
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));

@@ -180,7 +180,7 @@ impl Metrics {
         self.seconds("link_failing", "Time for which a link has failed").set(each);
         let help = "Failing links that the leader names";
         self.single("links_failing", help, failures.links.len() as u64);
-        let help = "Servers that get no data until their links work";
+        let help = "Servers that get no data until they are fit";
         self.single("servers_on_probation", help, failures.probation.len() as u64);
         let help = "Servers that balancing avoids, because they keep failing";
         self.single("servers_backed_off", help, failures.backed_off.len() as u64);

@@ -105,7 +105,7 @@ pub(crate) async fn until_settled(
         slot: Some(cluster.all_caught_up().await?.decided),
         waited: None,
     };
-    let missing = |status| evaluate(&Evidence::of_status(&status, expected)).missing();
+    let missing = |status| evaluate(&Evidence::of_status(&status, expected)).unhealed();
     while let Some(why) = missing(cluster.leader().await?.status) {
         if began.elapsed() > WAIT_TIMEOUT {
             let what = format_args!("{WAIT_TIMEOUT:?} after the start of {started}, {why}");

@@ -93,15 +93,24 @@ impl DrillSetup {
     /// Gives certificates to the processes, and one with this role to the clients, so that they can
     /// run on separate hosts. `root` keeps the files.
     pub(crate) fn certify(&mut self, root: &ClusterDirectory, role: Role) -> Result<(), Failure> {
-        let secrets = root.directory("secrets")?;
-        let authority = secrets.join("authority");
-        let own = secrets.join("client");
-        authority::make_authority(&authority)?;
-        authority::certify(&authority, role, "client", 1, &own)?;
+        let (authority, own) = make_certificates(root, role)?;
         self.cluster.authority = Some(authority);
         self.clients.credentials.certificate = Some(own);
         Ok(())
     }
+}
+
+/// Makes an authority and a certificate for the drill's clients, and returns their directories.
+pub(crate) fn make_certificates(
+    root: &ClusterDirectory,
+    role: Role,
+) -> Result<(PathBuf, PathBuf), Failure> {
+    let secrets = root.directory("secrets")?;
+    let authority = secrets.join("authority");
+    let own = secrets.join("client");
+    authority::make_authority(&authority)?;
+    authority::certify(&authority, role, "client", 1, &own)?;
+    Ok((authority, own))
 }
 
 impl CommonFlags {

@@ -14,6 +14,7 @@ use super::*;
 use crate::verdict::{Level, verdict};
 use crate::{ClusterView, Process};
 
+mod checkups;
 mod standbys;
 
 const LIST: ListVersion = ListVersion(7);
@@ -67,6 +68,7 @@ fn whole() -> ClusterStatus {
 
 fn view_of(status: ClusterStatus) -> ClusterView {
     ClusterView {
+        checkups: None,
         redundancy: ramkeep_wire::copies::Redundancy::strict(status.settings.replicas),
         status: Box::new(status),
         ballot: Ballot { round: 1, peer: PeerId(1) },
@@ -150,7 +152,7 @@ fn a_cluster_that_is_small_by_choice_can_be_whole() {
     let health = after(|it| {
         it.coordinators.truncate(1);
         it.settings.replicas = 0;
-        it.shortages.push(shortage(false));
+        it.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
         it.servers[2].entry.state = ServerState::Crashed;
         it.servers[2].entry.recovered = true;
     });
@@ -169,6 +171,7 @@ fn a_stopped_coordinator_that_is_no_member_leaves_the_cluster_whole() {
         silent_us: None,
     });
     let processes = &[Process {
+        refuses: false,
         role: "coordinator",
         id: 4,
         address: String::new(),
@@ -223,6 +226,7 @@ fn each_process_that_is_asked_must_answer_but_needs_no_report() {
     let status = whole();
     let missing = |version, ids: [u64; 3]| {
         let processes = &[Process {
+            refuses: false,
             role: "coordinator",
             id: 2,
             address: String::new(),

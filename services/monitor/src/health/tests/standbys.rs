@@ -16,7 +16,7 @@ fn reporting(id: u64, failover: FailoverReport) -> Process {
     let traffic = Some(TrafficReport { failover, ..TrafficReport::default() });
     let report = Some(ProcessReport { traffic, ..ProcessReport::default() });
     let version = Some(ProtocolVersion::OLDEST);
-    Process { role: "server", id, address: String::new(), version, report }
+    Process { refuses: false, role: "server", id, address: String::new(), version, report }
 }
 
 /// Server 1 is large, and has appointed server 2.

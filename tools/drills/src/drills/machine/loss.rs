@@ -36,6 +36,9 @@ pub(super) enum MachineFault {
     Off,
     /// Its processes get SIGTERM, and start again at once. No snapshot is taken
     Restart,
+    /// Its port, a link, a disk or its clock fails, each in a fresh cluster. Needs root, iproute2,
+    /// util-linux, mkfs.ext4 and faketime
+    Sick,
 }
 
 impl MachineFault {
@@ -43,6 +46,7 @@ impl MachineFault {
         match self {
             Self::Kill => "kill",
             Self::Hang => "hang",
+            Self::Sick => "sick",
             Self::Off => "off",
             Self::Restart => "restart",
         }
@@ -50,6 +54,7 @@ impl MachineFault {
 
     fn signal(self) -> Signal {
         match self {
+            Self::Sick => unreachable!("a sickness has a drill of its own"),
             Self::Kill => Signal::KILL,
             Self::Hang | Self::Off => Signal::STOP,
             Self::Restart => Signal::TERM,
@@ -194,7 +199,7 @@ async fn until_whole(testbed: &Testbed, before: &ClusterStatus) -> Result<(), Fa
         slot: Some(testbed.cluster.all_caught_up().await?.decided),
         waited: None,
     };
-    until(testbed, |status| evaluate(&Evidence::of_status(status, expected)).missing()).await?;
+    until(testbed, |status| evaluate(&Evidence::of_status(status, expected)).unhealed()).await?;
     testbed.timeline.record(Instant::now(), "whole");
     Ok(())
 }
