@@ -12,6 +12,11 @@ use crate::rng::Rng;
 pub struct Clock {
     origin: u64,
     ppm: i64,
+    /// By how many microseconds the wall clock is set wrong.
+    pub(crate) error_us: i64,
+    /// Whether the wall clock keeps to the middle half of [`WALL_SKEW`]. A server that has to estimate
+    /// the time needs the rest for the round trip and the drift.
+    pub(crate) is_precise: bool,
 }
 
 // The fastest and the slowest clock differ by just less than the bound that leases assume.
@@ -46,15 +51,17 @@ impl Clock {
         Self {
             origin: rng.below(1_000_000..1 << 40),
             ppm: rng.below(0..span) as i64 - MAX_DRIFT_PPM,
+            error_us: 0,
+            is_precise: false,
         }
     }
 
     /// The same clock, with another rate from `now` of true time on.
     #[must_use]
     pub fn at_rate(&self, now: Micros, ppm: i64) -> Self {
-        let same = Self { origin: 0, ppm };
+        let same = Self { origin: 0, ppm, ..*self };
         let origin = self.shows(now).0 - same.shows(now).0;
-        Self { origin, ppm }
+        Self { origin, ppm, ..*self }
     }
 
     /// The clock's reading at true time `now`.
@@ -69,8 +76,10 @@ impl Clock {
     #[must_use]
     pub fn wall(&self, now: Micros) -> WallTime {
         let jumps = (self.origin % 2) * (now.0 / WALL_JUMP_INTERVAL);
-        let off = Rng::new(self.origin + jumps).below(0..WALL_SKEW.as_micros() as u64);
-        WallTime(WALL_ORIGIN + now.0 + off)
+        let skew = WALL_SKEW.as_micros() as u64;
+        let margin = if self.is_precise { skew / 4 } else { 0 };
+        let off = Rng::new(self.origin + jumps).below(margin..skew - margin);
+        WallTime((WALL_ORIGIN + now.0 + off).saturating_add_signed(self.error_us))
     }
 
     /// The first moment of true time at which it shows at least `shown`.

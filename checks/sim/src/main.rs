@@ -13,7 +13,7 @@ use planted::Mutant;
 use sim::check::redis::RedisCounts;
 use sim::check::waits::WaitCounts;
 use sim::crash_points::CrashPoint;
-use sim::faults::{CutKind, Fault, VictimRole};
+use sim::faults::{Fault, VictimRole};
 use sim::run::{Options, PowerCounts, RescueCounts, RunReport, StandbyCounts, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
@@ -67,6 +67,9 @@ struct Arguments {
     /// In each seed links have bandwidth and delay, and the cluster must work around a partial cut.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power"])]
     network: bool,
+    /// In each seed one of three or four hosts falls sick, and one is lost as soon as the cluster is whole.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power", "machines", "rescue"])]
+    sick: bool,
     /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
     #[arg(long)]
     standbys: bool,
@@ -229,7 +232,8 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         fronts: arguments.fronts,
         waits: arguments.waits,
         power: arguments.power,
-        network: arguments.network,
+        network: arguments.network || arguments.sick,
+        sick: arguments.sick,
         standbys: arguments.standbys,
         machines: arguments.machines,
         rescue: arguments.rescue,
@@ -274,7 +278,7 @@ struct Totals {
     standbys: StandbyCounts,
     rescue: RescueCounts,
     degraded: usize,
-    cuts: BTreeMap<CutKind, CutTotals>,
+    cuts: BTreeMap<String, CutTotals>,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
     struck: BTreeMap<(CrashPoint, VictimRole), u32>,
@@ -308,11 +312,14 @@ impl Totals {
         self.standbys.add(&report.standbys);
         self.rescue.add(report.rescue);
         self.degraded += usize::from(report.was_degraded);
-        if let Some(cut) = report.cut {
-            let totals = self.cuts.entry(cut.kind).or_default();
+        let cut = report.cut.map(|it| (format!("{:?}", it.kind), it.taken_out.is_some(), it.stall));
+        let sick = report.sick.as_ref();
+        let sick = sick.map(|it| (format!("{:?}", it.sickness), it.is_taken_out, it.stall));
+        if let Some((kind, is_taken_out, stall)) = cut.or(sick) {
+            let totals = self.cuts.entry(kind).or_default();
             totals.seeds += 1;
-            totals.taken_out += u64::from(cut.taken_out.is_some());
-            totals.stall = totals.stall.max(cut.stall);
+            totals.taken_out += u64::from(is_taken_out);
+            totals.stall = totals.stall.max(stall);
         }
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
@@ -349,7 +356,7 @@ impl Totals {
     fn print_cuts(&self) {
         for (kind, CutTotals { seeds, taken_out, stall }) in &self.cuts {
             println!(
-                "{kind:?}: {seeds} seeds, a server was taken out in {taken_out}; \
+                "{kind}: {seeds} seeds, a server was taken out in {taken_out}; \
                  writes waited for at most {stall:?}"
             );
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sim::faults::CutKind;
+use sim::faults::{CutKind, Sickness};
 use sim::run::{Options, RunReport, StandbyCounts, run};
 use sim::trace::Lines;
 
@@ -147,6 +147,14 @@ fn clusters_work_around_every_kind_of_partial_cut() {
     for (seed, kind) in (0..).zip(CutKind::ALL) {
         let report = run_clean(Options { network: true, ..Options::of(seed) });
         assert_eq!(report.cut.map(|cut| cut.kind), Some(kind));
+    }
+}
+
+#[test]
+fn clusters_ride_out_every_sickness() {
+    for (seed, sickness) in (0..).zip(Sickness::ALL) {
+        let report = run_clean(Options { network: true, sick: true, ..Options::of(seed) });
+        assert_eq!(report.sick.map(|outcome| outcome.sickness), Some(sickness));
     }
 }
 

@@ -20,7 +20,7 @@ use crate::world::{Death, World};
 use crate::{inspect, promise};
 
 /// How soon after the start of a cut all keys must take writes.
-const WRITES_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const WRITES_WITHIN: Duration = Duration::from_secs(5);
 /// How long a later write may wait, for example for a move.
 const LATER_STALL: Duration = Duration::from_secs(2);
 /// How long a cut is watched. A flapping link then goes down again.
@@ -131,7 +131,7 @@ impl CutTrial {
         if self.periods > 0 {
             self.keep_up(world, &state);
         }
-        self.restart_stopped(world);
+        restart_stopped_after(world, self.plan.restart_after);
         Ok(None)
     }
 
@@ -175,18 +175,6 @@ impl CutTrial {
         });
     }
 
-    fn restart_stopped(&self, world: &mut World) {
-        for machine in Vec::from_iter(world.server_machines()) {
-            if let Some(process) = world.machines[machine].process
-                && world.server(machine).is_some_and(ServerNode::stopped)
-            {
-                world.kill(process, Death::Kill);
-                let at = world.events.now() + self.plan.restart_after;
-                world.events.at(at, Event::Restart(machine));
-            }
-        }
-    }
-
     fn breach(&self, world: &World, state: &State) -> Option<String> {
         let now = world.events.now();
         let when = || match self.periods {
@@ -206,26 +194,7 @@ impl CutTrial {
     /// The lines that explain a finding.
     fn describe(&self, world: &mut World, state: &State) -> Vec<String> {
         let mut lines = vec![format!("{:?} on {:?}", self.plan, world.links().shape)];
-        lines.push(format!("{} leads on machine {:?}", state.ballot(), world.leaders_host()));
-        lines.extend(self.canary.awaited(world, state));
-        for (id, server) in state.servers().iter() {
-            let tablets = inspect::tablets(state, id).len();
-            let at = &server.addresses;
-            lines.push(format!("{id:?} at {at:?} is {:?} with {tablets} tablets", server.state));
-        }
-        for (machine, id) in inspect::live_masters(world, state) {
-            let head = inspect::head(world, machine).unwrap_or_default();
-            let backups = world.master(machine).map(|master| master.backups_of(head));
-            lines.push(format!("{id:?} has its head on {:?}", backups.unwrap_or_default()));
-        }
-        lines.extend(state.moves().open().map(|open_move| format!("{open_move:?} is open")));
-        lines.extend(state.moves().draining().iter().map(|id| format!("{id:?} drains")));
-        if let Some(leader) = world.leader().and_then(|machine| world.coordinator(machine)) {
-            lines.push(format!("{:?}", leader.core().failures()));
-            for report in leader.core().recovery_reports() {
-                lines.push(format!("the recovery of {:?}: {}", report.master, report.phase));
-            }
-        }
+        lines.extend(describe_cluster(world, state, &self.canary));
         lines
     }
 }
@@ -234,4 +203,43 @@ impl CutTrial {
 fn taken_out(world: &World, state: &State) -> BTreeSet<usize> {
     let crashed = state.servers().iter().filter(|(_, server)| server.is_crashed());
     crashed.filter_map(|(server, _)| promise::machine_of(world, state, server)).collect()
+}
+
+/// Starts the servers again that have stopped, as a service manager does.
+pub(super) fn restart_stopped_after(world: &mut World, delay: Duration) {
+    for machine in Vec::from_iter(world.server_machines()) {
+        if let Some(process) = world.machines[machine].process
+            && world.server(machine).is_some_and(ServerNode::stopped)
+        {
+            world.kill(process, Death::Kill);
+            let at = world.events.now() + delay;
+            world.events.at(at, Event::Restart(machine));
+        }
+    }
+}
+
+/// The lines that say what the writes of a canary wait for.
+pub(super) fn describe_cluster(world: &World, state: &State, canary: &Canary) -> Vec<String> {
+    let mut lines = vec![format!("{} leads on machine {:?}", state.ballot(), world.leaders_host())];
+    lines.extend(canary.awaited(world, state));
+    for (id, server) in state.servers().iter() {
+        let tablets = inspect::tablets(state, id).len();
+        let at = &server.addresses;
+        lines.push(format!("{id:?} at {at:?} is {:?} with {tablets} tablets", server.state));
+    }
+    for (machine, id) in inspect::live_masters(world, state) {
+        let head = inspect::head(world, machine).unwrap_or_default();
+        let backups = world.master(machine).map(|master| master.backups_of(head));
+        lines.push(format!("{id:?} has its head on {:?}", backups.unwrap_or_default()));
+    }
+    lines.extend(state.moves().open().map(|open_move| format!("{open_move:?} is open")));
+    lines.extend(state.moves().draining().iter().map(|id| format!("{id:?} drains")));
+    if let Some(leader) = world.leader().and_then(|machine| world.coordinator(machine)) {
+        lines.push(format!("{:?}", leader.core().failures()));
+        lines.push(format!("{:?}", leader.core().checkups()));
+        for report in leader.core().recovery_reports() {
+            lines.push(format!("the recovery of {:?}: {}", report.master, report.phase));
+        }
+    }
+    lines
 }

@@ -11,6 +11,7 @@
 
 mod cuts;
 mod directories;
+mod filler;
 mod frames;
 mod group;
 mod hosts;
@@ -20,6 +21,8 @@ mod links;
 mod masters;
 mod points;
 mod rare;
+mod sick_trial;
+mod sickness;
 mod standbys;
 mod strangers;
 mod upgrade;
@@ -28,6 +31,10 @@ pub(crate) use cuts::{CutPlan, CutTrial};
 pub(crate) use rare::RareFaults;
 pub(crate) use upgrade::Upgrade;
 
+pub use self::sick_trial::SickOutcome;
+pub(crate) use self::sick_trial::{SickPlan, SickTrial};
+pub use self::sickness::Sickness;
+pub(crate) use self::sickness::{SickMachine, set_free_frames};
 pub use cuts::{CutKind, CutOutcome};
 pub use frames::{flip, spoil};
 pub use kinds::{Fault, VictimRole};

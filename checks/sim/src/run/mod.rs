@@ -20,6 +20,7 @@ mod transactions;
 use self::clients::RunClients;
 use self::fronts::RunFronts;
 use self::moves::RunMoves;
+use self::network::Trial;
 pub use self::power::PowerCounts;
 use self::power::PowerPlan;
 pub use self::rescue::RescueCounts;
@@ -39,7 +40,7 @@ use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::check::redis::RedisCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
-use crate::faults::{self, CutOutcome, CutTrial, Fault, Faults, Upgrade, VictimRole};
+use crate::faults::{self, CutOutcome, Fault, Faults, SickOutcome, Upgrade, VictimRole};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
@@ -80,6 +81,8 @@ pub struct Options {
     pub power: bool,
     /// Links have bandwidth and delay, and a partial cut holds, instead of any other fault.
     pub network: bool,
+    /// With `network`: one of three or four hosts falls sick instead, and one is lost when all is whole.
+    pub sick: bool,
     /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
     pub standbys: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
@@ -107,6 +110,7 @@ impl Options {
             waits: false,
             power: false,
             network: false,
+            sick: false,
             standbys: false,
             machines: false,
             rescue: false,
@@ -180,6 +184,8 @@ pub struct RunReport {
     pub power: PowerCounts,
     /// How the cluster came through its partial cut.
     pub cut: Option<CutOutcome>,
+    /// How it came through the sickness of a machine.
+    pub sick: Option<SickOutcome>,
     /// Whether a full master refused last writes of a run with standbys. Cold objects may leave it nothing
     /// to clean.
     pub is_filled: bool,
@@ -219,7 +225,7 @@ struct Run {
     faults: Faults,
     upgrade: Option<Upgrade>,
     power: Option<PowerPlan>,
-    cut: Option<CutTrial>,
+    trial: Option<Trial>,
     replicas: usize,
     /// The frames of each backup.
     frames: u32,
@@ -337,7 +343,7 @@ impl Run {
             DriverStep::Adoption(machine) if !self.quiet => self.disturb_adoption(machine),
             DriverStep::LoseHost if !self.quiet => self.lose_host(),
             DriverStep::Move => self.step_moves(),
-            DriverStep::Cut => self.step_cut(),
+            DriverStep::Cut => self.step_trial(),
             DriverStep::Power => self.step_power(),
             DriverStep::Health => return self.check_health(now),
             _ => {}

@@ -1,5 +1,5 @@
-//! A run on links with bandwidth and delay. Its only fault is a partial cut, which holds until its
-//! verdict. Then the network is repaired, because the last checks need every process.
+//! A run on links with bandwidth and delay. Its only fault is a partial cut or a sick machine, with a
+//! trial that judges it. Then all is repaired, because the last checks need every process.
 
 use std::time::Duration;
 
@@ -10,7 +10,9 @@ use super::moves::RunMoves;
 use super::setup::INDEX;
 use super::standbys::RunStandbys;
 use super::{FRAMES, Options, Run, SEGMENTS, transactions};
-use crate::faults::{CutKind, CutPlan, CutTrial, Faults};
+use crate::faults::{
+    CutKind, CutPlan, CutTrial, Faults, SickMachine, SickPlan, SickTrial, Sickness,
+};
 use crate::network::LinkShape;
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
@@ -22,8 +24,15 @@ const CHECK_PERCENT: u64 = 3;
 /// The admin, whose tables come and go throughout the cut.
 const ADMIN: AdminConfig = AdminConfig { number: 0, think: 600_000, rounds: 8, leases: 0 };
 
+/// The fault of a run on links.
+#[derive(Debug)]
+pub(super) enum Trial {
+    Cut(CutTrial),
+    Sick(SickTrial),
+}
+
 impl Run {
-    /// Draws the links, the cluster and the cut.
+    /// Draws the links, the cluster and the fault.
     pub(super) fn on_links(options: Options) -> Self {
         let mut rng = Rng::new(options.seed).fork(98);
         let segment_size: u32 = *rng.choose(&[8 << 10, 16 << 10]);
@@ -33,11 +42,21 @@ impl Run {
         world.balances = rng.percent(70);
         let moves = RunMoves::draw(options, &mut world);
         let mut standbys = RunStandbys::draw(options, &mut world);
-        let roles = vec![Roles::BOTH; *rng.choose(&[4, 4, 4, 5, 6])];
+        let counts: &[usize] = if options.sick { &[3, 3, 4] } else { &[4, 4, 4, 5, 6] };
+        let roles = vec![Roles::BOTH; *rng.choose(counts)];
+        if options.sick {
+            world.use_disks_and_degrade(Duration::from_secs(*rng.choose(&[1, 1, 1, 0])));
+        }
         let memory = INDEX + SEGMENTS * u64::from(segment_size);
         let servers = world.boot_on_links(&roles, FRAMES, memory);
-        let plan = draw_plan(&mut rng, &world, servers);
-        let cut = Some(CutTrial::new(&mut world, plan));
+        let (calm, trial) = if options.sick {
+            world.tighten_clocks();
+            let plan = draw_sickness(&mut rng, options.seed, &servers);
+            (plan.calm, Trial::Sick(SickTrial::new(&mut world, plan)))
+        } else {
+            let plan = draw_plan(&mut rng, &world, servers);
+            (plan.calm, Trial::Cut(CutTrial::new(&mut world, plan)))
+        };
         let has_long_deadline = rng.percent(50);
         let mut client_pool = RunClients::new(rng.fork(7), has_long_deadline, false);
         client_pool.spread_out();
@@ -47,10 +66,10 @@ impl Run {
         standbys.iter_mut().for_each(|plan| plan.add_cold_objects(&mut world));
         let now = world.events.now();
         world.schedule(now, DriverStep::Cut);
-        world.schedule(now + plan.calm, DriverStep::ReplaceClients);
+        world.schedule(now + calm, DriverStep::ReplaceClients);
         let faults = Faults::new(rng.fork(5), 1);
         let mut run = Self {
-            cut,
+            trial: Some(trial),
             moves,
             clients,
             admins,
@@ -64,22 +83,29 @@ impl Run {
     }
 
     /// Takes a step of the trial. After its verdict, the run ends as any other.
-    pub(super) fn step_cut(&mut self) {
-        let Some(trial) = &mut self.cut else {
-            return;
+    pub(super) fn step_trial(&mut self) {
+        let Self { world, report, .. } = self;
+        let now = world.events.now();
+        let has_ended = match &mut self.trial {
+            None => return,
+            Some(Trial::Cut(trial)) => trial.step(world).map(|outcome| {
+                report.cut = outcome.inspect(|_| trial.repair(world));
+                report.cut.is_some()
+            }),
+            Some(Trial::Sick(trial)) => trial.step(world).map(|outcome| {
+                report.sick = outcome;
+                report.sick.is_some()
+            }),
         };
-        let now = self.world.events.now();
-        match trial.step(&mut self.world) {
-            Ok(None) => {
+        match has_ended {
+            Ok(false) => {
                 if self.world.rng.percent(CHECK_PERCENT) {
                     self.check_durability();
                 }
                 self.world.schedule(now + CutTrial::STEP, DriverStep::Cut);
             }
-            Ok(Some(outcome)) => {
-                trial.repair(&mut self.world);
-                self.world.log(format_args!("-- the network is repaired after {outcome:?}"));
-                self.report.cut = Some(outcome);
+            Ok(true) => {
+                self.world.log(format_args!("-- the trial has ended"));
                 self.check_durability();
                 self.wind_down();
                 self.world.schedule(now, DriverStep::Quiet);
@@ -121,5 +147,27 @@ fn draw_plan(rng: &mut Rng, world: &World, mut servers: Vec<usize>) -> CutPlan {
         other,
         calm: rng.micros(500_000..2_000_000),
         restart_after: rng.micros(100_000..1_000_000),
+    }
+}
+
+/// Seeds take the sicknesses in turn. The first three hosts have the coordinators.
+fn draw_sickness(rng: &mut Rng, seed: u64, servers: &[usize]) -> SickPlan {
+    let sickness = Sickness::ALL[seed as usize % Sickness::ALL.len()];
+    let is_of_journal = matches!(sickness, Sickness::HungJournal | Sickness::FailedJournal);
+    let at = rng.index(if is_of_journal { 3 } else { servers.len() });
+    let other = servers[(at + 1 + rng.index(servers.len() - 1)) % servers.len()];
+    let returns = sickness != Sickness::Busy && rng.percent(40);
+    let returns_after = returns.then(|| rng.micros(20_000..2_500_000));
+    SickPlan {
+        machine: SickMachine { sickness, victim: servers[at], other, returns_after },
+        calm: rng.micros(300_000..1_200_000),
+        lasts: rng.micros(2_000_000..8_000_000),
+        // A busy cluster is whole, so the operator would end its trial at once.
+        operator_after: match sickness {
+            Sickness::Busy => Duration::from_secs(5),
+            _ => rng.micros(0..1_500_000),
+        },
+        lost: *rng.choose(servers),
+        restart_after: rng.micros(20_000..1_000_000),
     }
 }

@@ -149,7 +149,7 @@ impl Run {
             faults,
             upgrade: None,
             power: None,
-            cut: None,
+            trial: None,
             replicas: world.config.settings.replicas.into(),
             frames: FRAMES,
             admins: Vec::new(),

@@ -231,7 +231,7 @@ impl Run {
         counts.takeovers = plan.adoptions.len();
         counts.second_crashes = plan.adoptions.values().filter(|crashed| **crashed).count();
         counts.reliefs = plan.reliefs.len();
-        if self.quiet || self.cut.is_some() {
+        if self.quiet || self.trial.is_some() {
             return;
         }
         for (machine, stage) in &reached {
@@ -273,7 +273,7 @@ impl Run {
             return;
         };
         let world = &mut self.world;
-        let has_disks = self.power.is_some();
+        let has_disks = !world.frame_disks.is_empty();
         match plan.rng.index(12) {
             0..3 => {
                 _ = self.faults.damage_adopted(world, machine, !has_disks && plan.rng.percent(50));

@@ -22,6 +22,7 @@ mod recovery;
 mod refusals;
 mod replication;
 mod rescue;
+mod sickness;
 mod snapshots;
 mod stage;
 mod standbys;
@@ -214,6 +215,13 @@ macro_rules! with_scenarios {
         cuts::cut_one_bad_link_takes_out_at_most_one_server,
         cuts::cut_a_liar_takes_out_at_most_one_server,
         cuts::cut_a_flapping_server_gets_no_data_back,
+        sickness::safety_129_a_server_that_returns_behind_a_closed_port_stops_no_write,
+        sickness::sick_two_of_three_go_on_without_a_link,
+        sickness::sick_two_of_three_go_on_without_a_disk,
+        sickness::safety_132_a_cluster_with_a_hung_disk_is_not_whole,
+        sickness::safety_132_a_server_that_returns_with_a_hung_disk_is_rechecked,
+        sickness::safety_131_a_wrong_clock_does_not_change_a_masters_time,
+        sickness::safety_130_disks_that_fill_together_cost_no_copy,
         links::link_a_drain_at_20_ms_uses_half_of_the_link,
         links::link_a_load_on_100_mbit_replaces_no_backup,
         links::link_an_idle_cluster_is_nearly_silent,

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use ramkeep_backup::DiskOptions;
 use ramkeep_coordinator::limits::{PARTITION_BYTES, SNAPSHOT_AFTER};
 use ramkeep_server::core::RECONNECT_DELAY;
 use ramkeep_wire::coordinator::{Roles, ServerState, Settings};
 
-use super::{World, WorldConfig};
+use super::{Death, World, WorldConfig};
 use crate::network::{Delays, HostLinks, LinkShape};
+use crate::node::FrameDisk;
 use crate::trace::Lines;
 
 /// The coordinators, each on the host of one of the first servers.
@@ -68,6 +70,40 @@ impl World {
     #[must_use]
     pub fn leaders_host(&self) -> Option<usize> {
         Some(self.network.links.as_ref()?.host(self.leader()?))
+    }
+
+    /// Puts the frames of later servers on disks, and lets a new cluster write with a single backup.
+    pub fn use_disks_and_degrade(&mut self, sync_every: Duration) {
+        let options = DiskOptions { sync_every, ..DiskOptions::default() };
+        self.frame_disks =
+            vec![FrameDisk { options, latency: (300, 2_000), rate: 100 << 20, trouble: None }];
+        self.may_degrade = true;
+    }
+
+    /// The machine of the coordinator that shares its host with a server.
+    #[must_use]
+    pub fn coordinator_beside(&self, server: usize) -> Option<usize> {
+        let links = self.network.links.as_ref()?;
+        self.coordinator_machines().find(|machine| links.host(*machine) == server)
+    }
+
+    /// Ends a server and the coordinator beside it.
+    pub fn destroy_host(&mut self, server: usize, death: Death) {
+        for machine in self.coordinator_beside(server).into_iter().chain([server]) {
+            if let Some(process) = self.machines[machine].process {
+                self.kill(process, death);
+            }
+        }
+    }
+
+    /// Makes the wall clocks of all machines so far differ by half as much.
+    pub fn tighten_clocks(&mut self) {
+        self.machines.iter_mut().for_each(|machine| machine.clock.is_precise = true);
+    }
+
+    /// Sets a machine's wall clock this many microseconds ahead.
+    pub fn set_clock_error(&mut self, machine: usize, error_us: i64) {
+        self.machines[machine].clock.error_us = error_us;
     }
 
     fn servers_up(&self) -> usize {

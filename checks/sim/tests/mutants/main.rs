@@ -302,6 +302,13 @@ const MACHINE_FAULTS: &[(Mutant, &str)] = &[
     (master::DEGRADE_WITHOUT_CRASH, "safety_112_an_unreachable_backup_degrades_no_write"),
     (master::SHORT_HEAD_UNRECORDED, "safety_113_a_short_head_takes_no_write_before_it_is_recorded"),
     (coordinator::PREFIX_IGNORES_SHORT_HEADS, "safety_113_a_stale_replica_makes_no_power_loss"),
+    (
+        coordinator::NEWCOMERS_COUNT_AT_ONCE,
+        "safety_129_a_server_that_returns_behind_a_closed_port_stops_no_write",
+    ),
+    (coordinator::TAKE_OUT_THE_FIRST_FULL, "safety_130_disks_that_fill_together_cost_no_copy"),
+    (server::TRUST_WALL_CLOCK, "safety_131_a_wrong_clock_does_not_change_a_masters_time"),
+    (coordinator::LEARNED_IS_STORED, "safety_132_a_cluster_with_a_hung_disk_is_not_whole"),
     (master::DEGRADE_AT_ONCE, "safety_114_no_write_is_degraded_within_the_lease_of_an_answer"),
     (
         coordinator::FORECAST_IGNORES_DOMAINS,

@@ -1,0 +1,133 @@
+//! Scenarios of sick machines, on three hosts with a coordinator and a server each.
+
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::Roles;
+
+use super::stage::ensure;
+use super::{Played, ScenarioStage};
+use crate::faults::{CutTrial, SickMachine, SickPlan, SickTrial, Sickness, set_free_frames};
+use crate::network::LinkShape;
+use crate::trace::Lines;
+use crate::world::World;
+
+/// The objects that are written before the fault.
+const KEYS: usize = 40;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
+    let mut world = World::on_links(1, LinkShape::FAST, 8 << 10, lines);
+    world.use_disks_and_degrade(SECOND);
+    let mut stage = ScenarioStage::on_links(world, &[Roles::BOTH; 3], 60, 1)?;
+    stage.overwrite(KEYS, KEYS)?;
+    Ok(stage)
+}
+
+/// Plays a sickness with all checks of [`SickTrial`]. The operator must be `told` its cause.
+fn play(sickness: Sickness, returns_after: Option<Duration>, told: &str, lines: Lines) -> Played {
+    let mut stage = three_hosts(lines)?;
+    let leader = stage.world.leaders_host().ok_or("nobody leads")?;
+    let followers = Vec::from_iter(stage.backups.iter().copied().filter(|at| *at != leader));
+    let plan = SickPlan {
+        machine: SickMachine { sickness, victim: followers[0], other: followers[1], returns_after },
+        calm: Duration::ZERO,
+        lasts: 8 * SECOND,
+        operator_after: Duration::ZERO,
+        lost: followers[1],
+        restart_after: SECOND / 5,
+    };
+    let mut trial = SickTrial::new(&mut stage.world, plan);
+    let outcome = loop {
+        match trial.step(&mut stage.world)? {
+            Some(outcome) => break outcome,
+            None => stage.pass_us(CutTrial::STEP.as_micros() as u64),
+        }
+    };
+    let is_told = outcome.told.as_ref().is_some_and(|text| text.contains(told));
+    ensure(is_told, &format!("the operator is not told \"{told}\": {outcome:?}"))?;
+    let is_unfelt = returns_after.is_none() || outcome.stall < SECOND;
+    ensure(is_unfelt, &format!("the return has stopped writes: {outcome:?}"))?;
+    let value = "x".repeat(800);
+    (0..KEYS).try_for_each(|key| stage.reads(&format!("k{key}"), &value))?;
+    stage.close()
+}
+
+pub(super) fn safety_129_a_server_that_returns_behind_a_closed_port_stops_no_write(
+    lines: Lines,
+) -> Played {
+    play(Sickness::ClosedPort, Some(2 * SECOND), "gets no data, because the leader cannot", lines)
+}
+
+pub(super) fn sick_two_of_three_go_on_without_a_link(lines: Lines) -> Played {
+    play(Sickness::BothWays, None, "gets no data, because it reaches too few backups", lines)
+}
+
+pub(super) fn sick_two_of_three_go_on_without_a_disk(lines: Lines) -> Played {
+    play(Sickness::FailedDisk, None, "gets no data, because its disk has failed", lines)?;
+    play(Sickness::FullDisk, None, "gets no data, because its disk is full", lines)
+}
+
+pub(super) fn safety_132_a_cluster_with_a_hung_disk_is_not_whole(lines: Lines) -> Played {
+    play(Sickness::HungJournal, None, "has stored nothing", lines)?;
+    play(Sickness::HungDisk, None, "is slow", lines)
+}
+
+/// The operator's first recheck ends while the server is away.
+pub(super) fn safety_132_a_server_that_returns_with_a_hung_disk_is_rechecked(
+    lines: Lines,
+) -> Played {
+    play(Sickness::HungDisk, Some(2 * SECOND), "disk", lines)
+}
+
+pub(super) fn safety_131_a_wrong_clock_does_not_change_a_masters_time(lines: Lines) -> Played {
+    const HOUR_US: i64 = 3_600_000_000;
+    let mut stage = three_hosts(lines)?;
+    let hosts = stage.backups.clone();
+    let time_of = |stage: &mut ScenarioStage, machine| {
+        let time = stage.world.with_server(machine, |node, context| {
+            Some(node.core.plane()?.time().correct(context.now, context.wall()).0.cast_signed())
+        });
+        time.flatten().unwrap_or_default()
+    };
+    let start = time_of(&mut stage, hosts[0]);
+    let is_ahead = |stage: &mut ScenarioStage, machine: usize, wanted: i64| {
+        let hours = (time_of(stage, machine) - start + HOUR_US / 2) / HOUR_US;
+        ensure(hours == wanted, &format!("machine {machine} is {hours} h ahead, not {wanted}"))
+    };
+    stage.world.set_clock_error(hosts[0], 2 * HOUR_US);
+    is_ahead(&mut stage, hosts[0], 0)?;
+    // It restarts, and then has only one peer, under a new leader if that was on the lost host.
+    let returns_after = Some(SECOND);
+    SickMachine { sickness: Sickness::Busy, victim: hosts[0], other: hosts[1], returns_after }
+        .begin(&mut stage.world);
+    stage.pass_us(4_000_000);
+    is_ahead(&mut stage, hosts[0], 0)?;
+    let lost = stage.world.leaders_host().filter(|at| *at != hosts[0]).unwrap_or(hosts[1]);
+    stage.world.destroy_host(lost, crate::world::Death::Kill);
+    stage.pass_us(4_000_000);
+    let left = Vec::from_iter(hosts.iter().copied().filter(|at| *at != lost));
+    left.iter().try_for_each(|at| is_ahead(&mut stage, *at, 0))?;
+    // A time that the majority shows is the cluster's.
+    stage.world.set_clock_error(left[1], 2 * HOUR_US);
+    stage.pass_us(3_000_000);
+    left.iter().try_for_each(|at| is_ahead(&mut stage, *at, 2))?;
+    stage.close()
+}
+
+/// One disk is always the first to be full.
+pub(super) fn safety_130_disks_that_fill_together_cost_no_copy(lines: Lines) -> Played {
+    let mut stage = three_hosts(lines)?;
+    for (machine, room) in stage.backups.clone().into_iter().zip([28, 36, 36]) {
+        set_free_frames(&mut stage.world, machine, room);
+    }
+    let filled = stage.overwrite(2_000, 2_000);
+    let is_refused = filled.as_ref().is_err_and(|why| why.contains("was answered"));
+    ensure(is_refused, &format!("no write is refused: {filled:?}"))?;
+    stage.pass_us(6_000_000);
+    let status = stage.status()?;
+    let mut backups = status.servers.iter().filter_map(|server| server.heartbeat.as_ref()?.backup);
+    ensure(backups.any(|stats| stats.is_disk_full()), "no disk is full")?;
+    let is_taken_out = stage.state()?.servers().iter().any(|(_, server)| server.is_crashed());
+    ensure(!is_taken_out, "a server is taken out")?;
+    stage.close()
+}
