@@ -9,7 +9,6 @@ use ramkeep_cluster::{command, watch};
 use ramkeep_command_runtime::{Failure, units};
 use ramkeep_wire::coordinator::ServerState;
 
-use crate::harness::background::until;
 use crate::harness::counts::ms;
 use crate::harness::flags::Rounds;
 use crate::harness::ledger::{AllowedLoss, LedgerLoad};
@@ -19,9 +18,7 @@ use crate::harness::testbed::Round;
 
 /// Bytes that a slow disk writes in a second.
 const SLOW_RATE: u64 = 64 << 10;
-/// Number of acknowledged changes that count as progress.
-const PROGRESS: u64 = 500;
-/// Polling interval for the workload and the status.
+/// Polling interval for the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for `status` to warn about the disk.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -89,7 +86,7 @@ impl DiskDrillArgs {
         let mut random = SplitMix(round.seed);
         let mut site = Site::start(&self.site, &SiteSetup::default(), round.global).await?;
         let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
-        wait_for_progress(&load).await?;
+        load.wait_for_progress().await?;
         let mut crashes = watchers::new_crashes(&site.access).await;
         let victim = site.first_server() + random.below(site.cluster.servers.len() as u64) as usize;
         let id = site.process(victim).announcement.id;
@@ -109,7 +106,7 @@ impl DiskDrillArgs {
         let warning = until_warned(&site, id, may_crash).await?;
         let noticed = start.elapsed();
         tokio::time::sleep(self.time).await;
-        wait_for_progress(&load).await?;
+        load.wait_for_progress().await?;
 
         let mut report = Report::new("disk");
         let meanwhile = load.acknowledged() - before;
@@ -132,12 +129,6 @@ impl DiskDrillArgs {
         });
         Ok(report)
     }
-}
-
-async fn wait_for_progress(load: &LedgerLoad) -> Result<(), Failure> {
-    let wanted = load.acknowledged() + PROGRESS;
-    let is_done = || load.acknowledged() >= wanted;
-    until("progress of the workload", POLL_INTERVAL, is_done).await
 }
 
 /// The line in which `status` warns of a server's disk, as soon as there is one. The crash of a

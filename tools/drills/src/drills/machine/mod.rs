@@ -1,6 +1,7 @@
 //! `drill machine`: whole machines of a well-filled cluster fail in turn, under a verified workload.
 
 mod loss;
+mod sick;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,7 +26,12 @@ A machine is a failure domain of processes on this host. The first three have a 
 away, the drill takes a snapshot. The next one fails when the cluster is whole and even again. Operations have the \
 default deadline. JSON: unavailable_ms (the longest outage), and losses (for each: machine, fault, had_leader, \
 takeovers, outage_ms, snapshot_ms, whole_ms from its return, and later_stall_ms). An outage or a stall below \
-100 ms counts as 0.";
+100 ms counts as 0.
+
+With --faults sick, a machine has a network and disks of its own, and another one is lost once the cluster is \
+whole again. The workload writes --fill of one master's memory, in values of 200 to 32,000 bytes, and --within is \
+5s. JSON: each (with sickness, status, unavailable_ms and whole_ms), faults_unnamed, wrong_verdicts, \
+expired_early and needless_crashes.";
 
 /// Flags of `drill machine`.
 #[derive(Clone, Debug, Args)]
@@ -62,6 +68,14 @@ pub struct MachineArgs {
 impl MachineArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
+        if self.faults.contains(&MachineFault::Sick) {
+            if self.faults.len() > 1 || self.servers_each > 1 || self.svg.is_some() {
+                return Err(Failure::usage(
+                    "--faults sick goes with no other fault, and with neither --servers-each nor --svg",
+                ));
+            }
+            return sick::run(self, round).await;
+        }
         let mut testbed = Testbed::begin("machine", round, self.setup()?).await?;
         let machines = self.machines as usize;
         round.timeline.title(format_args!("{machines} machines, {:.0} % full", self.fill * 100.0));

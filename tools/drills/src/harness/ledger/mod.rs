@@ -19,7 +19,7 @@ use ramkeep_client::{Error, Object, Table};
 use ramkeep_command_runtime::Failure;
 use tokio::task::JoinSet;
 
-use super::background::Background;
+use super::background::{Background, until};
 use super::report::{Report, facts};
 use super::values::{key, length, mean, sequence_of, value};
 use super::workload::{ClusterAccess, RECOVERY_DEADLINE, TABLE};
@@ -34,6 +34,9 @@ const COLD_ONE_IN: u64 = 64;
 const NON_WRITE_ONE_IN: u64 = 8;
 /// Keys per batch after the load.
 const BATCH: usize = 100;
+/// Number of acknowledged changes that count as progress, and the interval at which they are counted.
+const PROGRESS: u64 = 500;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The running workload.
 pub(crate) struct LedgerLoad {
@@ -79,6 +82,12 @@ impl LedgerLoad {
     /// The changes that were acknowledged so far.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Relaxed)
+    }
+
+    /// Waits until further changes are acknowledged.
+    pub(crate) async fn wait_for_progress(&self) -> Result<(), Failure> {
+        let wanted = self.acknowledged() + PROGRESS;
+        until("progress of the workload", PROGRESS_INTERVAL, || self.acknowledged() >= wanted).await
     }
 
     /// Stops the workload, if it runs, without waiting for answers.

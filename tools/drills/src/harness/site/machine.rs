@@ -193,6 +193,11 @@ impl DrillMachine {
         }
     }
 
+    /// Undoes [`Self::fill_disk`].
+    pub(crate) fn free_disk(&self) -> io::Result<()> {
+        fs::remove_file(self.file("ballast"))
+    }
+
     /// From now on the file system refuses every access, also to mapped pages.
     pub(crate) fn shut_down_disk(&self) -> Result<(), Failure> {
         self.run("xfs_io", &["-x", "-c", "shutdown"], &[&self.directory])
@@ -201,6 +206,11 @@ impl DrillMachine {
     /// From now on every write to the file system waits.
     pub(crate) fn freeze_disk(&self) -> Result<(), Failure> {
         self.run("fsfreeze", &["--freeze"], &[&self.directory])
+    }
+
+    /// Undoes [`Self::freeze_disk`].
+    pub(crate) fn thaw_disk(&self) -> Result<(), Failure> {
+        self.run("fsfreeze", &["--unfreeze"], &[&self.directory])
     }
 
     /// The flag of `nsenter` for this machine.

@@ -5,11 +5,12 @@
 mod machine;
 pub(crate) mod watchers;
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use ramkeep_cluster::{ChildProcess, Cluster, ClusterDirectory, Planned};
-use ramkeep_command_runtime::cluster::plan::plan_cluster;
+use ramkeep_command_runtime::cluster::plan::{Host, plan_cluster};
 use ramkeep_command_runtime::{Failure, Global, Printer, Size, SuspicionArgs, UpArgs};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
@@ -21,23 +22,26 @@ pub(crate) use machine::DrillMachine;
 /// Bytes of a disk beyond three times an even share of the copies. Only used blocks take memory.
 const SPARE_DISK: u64 = 1 << 30;
 
+/// The `--backup-wait` of `ramkeep coordinator`.
+const DEFAULT_BACKUP_WAIT: Duration = Duration::from_secs(2);
+
 /// Flags of the drills with disks.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SiteFlags {
     /// Processes with a master and a backup each
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(4..=32))]
-    servers: u32,
+    pub(crate) servers: u32,
     /// Data to load, in values of 200 to 32,000 bytes
     #[arg(long, default_value = "4MiB")]
     pub(crate) size: Size,
     /// Memory of each master
     #[arg(long, default_value = "32MiB")]
-    memory: Size,
+    pub(crate) memory: Size,
     /// Memory of each backup for replicas that are on its disk [default: no limit]
     #[arg(long, value_name = "SIZE")]
-    replica_memory: Option<Size>,
+    pub(crate) replica_memory: Option<Size>,
     #[command(flatten)]
-    suspicion: SuspicionArgs,
+    pub(crate) suspicion: SuspicionArgs,
 }
 
 /// Additional settings of one round.
@@ -47,6 +51,14 @@ pub(crate) struct SiteSetup {
     pub(crate) server_flags: Vec<String>,
     /// Bytes that each server's disk writes in a second, until the first reboot.
     pub(crate) disk_rate: Option<u64>,
+    /// The hosts of the processes. Without any, they use the loopback.
+    pub(crate) hosts: Vec<Host>,
+    /// The directories of the authority and of the clients' certificate, which hosts need.
+    pub(crate) certificates: Option<(PathBuf, PathBuf)>,
+    /// Environment variables as `NAME=VALUE`, each with the index of its server.
+    pub(crate) server_variables: Vec<(usize, String)>,
+    /// Whether balancing stays on, and `--backup-wait` is that of `coordinator` instead of `up`.
+    pub(crate) has_default_settings: bool,
 }
 
 /// The running cluster and its machines.
@@ -83,7 +95,12 @@ impl Site {
         let mut up = UpArgs { servers: flags.servers, port: free_ports()?, ..UpArgs::default() };
         up.resources.memory = flags.memory;
         up.settings.suspicion = flags.suspicion;
-        let mut plan = plan_cluster(&up, global, &[])?;
+        let mut access = ClusterAccess::default();
+        (up.authority, access.credentials.certificate) = setup.certificates.clone().unzip();
+        if setup.has_default_settings {
+            up.settings.backup_wait = DEFAULT_BACKUP_WAIT;
+        }
+        let mut plan = plan_cluster(&up, global, &setup.hosts)?;
         Printer::new(global.json).warn_if_unoptimised("drill");
         let mut machines = Vec::new();
         for planned in &mut plan.coordinators {
@@ -103,10 +120,15 @@ impl Site {
             }
             machines.push(machine);
         }
+        for (server, variable) in &setup.server_variables {
+            // The program is `env`, whose first argument names the process.
+            plan.servers[*server].arguments.insert(1, variable.into());
+        }
         let cluster = Cluster::start(plan, |_| {}).await?;
-        cluster.stop_balancing().await?;
-        let access =
-            ClusterAccess { addresses: cluster.addresses.clone(), ..ClusterAccess::default() };
+        if !setup.has_default_settings {
+            cluster.stop_balancing().await?;
+        }
+        access.addresses.clone_from(&cluster.addresses);
         Ok(Self { machines, cluster, access })
     }
 
