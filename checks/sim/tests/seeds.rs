@@ -159,6 +159,11 @@ fn clusters_ride_out_every_sickness() {
 }
 
 #[test]
+fn a_server_that_returns_with_a_hung_disk_holds_up_no_recovery() {
+    run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(185) });
+}
+
+#[test]
 fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
     let options = Options {
         network: true,

@@ -98,10 +98,14 @@ impl<'a> Jury<'a> {
         if state.probation().contains(&server) {
             if let Some(wait) = self.missing_evidence(server) {
                 return wait;
-            } else if !addresses.is_cut_off(found) {
-                return ProbationVerdict::Passed;
-            } else if !checkups.disks.has_ever_synced(server) {
+            }
+            let is_cut_off = addresses.is_cut_off(found);
+            // Recoveries would wait for a disk that hangs, until it counts as slow.
+            if !checkups.disks.has_ever_synced(server) && (is_cut_off || self.has_enough_backups())
+            {
                 return ProbationVerdict::Untested;
+            } else if !is_cut_off {
+                return ProbationVerdict::Passed;
             }
             length = addresses.probation_of(found);
         }
@@ -110,6 +114,13 @@ impl<'a> Jury<'a> {
             true => ProbationVerdict::Passed,
             false => ProbationVerdict::Recovering(length.as_secs()),
         }
+    }
+
+    /// Whether the servers that are up can write without any of those on probation.
+    fn has_enough_backups(&self) -> bool {
+        let servers = self.view.state.servers().iter();
+        let up = servers.filter(|(_, it)| it.roles.backup && it.state == ServerState::Up);
+        up.count() > self.cluster.min_replicas
     }
 
     fn missing_evidence(&self, server: ServerId) -> Option<ProbationVerdict> {
