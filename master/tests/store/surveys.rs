@@ -164,6 +164,22 @@ fn a_write_that_is_longer_than_its_victim_is_not_evicted_for_the_rest() {
 }
 
 #[test]
+fn a_request_to_evict_spares_later_writes() {
+    let mut masters = Masters::new();
+    masters.limit(QUOTA, EvictionPolicy::All);
+    masters.fill(0, 1);
+    let key = masters.new_key(0);
+    let store = &masters.stores[0];
+    let claim = QuotaClaim { table: TABLE, claim: 0, max_spare: QUOTA, evict_to: Some((id(0), 0)) };
+    assert_eq!(store.answer_quota_survey(id(1), &[claim])[0].bytes, OBJECT as u64);
+    while store.evict(WallTime::default()).is_urgent {}
+    assert_eq!(masters.used(), 0);
+    assert_eq!(masters.try_write(0, key, OBJECT), Status::Ok);
+    while store.evict(WallTime::default() + Duration::from_secs(1)).is_urgent {}
+    assert_eq!(masters.used(), OBJECT as u64);
+}
+
+#[test]
 fn a_cache_that_was_full_evicts_nothing_after_another_master_has_emptied() {
     let mut masters = Masters::new();
     masters.limit(QUOTA, EvictionPolicy::All);

@@ -49,6 +49,8 @@ struct WaitingWrite {
     surveys: u64,
     arrived: Micros,
     retried: Micros,
+    /// Whether the next survey should ask another master to evict for it.
+    wants_eviction: bool,
 }
 
 /// What the last survey has found.
@@ -88,8 +90,6 @@ pub(super) struct Allowance {
     /// The last claims of other masters. They stand in for those that crash or do not answer.
     claims: BTreeMap<ServerId, u64>,
     waiting: BTreeMap<WriteId, WaitingWrite>,
-    /// The bytes that another master should evict for a waiting write.
-    wanted_eviction: u64,
     /// The bytes down to which another master has asked this one to evict, and when.
     evict_to: Option<(u64, Micros)>,
     /// The time of the last tick.
@@ -120,7 +120,6 @@ impl Allowance {
             was_near: is_near(own, quota),
             claims: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            wanted_eviction: 0,
             evict_to: None,
             now,
         }
@@ -139,11 +138,17 @@ impl Allowance {
         self.is_due
     }
 
-    /// Whether the table may grow to `wanted` bytes here.
+    /// Whether the table may grow by `bytes` here.
     #[inline]
-    pub(super) fn admit(&mut self, wanted: u64) -> bool {
+    pub(super) fn admit(&mut self, own: u64, bytes: u64) -> bool {
+        let wanted = own + bytes;
         self.is_due |= wanted > self.renew_at.min(self.limit);
-        wanted <= self.limit
+        let fits = wanted <= self.limit;
+        // Another master has asked for the bytes that it had counted, and not for this write's.
+        if fits && let Some((level, _)) = &mut self.evict_to {
+            *level = level.saturating_add(bytes);
+        }
+        fits
     }
 
     /// Records a write of `bytes` that was not admitted. Returns whether the table has no room for
@@ -151,7 +156,8 @@ impl Allowance {
     pub(super) fn is_full_for(&mut self, write: WriteId, own: u64, bytes: u64) -> bool {
         let Self { now, surveys, quota, finding, .. } = *self;
         if self.waiting.len() < MAX_WAITING {
-            let new = WaitingWrite { bytes, surveys, arrived: now, retried: now };
+            let new =
+                WaitingWrite { bytes, surveys, arrived: now, retried: now, wants_eviction: false };
             self.waiting.entry(write).or_insert(new);
         }
         let is_surveyed = self.waiting.get_mut(&write).is_some_and(|waiting| {
@@ -167,10 +173,10 @@ impl Allowance {
     /// write should retry.
     pub(super) fn evict_elsewhere(&mut self, write: WriteId) -> bool {
         let is_recent =
-            |waiting: &&WaitingWrite| self.now.since(waiting.arrived) < EVICTION_TIMEOUT;
-        let waiting = self.waiting.get(&write).filter(is_recent);
+            |waiting: &&mut WaitingWrite| self.now.since(waiting.arrived) < EVICTION_TIMEOUT;
+        let waiting = self.waiting.get_mut(&write).filter(is_recent);
         let Some((waiting, _)) = waiting.zip(self.finding.evictor) else { return false };
-        self.wanted_eviction = self.wanted_eviction.max(waiting.bytes);
+        waiting.wants_eviction = true;
         true
     }
 
@@ -244,7 +250,10 @@ impl Allowance {
         self.surveys += 1;
         self.began = self.now;
         self.open_claim = Some(claim);
-        let eviction = std::mem::take(&mut self.wanted_eviction);
+        let asks = |write: &mut WaitingWrite| {
+            std::mem::take(&mut write.wants_eviction).then_some(write.bytes)
+        };
+        let eviction = self.waiting.values_mut().filter_map(asks).max().unwrap_or(0);
         let evictor = self.finding.evictor.filter(|_| eviction > free);
         let evict_to = evictor.map(|(master, bytes)| (master, bytes.saturating_sub(eviction)));
         QuotaClaim { table, claim, max_spare, evict_to }

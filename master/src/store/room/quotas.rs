@@ -127,7 +127,7 @@ impl Quotas {
         self.refused_bytes = bytes as u64;
         let served = self.served(table);
         if let Some(allowance) = self.allowances.get_mut(&table) {
-            let fits = allowance.admit(served + bytes as u64);
+            let fits = allowance.admit(served, bytes as u64);
             if allowance.is_due() {
                 self.is_survey_due.store(true, Ordering::Relaxed);
             }
