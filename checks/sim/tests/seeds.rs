@@ -160,7 +160,17 @@ fn clusters_ride_out_every_sickness() {
 
 #[test]
 fn a_server_that_returns_with_a_hung_disk_holds_up_no_recovery() {
-    run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(185) });
+    for seed in [185, 915] {
+        run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(seed) });
+    }
+}
+
+/// It has freed its old replicas, so its disk would be full only when it counts again.
+#[test]
+fn a_server_that_returns_with_a_full_disk_holds_up_no_recovery() {
+    for seed in [383, 443] {
+        run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(seed) });
+    }
 }
 
 #[test]

@@ -19,9 +19,11 @@ use crate::state::State;
 
 /// A disk is clearly larger than another if it has room for this many percent of the other's frames.
 const LARGER_PERCENT: u64 = 125;
-/// A server that was taken out needs this share of its frames beyond all logs, and [`RETURN_FRAMES`] more.
-/// Backups count as nearly full at about 31 %, so one that has only just enough stays out.
+/// A backup counts as nearly full when about this share of its frames is free.
+const NEARLY_FULL_PERCENT: u64 = 31;
+/// The share that a server needs after it was taken out, so that one with only just enough stays out.
 const RETURN_PERCENT: u64 = 38;
+/// The frames that a server on probation needs beyond its share, for the new heads that its return causes.
 const RETURN_FRAMES: u64 = 2;
 
 /// Why a backup cannot keep copies.
@@ -67,8 +69,8 @@ impl DiskWatch {
         // Its used frames say nothing: no master frees or adds a replica there during the probation.
         let all = u64::from(self.frames.frames);
         let free = all.saturating_sub(segments - self.segments);
-        let is_tight = self.frames.lacks_room && free < all * RETURN_PERCENT / 100 + RETURN_FRAMES;
-        is_tight && (was_taken_out || self.frames.is_disk_full())
+        let percent = if was_taken_out { RETURN_PERCENT } else { NEARLY_FULL_PERCENT };
+        self.frames.lacks_room && free < all * percent / 100 + RETURN_FRAMES
     }
 
     fn fault(&self, is_full: bool) -> Option<DiskFault> {

@@ -15,6 +15,8 @@ use crate::limits::SHORT_RETRY_DELAY;
 /// A backup that makes no progress for this long is skipped. If the end is then lost, the remaining
 /// tablets wait for an operator.
 const SECURING_TIMEOUT: Duration = Duration::from_secs(4);
+/// The same for a backup on probation. Its disk may hang, and a moment earlier nobody waited for it.
+const PROBATION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bytes of the head in one request.
 const PART_BYTES: usize = 256 << 10;
 
@@ -24,8 +26,15 @@ struct BackupProgress {
     query: Query,
     /// The offset from which its replica lacks bytes.
     lacks: Option<u32>,
-    deadline: Micros,
+    progressed: Micros,
+    is_on_probation: bool,
     is_done: bool,
+}
+
+impl BackupProgress {
+    fn deadline(&self) -> Micros {
+        self.progressed + if self.is_on_probation { PROBATION_TIMEOUT } else { SECURING_TIMEOUT }
+    }
 }
 
 /// The securing of one end.
@@ -60,7 +69,7 @@ impl EndSecuring {
     pub(super) fn offer_head(&mut self, now: Micros, bytes: Vec<u8>) {
         if self.wants_head() && bytes.len() >= self.end.length as usize {
             self.head = Some(bytes);
-            self.backups.values_mut().for_each(|backup| backup.deadline = now + SECURING_TIMEOUT);
+            self.backups.values_mut().for_each(|backup| backup.progressed = now);
         }
     }
 
@@ -78,13 +87,15 @@ impl EndSecuring {
             let backup = self.backups.entry(*server).or_insert(BackupProgress {
                 query: Query::due(now),
                 lacks: None,
-                deadline: now + SECURING_TIMEOUT,
+                progressed: now,
+                is_on_probation: false,
                 is_done: false,
             });
+            backup.is_on_probation = status.is_on_probation;
             if backup.is_done || (backup.lacks.is_some() && self.head.is_none()) {
                 continue;
             }
-            if status.is_cut_off || backup.deadline <= now {
+            if status.is_cut_off || backup.deadline() <= now {
                 tracing::warn!(%server, %master, "skipped a backup that does not secure the end of a log");
                 backup.is_done = true;
                 continue;
@@ -117,7 +128,7 @@ impl EndSecuring {
         match answer {
             Some(&BackupResponse::Lacks(from)) if from <= self.end.length && advances(from) => {
                 backup.lacks = Some(from);
-                backup.deadline = now + SECURING_TIMEOUT;
+                backup.progressed = now;
                 backup.query = Query::due(now);
             }
             Some(&BackupResponse::NotYet { wait_us }) => {
@@ -146,7 +157,9 @@ impl EndSecuring {
             .values()
             .filter(|backup| !backup.is_done && (backup.lacks.is_none() || self.head.is_some()));
         open.map(
-            |backup| if backup.query.asked.is_some() { backup.deadline } else { backup.query.due },
+            |backup| {
+                if backup.query.asked.is_some() { backup.deadline() } else { backup.query.due }
+            },
         )
         .min()
     }

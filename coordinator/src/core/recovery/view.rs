@@ -65,11 +65,13 @@ impl<'a> RecoveryView<'a> {
             let is_unreachable = self.cuts.links(*server).is_some_and(LinkWatch::is_unreachable);
             let confirmed = self.detector.known_to(*server);
             let enlisted = servers.by_id(*server).map(|found| found.enlisted_in);
+            let is_on_probation = self.cuts.is_on_probation(*server);
             let live = LiveBackup {
                 boot: *boot,
                 refuses: confirmed >= crashed_in,
                 is_new: enlisted > crashed_in,
-                is_cut_off: is_unreachable && self.cuts.is_on_probation(*server),
+                is_on_probation,
+                is_cut_off: is_unreachable && is_on_probation,
             };
             (*server, live)
         });

@@ -44,6 +44,7 @@ pub(super) struct LiveBackup {
     pub(super) refuses: bool,
     /// The backup enlisted after the crash.
     pub(super) is_new: bool,
+    pub(super) is_on_probation: bool,
     /// The backup is on probation, and the leader cannot reach it.
     pub(super) is_cut_off: bool,
 }

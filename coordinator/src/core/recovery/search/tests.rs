@@ -27,7 +27,13 @@ fn dead() -> CrashedLog {
 
 /// A backup that enlisted before M crashed, and knows of the crash.
 fn there() -> LiveBackup {
-    LiveBackup { boot: BootId([0; 16]), refuses: true, is_new: false, is_cut_off: false }
+    LiveBackup {
+        boot: BootId([0; 16]),
+        refuses: true,
+        is_new: false,
+        is_on_probation: false,
+        is_cut_off: false,
+    }
 }
 
 fn closed(segment: u64) -> ReplicaInfo {
