@@ -16,6 +16,8 @@ pub struct Domains {
     pub servers: BTreeMap<Domain, Vec<ServerId>>,
     /// The losses that the data survives.
     pub promise: Promise,
+    /// The number of domains with a server that is up.
+    serving: usize,
 }
 
 impl Domains {
@@ -51,13 +53,14 @@ impl Domains {
             domains: possible_losses(by_domain, replicas),
         };
         let promise = Promise::of(status, possible, draining, copies);
-        Self { servers, promise }
+        let serving = BTreeSet::from_iter(known().map(|(.., domain)| domain)).len();
+        Self { servers, promise, serving }
     }
 
     /// Formats the promise as a sentence without its full stop.
     pub fn sentence(&self) -> String {
         let Losses { servers, domains } = self.promise.survived;
-        let count = self.servers.len();
+        let count = self.serving;
         match (count, self.promise.possible.domains) {
             _ if servers == 0 => "Data may not survive the loss of one more server".to_owned(),
             (1, _) => format!(

@@ -1,9 +1,11 @@
 //! Machines that are sick while their processes answer.
 
 use ramkeep_wire::checkup::{CheckupReport, DiskVitals};
+use ramkeep_wire::copies::CopyCount;
 use ramkeep_wire::disk::DiskState;
 
 use super::*;
+use crate::domains::Domains;
 use crate::verdict::server_state;
 
 const SICK: ServerId = ServerId(2);
@@ -54,6 +56,18 @@ fn only_the_row_of_the_sick_server_is_marked() {
 #[test]
 fn a_cluster_without_room_for_a_crash_is_not_whole() {
     assert_eq!(after(|it| it.shortages.push(shortage(false))).missing().unwrap(), "few frames");
+}
+
+#[test]
+fn a_cluster_is_not_whole_while_a_log_has_no_copy_in_another_domain() {
+    let is_whole = |domains| {
+        let each = [1, 2, 3].map(|id| (ServerId(id), Domain::Named(id.to_string())));
+        let count = CopyCount { list: LIST, backups: 2, domains, drain: None };
+        let copies = [1, 2, 3].map(|id| (ServerId(id), count));
+        let domains = Some(Domains::of(&whole(), &each, &[], &copies));
+        verdict(&ClusterView { domains, ..view_of(whole()) }, &[]).health.missing().is_none()
+    };
+    assert_eq!([0, 1, 2].map(is_whole), [false, true, true]);
 }
 
 #[test]
