@@ -134,6 +134,8 @@ pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
 pub const MIN_CHECKUP_INTERVAL: Duration = Duration::from_millis(5);
 /// A checkup that takes longer says too little about the server's clock.
 pub const MAX_CLOCK_ROUND_TRIP: Duration = Duration::from_millis(600);
+/// Clocks without a majority may differ by this much at a cold start. Objects can expire this early.
+pub const MAX_COLD_CLOCK_SPREAD: Duration = Duration::from_secs(30);
 /// How long a disk must stay full before its server is taken out.
 pub const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
 /// A journal hangs if it has not stored a decision after this time.

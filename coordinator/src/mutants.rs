@@ -178,6 +178,8 @@ planted::mutants! {
     NEWCOMERS_COUNT_AT_ONCE = "newcomers-count-at-once",
     /// Leader: takes out the server whose disk fills first, though the others are no larger.
     TAKE_OUT_THE_FIRST_FULL = "take-out-the-first-full",
+    /// Leader: takes the earliest clock after a cold start, whatever the other machines show.
+    GUESS_THE_TIME = "guess-the-time",
     /// Leader: takes a decision that a coordinator has learned for one that its disk has.
     LEARNED_IS_STORED = "learned-is-stored",
 }

@@ -9,7 +9,7 @@ use super::promises::{Objects, servers_in};
 use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
 use crate::faults;
-use crate::node::{FrameDisk, ServerNode};
+use crate::node::{DiskTrouble, FrameDisk, ServerNode};
 use crate::trace::Lines;
 
 const OBJECTS: Objects = Objects { count: 30, bytes: 800 };
@@ -254,5 +254,24 @@ pub(super) fn safety_127_no_old_replica_is_replayed_past_a_diverged_server(lines
     let discarded = again.discarded.map(|era| era.servers.len());
     ensure(discarded == Some(3), "the second rescue names the servers of the first")?;
     stage.serves_again(CHANGED)?;
+    stage.close()
+}
+
+/// *The third server is back with a failed disk and a wrong clock, and on probation.*
+pub(super) fn rescue_beside_a_sick_server(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::without_third_machine(Some(disk(100)), lines)?;
+    let sick = stage.backups[2];
+    stage.world.set_clock_error(sick, 7_200_000_000);
+    stage.world.change_disk(sick, |disk| disk.trouble = Some(DiskTrouble::Fails));
+    stage.world.start(sick);
+    stage.pass(2_000);
+    stage.lose_the_other_coordinators();
+    stage.world.rescue(stage.survivor(), &stage.backups)?;
+    stage.serves_again(CHANGED)?;
+    stage.takes(OBJECTS)?;
+    stage.pass(3_000);
+    ensure(stage.state()?.probation().len() == 1, "the sick server counts")?;
+    stage.stall_only(&[]);
+    stage.restart(sick);
     stage.close()
 }

@@ -2,18 +2,23 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::Roles;
+use ramkeep_coordinator::state::Server;
+use ramkeep_wire::coordinator::{Roles, ServerState};
 
-use super::stage::ensure;
+use super::promises::{Objects, servers_in};
+use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
 use crate::faults::{CutTrial, SickMachine, SickPlan, SickTrial, Sickness, set_free_frames};
 use crate::network::LinkShape;
+use crate::node::DiskTrouble;
 use crate::trace::Lines;
 use crate::world::World;
 
 /// The objects that are written before the fault.
 const KEYS: usize = 40;
 const SECOND: Duration = Duration::from_secs(1);
+const HOUR_US: i64 = 3_600_000_000;
+const OBJECTS: Objects = Objects { count: KEYS, bytes: 800 };
 
 fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
     let mut world = World::on_links(1, LinkShape::FAST, 8 << 10, lines);
@@ -80,7 +85,6 @@ pub(super) fn safety_132_a_server_that_returns_with_a_hung_disk_is_rechecked(
 }
 
 pub(super) fn safety_131_a_wrong_clock_does_not_change_a_masters_time(lines: Lines) -> Played {
-    const HOUR_US: i64 = 3_600_000_000;
     let mut stage = three_hosts(lines)?;
     let hosts = stage.backups.clone();
     let time_of = |stage: &mut ScenarioStage, machine| {
@@ -129,5 +133,90 @@ pub(super) fn safety_130_disks_that_fill_together_cost_no_copy(lines: Lines) -> 
     ensure(backups.any(|stats| stats.is_disk_full()), "no disk is full")?;
     let is_taken_out = stage.state()?.servers().iter().any(|(_, server)| server.is_crashed());
     ensure(!is_taken_out, "a server is taken out")?;
+    stage.close()
+}
+
+/// Servers in these domains, whose power has failed after all was synced.
+fn after_blackout(domains: &str, lines: Lines) -> Result<ScenarioStage, String> {
+    let mut stage = ScenarioStage::of_machines(&servers_in(domains), Some(disk(100)), lines)?;
+    stage.takes(OBJECTS)?;
+    stage.until_synced()?;
+    stage.blackout(100);
+    Ok(stage)
+}
+
+fn count_servers(stage: &ScenarioStage, wanted: ServerState) -> usize {
+    let has_it = |(_, server): &(_, &Server)| server.state == wanted;
+    stage.state().map_or(0, |state| state.servers().iter().filter(has_it).count())
+}
+
+/// Checks that exactly `count` servers are kept out, each for this reason.
+fn are_excluded(stage: &ScenarioStage, count: usize, reason: &str) -> Played {
+    let leader = stage.world.coordinator(stage.leader()?).ok_or("the leader is down")?;
+    let excluded = leader.core().checkups().excluded;
+    let is_told = excluded.len() == count && excluded.iter().all(|(_, why)| why.contains(reason));
+    ensure(is_told, &format!("not {count} wait for \"{reason}\": {excluded:?}"))
+}
+
+/// Two servers start first: on two machines of which one is behind, or on one that is ahead.
+pub(super) fn safety_133_a_cold_start_waits_until_the_time_is_known(lines: Lines) -> Played {
+    for (domains, hours, reason) in
+        [("abc", [-2, 0], "no majority says"), ("aabc", [2, 2], "no other machine")]
+    {
+        let mut stage = after_blackout(domains, lines)?;
+        let mut first = stage.backups.clone();
+        let later = first.split_off(2);
+        for (machine, hours) in first.iter().zip(hours) {
+            stage.world.set_clock_error(*machine, hours * HOUR_US);
+        }
+        if domains.starts_with("aa") {
+            stage.world.machines[first[1]].boot = stage.world.boot(first[0]);
+        }
+        stage.power_on_without(&later);
+        stage.pass(15_000);
+        are_excluded(&stage, 2, reason)?;
+        stage.comes_back()?;
+        stage.serves_again(OBJECTS)?;
+        stage.close()?;
+    }
+    Ok(())
+}
+
+/// One disk has not survived the power failure.
+pub(super) fn sick_two_of_three_come_back_after_a_power_failure(lines: Lines) -> Played {
+    let mut stage = after_blackout("abc", lines)?;
+    let sick = stage.backups[0];
+    stage.world.change_disk(sick, |disk| disk.trouble = Some(DiskTrouble::Fails));
+    stage.comes_back()?;
+    stage.serves_again(OBJECTS)?;
+    stage.takes(OBJECTS)?;
+    stage.pass(3_000);
+    are_excluded(&stage, 1, "its disk has failed")?;
+    stage.stall_only(&[]);
+    stage.world.destroy_host(sick, crate::world::Death::Kill);
+    stage.world.start(sick);
+    stage.close()
+}
+
+/// The disk gains one frame after another. Its server returns long before it has them all, and stays.
+pub(super) fn sick_a_partly_freed_disk_does_not_flap(lines: Lines) -> Played {
+    let mut stage = three_hosts(lines)?;
+    let sick = stage.backups[0];
+    set_free_frames(&mut stage.world, sick, 0);
+    stage.overwrite(4 * KEYS, 4 * KEYS)?;
+    stage.pass(5_000);
+    stage.kill(sick);
+    stage.world.start(sick);
+    stage.pass(5_000);
+    are_excluded(&stage, 1, "its disk is full")?;
+    let has_returned = (1..40).any(|frames| {
+        set_free_frames(&mut stage.world, sick, frames);
+        stage.pass(6_000);
+        count_servers(&stage, ServerState::Up) == 3
+    });
+    ensure(has_returned, "the server stays out")?;
+    stage.overwrite(KEYS, KEYS)?;
+    stage.pass(10_000);
+    ensure(count_servers(&stage, ServerState::Crashed) == 1, "the server is taken out again")?;
     stage.close()
 }

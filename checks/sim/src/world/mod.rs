@@ -90,7 +90,7 @@ pub struct Machine {
     pub release: ProtocolVersion,
     /// The file of its mirror while no process runs there. Empty frames void it.
     mirror: Vec<u8>,
-    boot: BootId,
+    pub(crate) boot: BootId,
     clock: Clock,
 }
 

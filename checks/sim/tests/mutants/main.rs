@@ -308,6 +308,7 @@ const MACHINE_FAULTS: &[(Mutant, &str)] = &[
     ),
     (coordinator::TAKE_OUT_THE_FIRST_FULL, "safety_130_disks_that_fill_together_cost_no_copy"),
     (server::TRUST_WALL_CLOCK, "safety_131_a_wrong_clock_does_not_change_a_masters_time"),
+    (coordinator::GUESS_THE_TIME, "safety_133_a_cold_start_waits_until_the_time_is_known"),
     (coordinator::LEARNED_IS_STORED, "safety_132_a_cluster_with_a_hung_disk_is_not_whole"),
     (master::DEGRADE_AT_ONCE, "safety_114_no_write_is_degraded_within_the_lease_of_an_answer"),
     (

@@ -4,12 +4,13 @@
 //! clock. Say that three wall clocks lead it by 500.0 s, 500.1 s and 7,700 s. Then the cluster's time
 //! leads it by 500.1 s, and the third server is two hours ahead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, ServerId};
 
-use crate::limits::MAX_CLOCK_ROUND_TRIP;
+use crate::limits::{MAX_CLOCK_ROUND_TRIP, MAX_COLD_CLOCK_SPREAD};
+use crate::mutants;
 use crate::state::State;
 
 const TOLERANCE_US: u64 = CLOCK_TOLERANCE.as_micros() as u64;
@@ -25,6 +26,18 @@ struct ClockLeads {
     estimate: i64,
 }
 
+/// Why the cluster has no time after a cold start (SAFETY 133).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::core) enum UnknownTime {
+    #[error(
+        "the clock of server {late} is {seconds} s ahead of that of server {early}, and no majority \
+         says which is right: set the wrong one, or start a server on another machine"
+    )]
+    Disputed { early: ServerId, late: ServerId, seconds: u64 },
+    #[error("no other machine has confirmed its clock: start a server on another machine")]
+    Unwitnessed,
+}
+
 /// The clocks of the live servers.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Clocks {
@@ -32,6 +45,7 @@ pub(in crate::core) struct Clocks {
     /// The lead of the cluster's time.
     agreed: Option<i64>,
     has_majority: bool,
+    unknown: Option<UnknownTime>,
 }
 
 impl Clocks {
@@ -51,16 +65,58 @@ impl Clocks {
 
     /// Works out the cluster's time from the readings so far.
     pub(in crate::core) fn agree(&mut self, state: &State) {
-        let majority = self.majority(state);
+        let is_outnumbered = self.is_one_of_many_machines(state);
+        let majority = self.majority(state).filter(|_| !is_outnumbered);
         self.has_majority = majority.is_some();
+        self.unknown = None;
         let mut serving =
             state.servers().iter().filter(|(_, server)| server.is_ready_master()).peekable();
-        // Two servers that disagree keep the time by which the masters have gone so far, also under a
-        // new leader. After a cold start there is none, and the earlier clock expires nothing early.
-        self.agreed = majority.or_else(|| match serving.peek() {
-            Some(_) => serving.filter_map(|(id, _)| Some(self.leads.get(&id)?.estimate)).min(),
-            None => self.leads.values().map(|leads| leads.wall).min(),
-        });
+        if majority.is_some() || serving.peek().is_some() {
+            // Two servers that disagree keep the time by which the masters have gone so far, also
+            // under a new leader.
+            let estimates = serving.filter_map(|(id, _)| Some(self.leads.get(&id)?.estimate));
+            self.agreed = majority.or(estimates.min());
+            return;
+        }
+        // After a cold start, any guess loses data. A clock that is ahead expires the stored objects.
+        // One that is behind gives new objects deadlines that have passed when it is corrected.
+        let doubt = self.dispute().or(is_outnumbered.then_some(UnknownTime::Unwitnessed));
+        self.unknown = doubt.filter(|_| !mutants::GUESS_THE_TIME.is_planted());
+        let earliest = self.leads.values().map(|leads| leads.wall).min();
+        self.agreed = earliest.filter(|_| self.unknown.is_none());
+    }
+
+    /// Why no server can be told the time.
+    pub(in crate::core) fn unknown(&self) -> Option<UnknownTime> {
+        self.unknown
+    }
+
+    fn dispute(&self) -> Option<UnknownTime> {
+        let walls = || self.leads.iter().map(|(server, leads)| (leads.wall, *server));
+        let (earliest, early) = walls().min()?;
+        let (latest, late) = walls().max()?;
+        let seconds = latest.abs_diff(earliest) / 1_000_000;
+        (seconds >= MAX_COLD_CLOCK_SPREAD.as_secs()).then_some(UnknownTime::Disputed {
+            early,
+            late,
+            seconds,
+        })
+    }
+
+    /// Whether all readings are of one machine, while at least two others could outvote it: they run,
+    /// or their data waits for its recovery.
+    fn is_one_of_many_machines(&self, state: &State) -> bool {
+        let machine_of = |id: &ServerId| Some(state.servers().by_id(*id)?.boot.0);
+        let mut machines = BTreeSet::from_iter(self.leads.keys().filter_map(machine_of));
+        if machines.len() != 1 || state.replicas() == 0 {
+            return false;
+        }
+        let away = state.servers().away();
+        let servers = state.servers().iter();
+        let expected =
+            servers.filter(|(id, it)| !it.is_crashed() || (!it.recovered && away.contains(id)));
+        machines.extend(expected.map(|(_, server)| server.boot.0));
+        machines.len() > 2
     }
 
     /// The median wall clock, if most machines are close to it.

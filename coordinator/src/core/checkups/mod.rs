@@ -17,6 +17,7 @@ use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
 
 use self::clocks::Clocks;
+pub(super) use self::clocks::UnknownTime;
 pub(super) use self::disks::{DiskFault, Disks};
 use self::journals::Journals;
 use super::detector::FailureDetector;

@@ -18,6 +18,7 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 use super::fitness::{Connectivity, Unfitness};
 use super::{Cuts, LinkWatch};
 use crate::core::backoff::FailedAddresses;
+use crate::core::checkups::UnknownTime;
 use crate::core::view::LeaderView;
 use crate::limits::PROBATION;
 use crate::mutants;
@@ -50,8 +51,12 @@ pub(in crate::core) enum ProbationVerdict {
     AwaitsPeer(ServerId),
     #[error("it has not reached another server yet")]
     Alone,
+    #[error("{0}")]
+    NoTime(UnknownTime),
     #[error("the leader has not checked its disk and its clock yet")]
     Untested,
+    #[error("its disk has not completed a sync yet")]
+    Unsynced,
     #[error("it was unfit, and must first stay fit for {0} s")]
     Recovering(u64),
     #[error("the coordinators have not recorded the end of its probation yet")]
@@ -103,7 +108,7 @@ impl<'a> Jury<'a> {
             // Recoveries would wait for a disk that hangs, until it counts as slow.
             if !checkups.disks.has_ever_synced(server) && (is_cut_off || self.has_enough_backups())
             {
-                return ProbationVerdict::Untested;
+                return ProbationVerdict::Unsynced;
             } else if !is_cut_off {
                 return ProbationVerdict::Passed;
             }
@@ -126,7 +131,8 @@ impl<'a> Jury<'a> {
     fn missing_evidence(&self, server: ServerId) -> Option<ProbationVerdict> {
         let LeaderView { checkups, detector, cuts, .. } = self.view;
         if checkups.unanswered(server).is_none() || !checkups.clocks.is_set(server) {
-            return Some(ProbationVerdict::Untested);
+            let why = checkups.clocks.unknown();
+            return Some(why.map_or(ProbationVerdict::Untested, ProbationVerdict::NoTime));
         }
         let mut untried = self.untried.get(&server).into_iter().flatten().copied();
         let member = untried.find(|peer| self.cluster.members.contains_key(peer));
