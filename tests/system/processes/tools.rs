@@ -1,11 +1,12 @@
 //! `bench` against real processes.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{Cluster, CommandOutput, await_that, run, send, suspend};
+use crate::harness::{Cluster, CommandOutput, await_that, run, send, spawn, suspend};
 use crate::redis::support::{cluster_without_failover, objects};
 
 fn bench(cluster: &Cluster, flags: &str) -> CommandOutput {
@@ -24,7 +25,7 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
     assert_eq!(report["settings"]["keys"], 500);
     assert_eq!(report["store"]["replicas"], 2);
     assert_eq!(report["build"]["version"], env!("CARGO_PKG_VERSION"));
-    for who in ["bench", "servers"] {
+    for who in ["bench", "servers", "busiest_server"] {
         assert!(report["cpu"][who]["us_per_operation"].as_f64().unwrap() > 0.0);
     }
     assert_eq!(report["errors"], 0);
@@ -42,6 +43,11 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
 fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
     let cluster = Cluster::start(&[]);
     let bench = |flags: &str| bench(&cluster, &format!("--seconds 1 --depth 2 {flags}"));
+    cluster.json(&["table", "create", "bench"]);
+    assert!(bench("--workload e --write-share 0 --no-fill").stdout().contains("a key is missing"));
+    let latest = bench("--workload D --write-share 50% --table d --together --fast-commits").json();
+    assert_eq!([&latest["errors"], &latest["misses"]], [0, 0]);
+    assert!(cluster.run(&["table", "list"]).stdout().contains("together on one master: d"));
     let scans = bench("--workload e --clients 3 --threads 2").json();
     assert!(scans["latency_us"]["scan"].is_object(), "{scans}");
 
@@ -78,6 +84,26 @@ fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
 }
 
 #[test]
+fn a_sweep_outlasts_a_stall_and_keeps_its_steps_when_it_is_interrupted() {
+    let (cluster, _) = cluster_without_failover();
+    cluster.json(&["table", "create", "bench"]);
+    let line = "bench --json --no-fill --warm-up 0s --workload d --write-share 1 --sweep --rate 5 --seconds 2s";
+    let sweep = spawn(cluster.up.binary.command().args(line.split(' ')).stdout(Stdio::piped()));
+    // Each run begins with 32 inserts that are not measured.
+    await_that("the first run begins", || objects(&cluster, "bench") > 32);
+    let server = cluster.of_role("server")[0].pid;
+    suspend(server);
+    std::thread::sleep(Duration::from_secs(2));
+    send(server, Signal::CONT);
+    await_that("the fourth run begins", || objects(&cluster, "bench") > 160);
+    send(sweep.id() as i32, Signal::INT);
+    let done = CommandOutput(sweep.wait_with_output().unwrap());
+    assert_eq!(done.code(), 1);
+    let report: Value = done.stdout().parse().unwrap();
+    assert!(report["highest_rate"].as_f64() >= Some(5.0), "{report}");
+}
+
+#[test]
 fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
     let (cluster, front) = cluster_without_failover();
     let directory = tempfile::tempdir().unwrap();
@@ -97,6 +123,9 @@ fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
     let compared = cluster.json(&["bench", "report", &native, &redis, "--svg", &svg]);
     let picture = std::fs::read_to_string(&svg).unwrap();
     assert!(picture.contains(">native<") && picture.contains(">front<"), "{picture}");
+    assert!(picture.contains(">front: TCP, 1 x 2 tasks, values of 10 to 2048 B"), "{picture}");
+    let warnings = cluster.run(&["bench", "report", &native, &redis]).stderr();
+    assert!(warnings.contains("the runs differ in transport"), "{warnings}");
     let each = [0, 1].map(|run| compared["runs"][run]["operations"].as_u64().unwrap());
     let merged = cluster.json(&["bench", "report", "--merge", &native, &redis]);
     assert_eq!(merged["operations"], each[0] + each[1]);

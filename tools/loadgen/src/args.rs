@@ -20,6 +20,8 @@ const OPEN_LOOP_DEPTH: u16 = 256;
 const RUN_SECONDS: u64 = 10;
 /// The default length of a step of a sweep.
 const STEP_SECONDS: u64 = 3;
+/// The shortest and the longest run.
+const RUN_LENGTHS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
 /// Flags that say what the operations are.
 #[derive(Debug, Args)]
@@ -63,8 +65,8 @@ pub(crate) struct PaceArgs {
     /// 256 in all]
     #[arg(long, value_parser = value_parser!(u16).range(1..=4096))]
     depth: Option<u16>,
-    /// Operations a second in all, each timed from when it was due (open loop). The run fails if
-    /// it cannot keep the rate. 0 measures an idle cluster
+    /// Operations a second in all, as 2500 or 2.5k, each timed from when it was due (open loop).
+    /// The run fails if it cannot keep the rate. 0 measures an idle cluster
     #[arg(long, value_parser = rate)]
     pub(crate) rate: Option<f64>,
     /// Raise the rate in steps until it is not kept, beginning with --rate or 1000
@@ -73,9 +75,9 @@ pub(crate) struct PaceArgs {
     /// How long to run before anything is measured
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     pub(crate) warm_up: Duration,
-    /// How long to measure [default: 10; 3 for each step of a sweep]
-    #[arg(long, value_parser = value_parser!(u64).range(1..=86_400))]
-    seconds: Option<u64>,
+    /// How long to measure, as 5, 5s or 2min [default: 10; 3 for each step of a sweep]
+    #[arg(long, value_parser = run_length)]
+    seconds: Option<Duration>,
 }
 
 /// Flags that say which store gets the load.
@@ -84,6 +86,15 @@ pub(crate) struct BenchStoreArgs {
     /// The table to use [default: bench]
     #[arg(long)]
     pub(crate) table: Option<String>,
+    /// Keep the table on one master. It stays so after the run
+    #[arg(long, env = "RAMKEEP_BENCH_TOGETHER")]
+    pub(crate) together: bool,
+    /// Let transactions wait for no disk
+    #[arg(long, env = "RAMKEEP_BENCH_FAST_COMMITS")]
+    pub(crate) fast_commits: bool,
+    /// Report the CPU time of these processes, which serve the store on this machine
+    #[arg(long, value_name = "PID,...", value_delimiter = ',')]
+    pub(crate) server_pids: Vec<u32>,
     /// How clients wait for answers: adaptive, always, never [default: adaptive]
     #[arg(long)]
     pub(crate) client_poll: Option<PollMode>,
@@ -144,15 +155,24 @@ impl PaceArgs {
 
     pub(crate) fn duration(&self) -> Duration {
         let default = if self.sweep { STEP_SECONDS } else { RUN_SECONDS };
-        Duration::from_secs(self.seconds.unwrap_or(default))
+        self.seconds.unwrap_or(Duration::from_secs(default))
     }
 }
 
 fn rate(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
+    // As an exponent, 1.1k is exactly 1100.
+    let thousands = text.strip_suffix(['k', 'K']).map(|number| format!("{number}e3"));
+    let millions = text.strip_suffix('M').map(|number| format!("{number}e6"));
+    match thousands.or(millions).as_deref().unwrap_or(text).parse::<f64>() {
         Ok(rate) if rate.is_finite() && rate >= 0.0 => Ok(rate),
-        _ => Err("a rate is a number of operations a second, 0 or more".into()),
+        _ => Err("a rate is a number of operations a second, 0 or more, as 500 or 10k".into()),
     }
+}
+
+fn run_length(text: &str) -> Result<Duration, String> {
+    let length = text.parse().map(Duration::from_secs).or_else(|_| units::duration(text))?;
+    let length = Some(length).filter(|length| RUN_LENGTHS.contains(length));
+    length.ok_or_else(|| "a run lasts from a second to a day".to_owned())
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -172,4 +192,13 @@ fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
         (_, max) if max > limit => Err(format!("a value has at most {limit}")),
         (min, max) => Ok(min.0 as usize..=max.0 as usize),
     }
+}
+
+#[cfg(test)]
+#[test]
+fn rates_and_lengths_take_units() {
+    assert_eq!(["1100", "1.1k", "1.1K", "0.0011M"].map(|text| rate(text).unwrap()), [1_100.0; 4]);
+    assert_eq!(["60", "60s", "1min"].map(|text| run_length(text).unwrap().as_secs()), [60; 3]);
+    assert!(["k", "1k5", "-1k", "1m"].iter().all(|text| rate(text).is_err()));
+    assert!(["0", "5ms", "2days", "-1"].iter().all(|text| run_length(text).is_err()));
 }

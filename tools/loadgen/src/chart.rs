@@ -48,7 +48,12 @@ pub(crate) fn enclosing_decades(
 }
 
 // Writing to a string cannot fail, here and below.
-pub(crate) fn draw(title: &str, axis: &ChartAxis, panels: &[ChartPanel]) -> String {
+pub(crate) fn draw(
+    title: &str,
+    axis: &ChartAxis,
+    panels: &[ChartPanel],
+    notes: &[String],
+) -> String {
     let mut body = String::new();
     let mut top = legend(&mut body, panels) + PANEL_GAP / 2.0;
     let ticks = enclosing_decades(panels, |point| point.1);
@@ -73,6 +78,10 @@ pub(crate) fn draw(title: &str, axis: &ChartAxis, panels: &[ChartPanel]) -> Stri
         top = bottom + PANEL_GAP;
     }
     label(&mut body, "middle soft", (LEFT + RIGHT) / 2.0, top - 16.0, axis.name);
+    for note in notes {
+        label(&mut body, "soft", LEFT, top + 8.0, note);
+        top += LEGEND_ROW;
+    }
     head(title, top) + &body + "</svg>\n"
 }
 

@@ -8,7 +8,10 @@
 mod args;
 mod chart;
 mod clock;
+mod conditions;
 mod context;
+mod cpu;
+mod inserts;
 mod keys;
 mod latencies;
 mod measured;
@@ -24,19 +27,17 @@ mod store;
 mod targets;
 mod workload;
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish};
-use ramkeep_cluster::{ChildProcess, Cluster, cpu_time};
 use ramkeep_command_runtime::machine::raise_file_limit;
 use ramkeep_command_runtime::{Failure, FailureKind, Global, Printer, runtime, svg};
-use rustix::time::ClockId;
 
 use args::{BenchStoreArgs, PaceArgs, WorkloadArgs};
+use cpu::StoreProcesses;
 pub use measured::Measured;
 pub use mix::OperationMix;
 pub use plan::BenchPlan;
@@ -50,8 +51,10 @@ pub use workload::Workload;
 
 /// The first rate of a sweep without `--rate`.
 const FIRST_SWEEP_RATE: f64 = 1_000.0;
-/// How often the spinner is drawn. It is rare, so that it does not disturb the measurement.
-const SPINNER_INTERVAL: Duration = Duration::from_secs(1);
+/// A sweep ends when a rate overloads the store this often in a row. Once may be a stall of the machine.
+const SWEEP_TRIES: usize = 3;
+/// How often the live figures are drawn. It is rare, so that it does not disturb the measurement.
+const LIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Put load on a cluster and measure it.
 ///
@@ -91,14 +94,26 @@ impl BenchArgs {
         }
         svg::check_path(self.svg.as_deref())?;
         raise_file_limit()?;
-        runtime::block_on_until_stopped("the run", self.measure(global))
+        let mut series = RunSeries { is_sweep: self.pace.sweep, ..RunSeries::default() };
+        let ended = runtime::block_on_until_stopped("the run", self.measure(global, &mut series));
+        // The finished steps of a sweep count, also after Ctrl-C or a failure.
+        if !series.steps.is_empty() {
+            Printer::new(global.json).line(series.text(), &series.json())?;
+            if let Some(path) = &self.svg {
+                svg::save(&pictures::of_series(&series), path)?;
+            }
+        }
+        ended?;
+        series.failure().map_or(Ok(()), |why| Err(FailureKind::NotPassed.with_message(why)))
     }
 
-    async fn measure(&self, global: &Global) -> Result<(), Failure> {
+    /// Adds each run to `series` as soon as it has ended.
+    async fn measure(&self, global: &Global, series: &mut RunSeries) -> Result<(), Failure> {
         let output = Printer::new(global.json);
         let mut workload = self.load.workload()?;
         let store =
             PreparedStore::open(&self.store, &mut workload.mix, self.load.no_fill, global).await?;
+        let processes = StoreProcesses::new(store.cluster.as_ref(), &self.store.server_pids)?;
         if !self.load.no_fill {
             let bar = ProgressBar::new(workload.keys).with_finish(ProgressFinish::AndClear);
             store.target.fill(&workload, |done| bar.set_position(done)).await?;
@@ -114,89 +129,87 @@ impl BenchArgs {
             seed: self.load.seed,
             has_timeline: self.svg.is_some() && !self.pace.sweep,
         };
-        let series = RunSeries {
-            name: store.name.to_owned(),
-            context: context::describe(&plan, self.pace.warm_up, store.description),
-            is_sweep: self.pace.sweep,
-            steps: match self.pace.sweep {
-                true => self.sweep(&plan, store.cluster.as_ref()).await?,
-                false => vec![self.run_once(plan, store.cluster.as_ref()).await?],
-            },
-        };
-        output.line(series.text(), &series.json())?;
+        series.name = store.name.to_owned();
+        series.context = context::describe(&plan, self.pace.warm_up, store.description);
+        match self.pace.sweep {
+            true => self.sweep(plan, &processes, &mut series.steps).await?,
+            false => series.steps.push(self.run_once(plan, &processes).await?),
+        }
         if let Some(cluster) = store.cluster {
             cluster.stop().await;
         }
-        if let Some(path) = &self.svg {
-            svg::save(&pictures::of_series(&series), path)?;
-        }
-        series.failure().map_or(Ok(()), |why| Err(FailureKind::NotPassed.with_message(why)))
+        Ok(())
     }
 
-    /// Raises the rate until a run does not pass.
+    /// Raises the rate until a step does not pass.
     async fn sweep(
         &self,
-        plan: &BenchPlan,
-        cluster: Option<&Cluster>,
-    ) -> Result<Vec<BenchReport>, Failure> {
-        let mut steps = Vec::new();
-        for (number, rate) in (0..).zip(sweep_rates(plan.rate.unwrap_or(FIRST_SWEEP_RATE))) {
-            // With one seed, each step would find the keys of the last one in the caches.
-            let seed = plan.seed.wrapping_add(number);
-            let plan = BenchPlan { rate: Some(rate), seed, ..plan.clone() };
-            let step = self.run_once(plan, cluster).await?;
-            let is_last = step.failure().is_some();
-            steps.push(step);
-            if is_last {
+        mut plan: BenchPlan,
+        processes: &StoreProcesses,
+        steps: &mut Vec<BenchReport>,
+    ) -> Result<(), Failure> {
+        for rate in sweep_rates(plan.rate.unwrap_or(FIRST_SWEEP_RATE)) {
+            plan.rate = Some(rate);
+            for repeats in 0..SWEEP_TRIES {
+                let step = self.run_once(plan.clone(), processes).await?;
+                // With one seed, each run would find the keys of the last one in the caches.
+                plan.seed = plan.seed.wrapping_add(1);
+                let may_be_stall = step.is_overloaded() && step.measured.error_count() == 0;
+                if !may_be_stall || repeats + 1 == SWEEP_TRIES {
+                    steps.push(BenchReport { repeats, ..step });
+                    break;
+                }
+            }
+            if steps.last().is_some_and(|step| step.failure().is_some()) {
                 break;
             }
         }
-        Ok(steps)
+        Ok(())
     }
 
     async fn run_once(
         &self,
         plan: BenchPlan,
-        cluster: Option<&Cluster>,
+        processes: &StoreProcesses,
     ) -> Result<BenchReport, Failure> {
         let workload = plan.workload.mix.name.to_owned();
         let rate = plan.rate;
         let duration = self.pace.duration();
         let pace = rate.map_or("full speed".to_owned(), |rate| format!("{rate}/s"));
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-        spinner.set_message(format!("measuring for {duration:?} at {pace}"));
-        spinner.enable_steady_tick(SPINNER_INTERVAL);
+        spinner.set_message(format!("{duration:?} at {pace}"));
         let load = plan.workload.clone();
         let run = BenchRun::start(plan, self.pace.warm_up, duration).await?;
-        tokio::time::sleep(run.measured().start.saturating_sub(clock::now())).await;
+        let time = run.measured();
+        tokio::time::sleep(time.start.saturating_sub(clock::now())).await;
         load.take_misses();
-        let cores = busy_cores(&run.measured(), cluster).await;
-        let measured = run.join().await?;
-        let seconds = duration.as_secs_f64();
-        Ok(BenchReport { workload, measured, misses: load.take_misses(), seconds, rate, cores })
+        let (cores, ()) = tokio::join!(processes.busy_cores(&time), show_live(&run, &spinner));
+        Ok(BenchReport {
+            workload,
+            measured: run.join().await?,
+            misses: load.take_misses(),
+            seconds: duration.as_secs_f64(),
+            rate,
+            cores,
+            repeats: 0,
+        })
     }
 }
 
-/// Waits until `time` is over. Returns the cores that this process and its cluster used in it.
-async fn busy_cores(time: &Range<Duration>, cluster: Option<&Cluster>) -> Vec<(String, f64)> {
-    let of = |processes: &[ChildProcess]| {
-        let pids: Vec<u32> = processes.iter().filter_map(ChildProcess::pid).collect();
-        cpu_time(&pids).ok()
-    };
-    let used_at = async |at: Duration| {
-        tokio::time::sleep(at.saturating_sub(clock::now())).await;
-        [
-            ("bench", Some(clock::read_clock(ClockId::ProcessCPUTime))),
-            ("servers", cluster.and_then(|own| of(&own.servers))),
-            ("coordinators", cluster.and_then(|own| of(&own.coordinators))),
-        ]
-    };
-    let before = used_at(time.start).await;
-    let after = used_at(time.end).await;
-    let groups = before.into_iter().zip(after);
-    let cores = groups.filter_map(|((who, before), (_, after))| {
-        let used = after?.checked_sub(before?)?;
-        Some((who.to_owned(), used.div_duration_f64(time.end - time.start)))
-    });
-    cores.collect()
+/// Shows the figures so far on a terminal, until the run is almost over.
+async fn show_live(run: &BenchRun, spinner: &ProgressBar) {
+    let title = spinner.message();
+    let time = run.measured();
+    while !spinner.is_hidden() && clock::now() + LIVE_INTERVAL < time.end {
+        tokio::time::sleep(LIVE_INTERVAL).await;
+        let seconds = (clock::now() - time.start).as_secs_f64();
+        let (latencies, errors) = run.so_far();
+        spinner.set_message(format!(
+            "{seconds:.0}s of {title}: {:.0}/s, p50 {:.0} us, p99 {:.0} us, {errors} errors",
+            latencies.count() as f64 / seconds,
+            latencies.micros_at(0.5),
+            latencies.micros_at(0.99),
+        ));
+        spinner.tick();
+    }
 }

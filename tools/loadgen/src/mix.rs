@@ -88,9 +88,9 @@ impl FromStr for OperationMix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        WORKLOADS.into_iter().find(|workload| workload.name == text).ok_or_else(|| {
-            "workloads are a, b, c, d, e, f, read, write, write-hot and mixed".to_owned()
-        })
+        WORKLOADS.into_iter().find(|workload| workload.name.eq_ignore_ascii_case(text)).ok_or_else(
+            || "workloads are a, b, c, d, e, f, read, write, write-hot and mixed".to_owned(),
+        )
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn shares_are_kept() {
-        let workload: OperationMix = "b".parse().expect("a workload of that name");
+        let workload: OperationMix = "B".parse().expect("a workload of that name");
         let mut random = Rng::with_seed(3);
         let reads = (0..10_000).filter(|_| workload.next(&mut random) == BenchOp::Read).count();
         assert!((9_300..9_700).contains(&reads));

@@ -18,7 +18,7 @@ const POINTS_PER_LABEL: usize = 10;
 pub(crate) fn of_series(series: &RunSeries) -> String {
     match series.is_sweep {
         true => against_throughput(std::slice::from_ref(series)),
-        false => over_time(&series.name, &series.steps[0]),
+        false => over_time(series),
     }
 }
 
@@ -30,7 +30,9 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
     }
 }
 
-fn over_time(name: &str, run: &BenchReport) -> String {
+fn over_time(series: &RunSeries) -> String {
+    let name = &series.name;
+    let run = &series.steps[0];
     let line = |colour, name: &str, quantile| {
         let intervals = (0..).zip(&run.measured.timeline);
         let busy = intervals.filter(|(_, latencies)| latencies.count() > 0);
@@ -47,7 +49,7 @@ fn over_time(name: &str, run: &BenchReport) -> String {
         ticks: ticks(0.0, run.seconds, 10),
     };
     let title = format!("{name}: workload {} at {:.0}/s", run.workload, run.throughput());
-    draw(&title, &axis, &[ChartPanel { name: "all operations", lines }])
+    draw(&title, &axis, &[ChartPanel { name: "all operations", lines }], &series.conditions())
 }
 
 fn against_throughput(all: &[RunSeries]) -> String {
@@ -63,7 +65,11 @@ fn against_throughput(all: &[RunSeries]) -> String {
     let ticks = enclosing_decades(&panels, |point| point.0);
     let scale = Scale::log(ticks[0].0, ticks[ticks.len() - 1].0, LEFT, RIGHT);
     let axis = ChartAxis { name: "operations done per second", scale, ticks };
-    draw("Latency against throughput", &axis, &panels)
+    draw("Latency against throughput", &axis, &panels, &conditions(all))
+}
+
+fn conditions(all: &[RunSeries]) -> Vec<String> {
+    all.iter().flat_map(RunSeries::conditions).collect()
 }
 
 /// The rate that a run has kept, or else its throughput.
@@ -90,7 +96,7 @@ fn by_percentile(all: &[RunSeries]) -> String {
         scale: Scale::linear(0.0, last_label as f64, LEFT, RIGHT),
         ticks: (0..).map(f64::from).zip(PERCENTILES.map(str::to_owned)).collect(),
     };
-    draw("Latency by percentile", &axis, &panels)
+    draw("Latency by percentile", &axis, &panels, &conditions(all))
 }
 
 /// A panel for each kind of operation that has occurred. `lines` gets a series with its colour.

@@ -16,13 +16,16 @@ const OVERLOAD_ONE_IN: u64 = 20;
 pub(crate) struct BenchReport {
     pub(crate) workload: String,
     pub(crate) measured: Measured,
-    /// The reads that found no value, because it had expired or was not inserted yet.
+    /// The reads that found no value, because it had expired.
     pub(crate) misses: u64,
     pub(crate) seconds: f64,
     /// The target rate of an open loop, in operations per second.
     pub(crate) rate: Option<f64>,
     /// The cores that each group of processes kept busy.
     pub(crate) cores: Vec<(String, f64)>,
+    /// The overloaded runs at this rate that a sweep has discarded.
+    #[serde(default)]
+    pub(crate) repeats: usize,
 }
 
 impl BenchReport {
@@ -139,7 +142,7 @@ impl BenchReport {
             let _ = writeln!(text, "{count} times: {error}");
         }
         for (who, cores) in &self.cores {
-            let _ = write!(text, "CPU of the {who}: {cores:.3} cores");
+            let _ = write!(text, "CPU of the {}: {cores:.3} cores", who.replace('_', " "));
             if let Some(micros) = self.micros_per_operation(*cores) {
                 let _ = write!(text, ", {micros:.2} us per operation");
             }

@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::clock::{PreciseTimer, now};
+use crate::latencies::LatencyHistogram;
 use crate::measured::{LatencyRecorder, Measured};
 use crate::pacing::{RateShare, StartSchedule};
 use crate::plan::BenchPlan;
@@ -36,8 +37,12 @@ struct RunTimes {
     measured: Range<Duration>,
 }
 
+/// The recorders of the threads that have begun.
+type Recorders = Arc<Mutex<Vec<Arc<Mutex<LatencyRecorder>>>>>;
+
 /// The threads of a run. Dropping this stops them.
 pub struct BenchRun {
+    recorders: Recorders,
     stop: Arc<AtomicBool>,
     threads: Vec<oneshot::Receiver<Result<Measured, Failure>>>,
     /// Never sends again. Threads keep their connections until it is dropped.
@@ -51,11 +56,21 @@ impl BenchRun {
         warm_up: Duration,
         duration: Duration,
     ) -> Result<Self, Failure> {
-        let mut run = Self { stop: Arc::default(), threads: Vec::new(), times: Default::default() };
+        let mut run = Self {
+            recorders: Arc::default(),
+            stop: Arc::default(),
+            threads: Vec::new(),
+            times: Default::default(),
+        };
         let (connecting, mut connect_failures) = mpsc::unbounded_channel();
         for index in 0..plan.threads {
             let (result, end) = oneshot::channel();
-            let thread = BenchThread { plan: plan.clone(), index, stop: run.stop.clone() };
+            let thread = BenchThread {
+                plan: plan.clone(),
+                index,
+                stop: run.stop.clone(),
+                recorders: run.recorders.clone(),
+            };
             let work = thread.run(connecting.clone(), run.times.subscribe(), result);
             let runtime = runtime::current_thread()?;
             let builder = std::thread::Builder::new().name(format!("bench-{index}"));
@@ -76,6 +91,18 @@ impl BenchRun {
     /// The time that is measured.
     pub(crate) fn measured(&self) -> Range<Duration> {
         self.times.borrow().measured.clone()
+    }
+
+    /// The latencies of all operations so far, and the number of those that have failed.
+    pub(crate) fn so_far(&self) -> (LatencyHistogram, u64) {
+        let mut all = LatencyHistogram::default();
+        let mut errors = 0;
+        for recorder in self.recorders.lock().iter() {
+            let measured = &recorder.lock().measured;
+            measured.latencies().for_each(|(_, latencies)| all.merge(latencies));
+            errors += measured.error_count();
+        }
+        (all, errors)
     }
 
     /// Starts no more operations, and waits for those in flight.
@@ -105,6 +132,7 @@ struct BenchThread {
     plan: BenchPlan,
     index: u16,
     stop: Arc<AtomicBool>,
+    recorders: Recorders,
 }
 
 impl BenchThread {
@@ -135,7 +163,7 @@ impl BenchThread {
         clients: &[Arc<BenchClient>],
         times: RunTimes,
     ) -> Result<Measured, Failure> {
-        let Self { plan, index, stop } = self;
+        let Self { plan, index, stop, recorders } = self;
         let timer = PreciseTimer::new()?;
         let pacer = plan.rate.map(|rate| {
             let share = RateShare { rate, index, threads: plan.threads };
@@ -143,7 +171,9 @@ impl BenchThread {
             tokio::sync::Mutex::new(OpenLoopPacer { schedule, timer })
         });
         let mut random = Rng::with_seed(plan.seed.rotate_left(16) ^ u64::from(index));
-        let recorder = Mutex::new(LatencyRecorder::new(times.measured.clone(), plan.has_timeline));
+        let recorder = LatencyRecorder::new(times.measured.clone(), plan.has_timeline);
+        let recorder = Arc::new(Mutex::new(recorder));
+        recorders.lock().push(recorder.clone());
         let load = Arc::new(ThreadLoad { plan, stop, times, pacer, recorder });
         let tasks = (0..load.plan.depth).flat_map(|_| clients);
         let tasks: JoinSet<_> =
@@ -189,7 +219,7 @@ struct ThreadLoad {
     times: RunTimes,
     /// `None` in a closed loop. The lock is fair, so the clients take turns.
     pacer: Option<tokio::sync::Mutex<OpenLoopPacer>>,
-    recorder: Mutex<LatencyRecorder>,
+    recorder: Arc<Mutex<LatencyRecorder>>,
 }
 
 impl ThreadLoad {

@@ -1,5 +1,6 @@
 //! `ramkeep bench report`: compares or merges the results that `--json` has saved.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -8,6 +9,7 @@ use ramkeep_rpc::text;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value, json};
 
+use crate::conditions::conditions;
 use crate::pictures;
 use crate::report::BenchReport;
 use crate::series::{RunSeries, comparison};
@@ -100,7 +102,14 @@ fn parse(text: &str, name: &str) -> Result<Vec<RunSeries>, Failure> {
 fn warn_of_different_loads(all: &[RunSeries], output: Printer) {
     let settings: Vec<&Value> = all.iter().filter_map(|run| run.context.get("settings")).collect();
     let differs = |name: &&str| settings.windows(2).any(|pair| pair[0][*name] != pair[1][*name]);
-    let different: Vec<&str> = LOAD_SETTINGS.into_iter().filter(differs).collect();
+    let mut different: Vec<&str> = LOAD_SETTINGS.into_iter().filter(differs).collect();
+    let mut seen = BTreeMap::new();
+    for (name, value) in all.iter().flat_map(|run| conditions(&run.context)) {
+        let is_new = value.is_some_and(|value| *seen.entry(name).or_insert(value.clone()) != value);
+        if is_new && !different.contains(&name) {
+            different.push(name);
+        }
+    }
     if !different.is_empty() {
         output.warn("different_loads", &format!("the runs differ in {}", different.join(", ")));
     }

@@ -1,8 +1,9 @@
 //! The result of one `ramkeep bench`: a single run, or the steps of a sweep.
 
-use ramkeep_command_runtime::Columns;
+use ramkeep_command_runtime::{Columns, one_line};
 use serde_json::{Map, Value, json};
 
+use crate::conditions::in_words;
 use crate::report::BenchReport;
 
 /// The rates of a sweep within one power of ten.
@@ -17,14 +18,14 @@ pub(crate) fn sweep_rates(first: f64) -> impl Iterator<Item = f64> {
 }
 
 /// Runs of one load on one store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RunSeries {
     /// The name in tables and pictures.
     pub(crate) name: String,
     /// The settings, the store, the build and the machine.
     pub(crate) context: Map<String, Value>,
     pub(crate) is_sweep: bool,
-    /// At least one run.
+    /// At least one run, once it is measured.
     pub(crate) steps: Vec<BenchReport>,
 }
 
@@ -50,9 +51,24 @@ impl RunSeries {
     /// The result for people.
     pub(crate) fn text(&self) -> String {
         match self.is_sweep {
-            false => self.steps[0].text(),
+            false => {
+                let lines = [self.steps[0].text()].into_iter().chain(self.conditions());
+                Vec::from_iter(lines).join("\n")
+            }
             true => comparison(std::slice::from_ref(self)),
         }
+    }
+
+    /// A line with its name and conditions, or one for each run that was merged into it.
+    pub(crate) fn conditions(&self) -> Vec<String> {
+        let merged = self.context.get("merged").and_then(Value::as_array).into_iter().flatten();
+        let contexts = merged.filter_map(Value::as_object).chain([&self.context]);
+        let lines = contexts.filter_map(|context| {
+            let name = context.get("name").and_then(Value::as_str).unwrap_or(&self.name);
+            let words = in_words(context);
+            (!words.is_empty()).then(|| format!("{}: {words}", one_line(name)))
+        });
+        lines.collect()
     }
 
     /// Why the series did not pass. A sweep is meant to end in an overload, but not to begin in one.
@@ -87,6 +103,7 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
     let mut notes = String::new();
     for series in all {
         let name = &series.name;
+        notes.extend(series.conditions().into_iter().map(|line| line + "\n"));
         for step in &series.steps {
             for (kind, latencies) in step.measured.latencies() {
                 let at = |quantile| format!("{:.1}", latencies.micros_at(quantile));
@@ -100,7 +117,7 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
                     at(0.99),
                     at(0.999),
                     at(1.0),
-                    if step.is_overloaded() { "overloaded" } else { "" }.to_owned(),
+                    remarks(step),
                 ]);
             }
             for (error, count) in &step.measured.errors {
@@ -115,6 +132,16 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
         }
     }
     format!("{table}{notes}").trim_end().to_owned()
+}
+
+fn remarks(step: &BenchReport) -> String {
+    let overload = match (step.is_overloaded(), step.repeats) {
+        (true, _) => Some("overloaded".to_owned()),
+        (false, 0) => None,
+        (false, repeats) => Some(format!("try {}", repeats + 1)),
+    };
+    let misses = (step.misses > 0).then(|| format!("{} reads missed", step.misses));
+    Vec::from_iter(overload.into_iter().chain(misses)).join(", ")
 }
 
 #[cfg(test)]

@@ -52,6 +52,9 @@ impl PreparedStore {
         }
         let client = connect.client().await?;
         let table = args.table.clone().unwrap_or_else(|| DEFAULT_TABLE.to_owned());
+        if args.together {
+            client.keep_together(&table, true).await?;
+        }
         prepare_table(&client, &table, mix, is_filled, output).await?;
         // A user without the right to the status can still measure.
         let status = client.status().await.ok();
@@ -63,6 +66,8 @@ impl PreparedStore {
             "servers": status.as_ref().map(|status| status.servers.iter().filter(|server| server.entry.state != ServerState::Crashed).count()),
             "replicas": status.as_ref().map(|status| status.settings.replicas),
             "table": table,
+            "together": args.together,
+            "fast_commits": args.fast_commits,
             "transport": connect.credentials.transport.to_string(),
             "encrypt": connect.credentials.encrypt,
             "insecure": connect.credentials.insecure,
@@ -70,7 +75,7 @@ impl PreparedStore {
         });
         let builder = Client::builder().coordinators(connect.addresses()).poll_mode(poll);
         let builder = connect.credentials.apply_to(builder).deadline(connect.deadline);
-        let target = BenchTarget::Native { builder, table };
+        let target = BenchTarget::Native { builder, table, has_fast_commits: args.fast_commits };
         Ok(Self { name: "ramkeep", target, cluster, description })
     }
 
@@ -112,6 +117,8 @@ fn warn_of_ignored_flags(args: &BenchStoreArgs, output: Printer) {
         ("--replicas", args.replicas.is_some()),
         ("--memory", args.memory.is_some()),
         ("--table", is_redis && args.table.is_some()),
+        ("--together", is_redis && args.together),
+        ("--fast-commits", is_redis && args.fast_commits),
         ("--client-poll", is_redis && args.client_poll.is_some()),
     ] {
         if is_ignored {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use crate::inserts::Inserts;
 use crate::keys::KeyChooser;
 use crate::mix::{BenchOp, OperationMix};
 
@@ -24,8 +25,7 @@ pub struct Workload {
     /// The keys that one transaction reads and writes.
     pub(crate) transaction_keys: u16,
     chooser: KeyChooser,
-    /// The number of the last key. Each insert raises it.
-    newest: AtomicU64,
+    pub(crate) inserts: Inserts,
     longest_value: Vec<u8>,
     /// The reads that found no value, where that is no error.
     misses: AtomicU64,
@@ -35,6 +35,7 @@ pub struct Workload {
 pub(crate) enum BenchRequest<'a> {
     Read { key: u64 },
     Write { key: u64, value: &'a [u8] },
+    Insert { key: u64, value: &'a [u8] },
     ReadModifyWrite { key: u64, value: &'a [u8] },
     Transaction { keys: Vec<u64>, value: &'a [u8] },
     Range { key: u64, objects: u64 },
@@ -50,7 +51,7 @@ impl Workload {
             ttl: None,
             transaction_keys: 1,
             chooser: KeyChooser::new(mix.distribution, keys),
-            newest: AtomicU64::new(keys.saturating_sub(1)),
+            inserts: Inserts::new(),
             longest_value: vec![b'v'; *sizes.end()],
             sizes,
             misses: AtomicU64::new(0),
@@ -60,13 +61,11 @@ impl Workload {
     /// Draws the keys and the value of an operation.
     pub(crate) fn request(&self, kind: BenchOp, random: &mut Rng) -> BenchRequest<'_> {
         let value = self.value(random);
-        let mut key = || self.chooser.choose(random, self.newest.load(Relaxed));
+        let mut key = || self.existing_key(random);
         match kind {
             BenchOp::Read => BenchRequest::Read { key: key() },
             BenchOp::Update => BenchRequest::Write { key: key(), value },
-            BenchOp::Insert => {
-                BenchRequest::Write { key: self.newest.fetch_add(1, Relaxed) + 1, value }
-            }
+            BenchOp::Insert => BenchRequest::Insert { key: self.inserts.begin(), value },
             BenchOp::ReadModifyWrite => BenchRequest::ReadModifyWrite { key: key(), value },
             BenchOp::Transaction => {
                 let keys = (0..self.transaction_keys).map(|_| key()).collect();
@@ -77,27 +76,35 @@ impl Workload {
         }
     }
 
+    fn existing_key(&self, random: &mut Rng) -> u64 {
+        let newest = self.keys.saturating_sub(1) + self.inserts.readable();
+        let number = self.chooser.choose(random, newest);
+        number.checked_sub(self.keys).map_or(number, |insert| self.inserts.key(insert))
+    }
+
     /// Draws a value.
     pub(crate) fn value(&self, random: &mut Rng) -> &[u8] {
         &self.longest_value[..random.usize(self.sizes.clone())]
     }
 
     /// Verifies the size of the value that a read has returned.
-    pub(crate) fn verify(&self, key: u64, size: Option<usize>) -> Result<(), &'static str> {
+    pub(crate) fn verify(&self, size: Option<usize>) -> Result<(), &'static str> {
         match size {
-            // Only the initial keys must exist: another client may still be inserting a newer key.
-            None if key < self.keys && self.ttl.is_none() => {
-                Err("a key is missing: was the table filled with as many --keys?")
-            }
+            None => self.verify_count(0, 1),
             Some(size) if !self.sizes.contains(&size) => {
                 Err("a value has another size: was the table filled with this --value-size?")
             }
-            None => {
-                self.misses.fetch_add(1, Relaxed);
-                Ok(())
-            }
             Some(_) => Ok(()),
         }
+    }
+
+    /// Verifies the number of objects that an operation has found. Only expiry explains too few.
+    pub(crate) fn verify_count(&self, found: u64, expected: u64) -> Result<(), &'static str> {
+        if found < expected {
+            self.ttl.ok_or("a key is missing: was the table filled with as many --keys?")?;
+            self.misses.fetch_add(1, Relaxed);
+        }
+        Ok(())
     }
 
     /// The reads that found no value since the last call.

@@ -105,6 +105,7 @@ impl LoadDrillArgs {
         let target = |poll| BenchTarget::Native {
             builder: access.builder().deadline(RECOVERY_DEADLINE).poll_mode(poll),
             table: TABLE.to_owned(),
+            has_fast_commits: false,
         };
         access.connect().await?.create_table(TABLE).await?;
         let reads = BenchPlan {

@@ -31,6 +31,8 @@ pub enum BenchTarget {
         builder: Builder,
         /// The table's name.
         table: String,
+        /// Whether transactions wait for no disk.
+        has_fast_commits: bool,
     },
     /// A Redis, or a front.
     Redis(RedisTarget),
@@ -45,9 +47,9 @@ pub(crate) enum BenchClient {
 impl BenchTarget {
     pub(crate) async fn connect(&self) -> Result<BenchClient, Failure> {
         Ok(match self {
-            Self::Native { builder, table } => {
-                BenchClient::Native(NativeClient::connect(builder.clone(), table).await?)
-            }
+            Self::Native { builder, table, has_fast_commits } => BenchClient::Native(
+                NativeClient::connect(builder.clone(), table, *has_fast_commits).await?,
+            ),
             Self::Redis(redis) => BenchClient::Redis(redis.connect().await?),
         })
     }
@@ -82,9 +84,15 @@ impl BenchClient {
         request: BenchRequest<'_>,
         workload: &Workload,
     ) -> Result<(), Failure> {
+        let inserted =
+            if let BenchRequest::Insert { key, .. } = request { Some(key) } else { None };
         match self {
-            Self::Native(client) => client.execute(request, workload).await,
-            Self::Redis(client) => client.execute(request, workload).await,
+            Self::Native(client) => client.execute(request, workload).await?,
+            Self::Redis(client) => client.execute(request, workload).await?,
         }
+        if let Some(key) = inserted {
+            workload.inserts.acknowledge(key);
+        }
+        Ok(())
     }
 }

@@ -16,8 +16,12 @@ pub(crate) struct NativeClient {
 }
 
 impl NativeClient {
-    pub(super) async fn connect(builder: Builder, table: &str) -> Result<Self, Error> {
-        let client = builder.connect().await?;
+    pub(super) async fn connect(
+        builder: Builder,
+        table: &str,
+        has_fast_commits: bool,
+    ) -> Result<Self, Error> {
+        let client = builder.connect().await?.with_fast_commits(has_fast_commits);
         Ok(Self { table: client.table(table).await?, client })
     }
 
@@ -37,7 +41,9 @@ impl NativeClient {
     ) -> Result<(), Failure> {
         match request {
             BenchRequest::Read { key } => self.read(key, workload).await?,
-            BenchRequest::Write { key, value } => self.write(key, value, workload.ttl).await?,
+            BenchRequest::Write { key, value } | BenchRequest::Insert { key, value } => {
+                self.write(key, value, workload.ttl).await?;
+            }
             BenchRequest::ReadModifyWrite { key, value } => {
                 self.read(key, workload).await?;
                 self.write(key, value, workload.ttl).await?;
@@ -46,15 +52,22 @@ impl NativeClient {
             BenchRequest::Transaction { keys, value } => {
                 Box::pin(self.transact(&keys, object(value, workload.ttl))).await?;
             }
-            BenchRequest::Range { key, objects } => Box::pin(self.range(key, objects)).await?,
-            BenchRequest::Scan { key, objects } => Box::pin(self.scan(key, objects)).await?,
+            BenchRequest::Range { key, objects } => {
+                let found = Box::pin(self.range(key, objects)).await?;
+                let expected = objects.min(workload.keys.saturating_sub(key));
+                workload.verify_count(found, expected).map_err(Failure::new)?;
+            }
+            BenchRequest::Scan { key, objects } => {
+                let found = Box::pin(self.scan(key, objects)).await?;
+                workload.verify_count(found, 1).map_err(Failure::new)?;
+            }
         }
         Ok(())
     }
 
     async fn read(&self, key: u64, workload: &Workload) -> Result<(), Failure> {
         let found = self.table.read(key_text(key)).await?;
-        workload.verify(key, found.map(|object| object.value.len())).map_err(Failure::new)
+        workload.verify(found.map(|object| object.value.len())).map_err(Failure::new)
     }
 
     async fn write(&self, key: u64, value: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
@@ -76,20 +89,22 @@ impl NativeClient {
         self.client.transact(body).await
     }
 
-    async fn range(&self, key: u64, objects: u64) -> Result<(), Error> {
+    async fn range(&self, key: u64, objects: u64) -> Result<u64, Error> {
         let mut range = self.table.range(key_text(key)..).limit(objects);
-        while range.next().await.transpose()?.is_some() {}
-        Ok(())
+        let mut found = 0;
+        while range.next().await.transpose()?.is_some() {
+            found += 1;
+        }
+        Ok(found)
     }
 
-    async fn scan(&self, key: u64, objects: u64) -> Result<(), Error> {
+    async fn scan(&self, key: u64, objects: u64) -> Result<u64, Error> {
         let mut scan = self.table.sample(key_text(key));
-        for _ in 0..objects {
-            if scan.next().await.transpose()?.is_none() {
-                break;
-            }
+        let mut found = 0;
+        while found < objects && scan.next().await.transpose()?.is_some() {
+            found += 1;
         }
-        Ok(())
+        Ok(found)
     }
 }
 

@@ -81,7 +81,7 @@ impl RedisBenchClient {
         let mut commands = EncodedCommands::default();
         match request {
             BenchRequest::Read { key } => return self.read(key, workload).await,
-            BenchRequest::Write { key, value } => {
+            BenchRequest::Write { key, value } | BenchRequest::Insert { key, value } => {
                 push_set(&mut commands, &key_text(key), value, workload.ttl);
             }
             BenchRequest::ReadModifyWrite { key, value } => {
@@ -108,7 +108,7 @@ impl RedisBenchClient {
             Reply::Bulk(value) => Some(value.len()),
             _ => None,
         };
-        workload.verify(key, size).map_err(Failure::new)
+        workload.verify(size).map_err(Failure::new)
     }
 }
 
