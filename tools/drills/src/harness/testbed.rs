@@ -23,6 +23,10 @@ use super::workload::{
 
 /// Maximum bytes of log per byte of loaded data, including keys and headers.
 const LOAD_AMPLIFICATION: u64 = 2;
+/// The least bytes of an object's header, key and completion in the log.
+const ENTRY_OVERHEAD: u64 = 60;
+/// The least bytes of an object in the indexes of its master and its standby.
+const INDEX_BYTES: u64 = 24;
 /// Bytes of log that the workload writes to one master in a second, at most.
 const WRITES_PER_SECOND: u64 = 256 << 10;
 /// The room for objects is at least this share of a master's memory.
@@ -46,6 +50,7 @@ pub(crate) struct DrillSetup {
     pub(crate) data: DataSet,
     /// How long an operation may wait.
     deadline: Duration,
+    kills_masters: bool,
     /// The last process is ended before data is loaded, to join later.
     pub(crate) sets_one_aside: bool,
     /// Further servers that are planned, but not started.
@@ -65,7 +70,7 @@ pub(crate) struct DrillSetup {
 }
 
 impl DrillSetup {
-    /// Refuses data that cannot fit. It counts only values, so a drill that could pass is never refused.
+    /// Refuses data that cannot fit. It counts only the load, so a drill that could pass is not refused.
     fn check_memory(&self, frames: &Path) -> Result<(), Failure> {
         let UpArgs { servers, resources, settings, .. } = &self.cluster;
         let masters = Size(resources.memory.0.saturating_mul((*servers).into()));
@@ -80,7 +85,17 @@ impl DrillSetup {
             )));
         }
         let copies = if machine::is_in_memory(frames) { settings.replicas.into() } else { 0 };
-        let needed = Size(data.0.saturating_mul(1 + copies));
+        // A share of the memory includes the headers and the index already.
+        let objects = match self.data.amount {
+            Amount::Bytes(bytes) => bytes / (*self.data.sizes.end() as u64).max(1),
+            Amount::Fill(_) | Amount::Room(_) => 0,
+        };
+        let logs = data.0.saturating_add(objects.saturating_mul(ENTRY_OVERHEAD));
+        let indexes = objects.saturating_mul(INDEX_BYTES);
+        let stored = logs.saturating_mul(1 + copies).saturating_add(indexes);
+        // The frames of a killed server and the copies of its log stay until their successors are whole.
+        let repaired = stored / u64::from(*servers).max(1) * u64::from(self.kills_masters);
+        let needed = Size(stored.saturating_add(repaired));
         match machine::available_memory() {
             Some(available) if needed > available => Err(Failure::usage(format_args!(
                 "the drill needs more than {needed} of memory, but {available} are available: \
@@ -140,6 +155,7 @@ impl CommonFlags {
                 0 => DEFAULT_DEADLINE,
                 _ => RECOVERY_DEADLINE,
             },
+            kills_masters: taken_over > 0,
             sets_one_aside: false,
             spares: 0,
             keeps_balancing: false,
