@@ -48,6 +48,13 @@ impl ServerQueues {
         self.servers.get(&server).is_some_and(|known| known.in_flight > 0)
     }
 
+    /// The number of operations that could be sent.
+    #[cfg(feature = "shell")]
+    pub(super) fn unsent(&self) -> usize {
+        let ready = self.ready.iter().filter_map(|server| self.servers.get(server));
+        ready.map(|known| known.queue.len()).sum()
+    }
+
     /// Why the connection to the server failed, unless the server has answered since.
     pub(super) fn last_error(&self, server: ServerId) -> Option<&str> {
         self.servers.get(&server)?.last_error.as_deref()

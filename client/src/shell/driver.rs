@@ -9,12 +9,13 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ramkeep_rpc::polling::pause;
+use ramkeep_rpc::polling::{is_core_busy, pause};
 use ramkeep_rpc::{Address, ConnectError, Link, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
+use super::gathering::{Gathering, MIN_CALLERS};
 use super::shard::{CallersRound, DriverLiveness, DriverLocation, Shard, ShardGuard, ShardState};
 use super::spin;
 use crate::session::{Connect, OpenConnection, Target};
@@ -31,6 +32,7 @@ struct DriverState {
     location: DriverLocation,
     /// The connections that the driver sleeps on. Idle ones too, to notice when they close.
     watched: Vec<(Target, OpenConnection<Link>)>,
+    gathering: Gathering,
 }
 
 /// Starts a shard's driver as a task. The task ends when the shard is shut or the driver moves.
@@ -97,13 +99,13 @@ impl Drop for DriverState {
 impl DriverState {
     fn new(shard: Arc<Shard>, location: DriverLocation) -> Self {
         let watched = Vec::new();
-        Self { shard, location, watched }
+        Self { shard, location, watched, gathering: Gathering::default() }
     }
 
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
     /// client was dropped or inherited, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
-        let Self { shard, location, watched } = self;
+        let Self { shard, location, watched, gathering } = self;
         let now = clock::now();
         let mut state = shard.lock_own().ok()?;
         if !drives(&state, *location) {
@@ -132,7 +134,12 @@ impl DriverState {
         }
         let mut state = shard.lock();
         let now = clock::now();
-        shard.pump(&mut state, now);
+        let gathers = state.session.waiting() >= MIN_CALLERS
+            && state.rhythm.is_back_to_back()
+            && gathering.goes_on(state.session.unsent(), received, expects_answer(&state));
+        if !gathers {
+            shard.pump(&mut state, now);
+        }
         if !drives(&state, *location) {
             return None;
         }
@@ -146,8 +153,9 @@ impl DriverState {
         let yielding = std::mem::take(&mut state.yielding);
         Shard::release(state);
         yielding.iter().for_each(wake_after_timers);
-        if keeps_polling {
-            if !received {
+        if keeps_polling || gathers {
+            // Beside a thread that computes, a pause would cost a whole time slice.
+            if !received && (keeps_polling || !is_core_busy(now)) {
                 pause();
             }
             wake_after_timers(cx.waker());
@@ -164,16 +172,19 @@ fn keeps_polling(shard: &Shard, state: &mut ShardGuard<'_>, now: Micros, receive
     if received {
         state.window.answered(now);
     }
-    let expects = |(to, _)| is_server(to) && state.session.expects(to);
-    if state.round.is_some() || !state.session.connections().any(expects) {
+    if state.round.is_some() || !expects_answer(state) {
         return false;
     }
     spin::record_call_resume(ptr::from_ref(shard).addr(), || now);
-    let polls = shard.polls(now) && !shard.stops_polling(state, now);
+    let polls = shard.polls(state, now) && !shard.stops_polling(state, now);
     if polls {
         state.driver = None;
     }
     polls
+}
+
+fn expects_answer(state: &ShardState) -> bool {
+    state.session.connections().any(|(to, _)| is_server(to) && state.session.expects(to))
 }
 
 /// Wakes a task when the current runtime has run its ready tasks and has handled timers and IO.

@@ -23,6 +23,7 @@ mod client;
 mod driver;
 mod environment;
 pub(crate) mod front;
+mod gathering;
 #[cfg(feature = "serde")]
 mod json;
 #[cfg(feature = "serde")]

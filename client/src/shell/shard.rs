@@ -11,7 +11,7 @@ use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::Micros;
 
 use super::queue::AdmissionQueue;
-use super::spin::PollWindow;
+use super::spin::{CallRhythm, PollWindow};
 use crate::error::Error;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::mutants;
@@ -81,6 +81,7 @@ pub(super) struct ShardState {
     /// When the driver next checks the timers.
     pub(super) alarm: Micros,
     pub(super) window: PollWindow,
+    pub(super) rhythm: CallRhythm,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
     pub(super) location: DriverLocation,
@@ -202,6 +203,7 @@ impl Shard {
             driver: None,
             alarm: Micros::NEVER,
             window: PollWindow::SHORTEST,
+            rhythm: CallRhythm::default(),
             stopping: false,
             location: DriverLocation::Runtime,
             liveness: DriverLiveness::Running,

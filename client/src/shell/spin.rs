@@ -18,6 +18,12 @@ pub(super) const LATER_TURN: u64 = 20;
 const MAX_HOLD: u64 = 250;
 /// How long a thread counts as contended after the calls of two shards overlapped on it.
 const CONTENDED_FOR: u64 = 1_000;
+/// A call follows another right away if the program takes at most this long between them: about one wake-up.
+const BACK_TO_BACK: u64 = 20;
+/// This many calls without a pause make up for one after a pause.
+const PAUSE_WEIGHT: u32 = 3;
+/// The bound on the weight of past pauses.
+const MAX_PAUSES: u32 = 96;
 
 /// How long a caller polls. An answer in time doubles the window; a slower one halves it.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +53,36 @@ impl PollWindow {
             self.length = (self.length / 2).max(MIN_WINDOW);
         }
         closes
+    }
+}
+
+/// Whether most calls begin right after another has ended. Only then does a wake-up lower the program's
+/// rate. Between the calls of a paced load, polling would take a core from the program for little.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallRhythm {
+    /// When a caller has last got its result.
+    ended: Micros,
+    /// Rises with each call that begins after a pause, and falls with each other.
+    pauses: u32,
+}
+
+impl CallRhythm {
+    #[inline]
+    pub(super) fn record_end(&mut self, now: Micros) {
+        self.ended = now;
+    }
+
+    #[inline]
+    pub(super) fn record_start(&mut self, now: Micros) {
+        self.pauses = match now.0 <= self.ended.0 + BACK_TO_BACK {
+            true => self.pauses.saturating_sub(1),
+            false => MAX_PAUSES.min(self.pauses + PAUSE_WEIGHT),
+        };
+    }
+
+    #[inline]
+    pub(super) fn is_back_to_back(self) -> bool {
+        self.pauses < MAX_PAUSES / 2
     }
 }
 
@@ -104,6 +140,20 @@ mod tests {
         (0..10).for_each(|_| window.answered(Micros(0)));
         let lengths = [1_000, 500, 250, 125, 62, 50, 50].map(Some);
         assert_eq!(lengths.map(|_| spun(&mut window)), lengths);
+    }
+
+    #[test]
+    fn only_calls_that_mostly_follow_each_other_are_back_to_back() {
+        let mut rhythm = CallRhythm::default();
+        for (gaps, expected) in
+            [(&[70][..], false), (&[2, 2, 2, 2, 2, 900], true), (&[2, 70], false)]
+        {
+            for gap in gaps.repeat(50) {
+                rhythm.record_end(Micros(0));
+                rhythm.record_start(Micros(gap));
+            }
+            assert_eq!(rhythm.is_back_to_back(), expected, "{gaps:?}");
+        }
     }
 
     #[test]

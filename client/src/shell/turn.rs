@@ -3,13 +3,13 @@
 use std::ptr;
 use std::task::{Context, Poll, Waker};
 
-use ramkeep_rpc::polling::{may_poll, pause};
+use ramkeep_rpc::polling::{may_poll, pause, records_requests};
 use ramkeep_rpc::{PollMode, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::park;
-use super::shard::{Shard, ShardGuard};
+use super::shard::{Shard, ShardGuard, ShardState};
 use super::spin::{self, FIRST_TURN, LATER_TURN};
 use crate::session::CallId;
 
@@ -68,7 +68,10 @@ impl Shard {
         cx: &mut Context<'_>,
     ) -> Poll<ShardGuard<'a>> {
         match begun {
-            Some(_) => spin::record_call_start(ptr::from_ref(self).addr()),
+            Some(now) => {
+                state.rhythm.record_start(now);
+                spin::record_call_start(ptr::from_ref(self).addr());
+            }
             None => spin::record_call_resume(ptr::from_ref(self).addr(), clock::now),
         }
         if turn.stage == TurnStage::Yielding {
@@ -80,6 +83,7 @@ impl Shard {
             turn.stage = self.take_turn(&mut state, turn, begun.unwrap_or_else(clock::now));
         }
         if state.session.is_over(turn.call) {
+            state.rhythm.record_end(clock::now());
             return Poll::Ready(state);
         }
         match turn.stage {
@@ -116,11 +120,15 @@ impl Shard {
     }
 
     /// Whether this thread polls for answers, rather than sleep.
-    pub(super) fn polls(&self, now: Micros) -> bool {
+    pub(super) fn polls(&self, state: &ShardState, now: Micros) -> bool {
         match self.mode {
             PollMode::Always => true,
             PollMode::Never => false,
-            PollMode::Adaptive => !spin::is_contended(now) && may_poll(now),
+            PollMode::Adaptive => {
+                // The calls of a front wait for its clients, whose pace `may_poll` judges.
+                let pays = state.rhythm.is_back_to_back() || records_requests();
+                pays && !spin::is_contended(now) && may_poll(now)
+            }
         }
     }
 
@@ -131,7 +139,7 @@ impl Shard {
             state.wake_driver();
             return TurnStage::Asleep;
         }
-        if !self.polls(now) {
+        if !self.polls(state, now) {
             self.pump(state, now);
             if let Some(at) = state.session.next_timeout() {
                 state.wake_driver_by(at);

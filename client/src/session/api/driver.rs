@@ -26,6 +26,12 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
+    /// The number of operations that could be sent to servers.
+    #[cfg(feature = "shell")]
+    pub(crate) fn unsent(&self) -> usize {
+        self.dispatcher.servers().unsent()
+    }
+
     /// The first connection after `after` with an outstanding response.
     #[must_use]
     pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {

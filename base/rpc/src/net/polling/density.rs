@@ -62,6 +62,13 @@ fn record_request_at(now: Micros, since: Micros) {
     REQUESTS.set(Some((density, now)));
 }
 
+/// Whether this thread has called [`record_request`].
+#[must_use]
+#[inline]
+pub fn records_requests() -> bool {
+    REQUESTS.get().is_some()
+}
+
 /// Whether this thread records requests, and they are not dense.
 #[inline]
 pub(super) fn has_light_load() -> bool {

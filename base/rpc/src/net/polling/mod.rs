@@ -12,8 +12,8 @@ use std::str::FromStr;
 
 use ramkeep_wire::Micros;
 
-pub use density::record_request;
 use density::{DENSE_GAP, Density, has_light_load};
+pub use density::{record_request, records_requests};
 pub use yielding::{is_core_busy, pause};
 
 /// How a process waits for its sockets.
