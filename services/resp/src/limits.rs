@@ -88,6 +88,8 @@ pub const DISCONNECT_GRACE: Duration = Duration::from_millis(500);
 pub const MAX_SCANS_AFTER_CLOSE: usize = 100;
 /// Commands of pipelines and of other connections that share one transaction.
 pub const MAX_GROUP: usize = 256;
+/// Size in bytes at which a pipeline's transaction accepts no more commands.
+pub const MAX_GROUP_BYTES: usize = 256 << 10;
 /// Different keys for which the clients of a front are blocked.
 pub const MAX_BLOCKED_KEYS: usize = ramkeep_wire::limits::MAX_WAITS - 1;
 /// Commit timeout of a blocking command. It overrides the deadline, as an element may be popped.

@@ -24,6 +24,7 @@ mod limits;
 mod logins;
 mod notifications;
 mod page;
+mod pipelines;
 mod quotas;
 mod script_generator;
 mod script_library;

@@ -16,12 +16,12 @@ use super::jobs::{ParsedRequest, Step};
 use super::native::NativeOperation;
 use crate::commands::{KeyEffect, Keys, NativeForm, Runner};
 use crate::data::{StoredValue, object_key};
-use crate::limits::MAX_GROUP;
+use crate::limits::{MAX_GROUP, MAX_GROUP_BYTES};
 
 /// Minimum length at which a pipeline is faster as one transaction than as single commands.
 const LONG_PIPELINE: usize = 4;
-/// Size in bytes at which a pipeline's transaction accepts no more commands.
-const GROUP_BYTES: usize = 256 << 10;
+/// A pipeline *mostly reads* if at most one in this many commands is no `GET`, or only a few are.
+const COMMANDS_PER_WRITE: usize = 8;
 
 /// Whether several operations may be in flight at once.
 #[derive(Clone, Copy, Debug)]
@@ -176,6 +176,18 @@ pub(super) fn next_group(
     CommandGroup::Transaction { len: transaction_len(first, followers()) }
 }
 
+/// If a long pipeline of single operations mostly reads: the length of its first piece, which is a write or
+/// the `GET`s before one.
+pub(super) fn first_piece(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
+    let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
+    let len = Some(transaction_len(first, followers())).filter(|len| *len >= LONG_PIPELINE)?;
+    let forms = || once(first).chain(followers()).take(len).map(|step| step.command.native);
+    let writes = forms().filter(|form| *form != Some(NativeForm::Read)).count();
+    let max_writes = (len / COMMANDS_PER_WRITE).max(LONG_PIPELINE - 1);
+    let mostly_reads = (1..=max_writes).contains(&writes) && forms().all(|form| form.is_some());
+    mostly_reads.then(|| forms().take_while(|form| *form == Some(NativeForm::Read)).count().max(1))
+}
+
 /// Batches operations while their keys are distinct and their replies are sure to fit.
 fn batch(
     first: NativeOperation,
@@ -207,7 +219,7 @@ fn transaction_len<'s>(first: &Step, followers: impl Iterator<Item = &'s Step>) 
     for step in followers {
         // A large command may need the room that the commands before it free with their commit.
         let size = step.size();
-        if len >= MAX_GROUP || bytes.max(size) >= GROUP_BYTES || !may_share(step) {
+        if len >= MAX_GROUP || bytes.max(size) >= MAX_GROUP_BYTES || !may_share(step) {
             break;
         }
         len += 1;
@@ -295,6 +307,19 @@ mod tests {
     }
 
     #[test]
+    fn only_a_pipeline_that_mostly_reads_has_pieces() {
+        let piece = |first: &str, rest: &str| {
+            let waiting = VecDeque::from_iter(rest.split_terminator("; ").map(parse));
+            first_piece(&parse(first).unwrap(), &waiting)
+        };
+        assert_eq!(piece("get a", "get b; set c 1; get d"), Some(2));
+        assert_eq!(piece("incr a", "incr b; get c; get d"), Some(1));
+        for rest in ["get b; ".repeat(9), "incr b; get c; ".repeat(9), "llen b; ".repeat(3)] {
+            assert_eq!(piece("get a", &rest), None, "{rest}");
+        }
+    }
+
+    #[test]
     fn a_write_joins_for_free_only_a_change_of_its_own_key() {
         let after_incr = |rest: &str| {
             let waiting = VecDeque::from_iter(rest.split_terminator("; ").map(parse));
@@ -321,9 +346,9 @@ mod tests {
     #[test]
     fn a_transaction_is_bounded_in_commands_and_in_bytes() {
         assert_eq!(choose(Ordered, &"get a; ".repeat(MAX_GROUP + 1)), Transaction(MAX_GROUP));
-        let half = format!("rpush a {}; ", "v".repeat(GROUP_BYTES / 2));
+        let half = format!("rpush a {}; ", "v".repeat(MAX_GROUP_BYTES / 2));
         assert_eq!(choose(Ordered, &half.repeat(3)), Transaction(2));
-        let large = format!("del a b; rpush a {}", "v".repeat(GROUP_BYTES));
+        let large = format!("del a b; rpush a {}", "v".repeat(MAX_GROUP_BYTES));
         assert_eq!(choose(Ordered, &large), Transaction(1));
     }
 

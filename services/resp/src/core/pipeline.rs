@@ -12,7 +12,9 @@ use bytes::Bytes;
 use ramkeep_wire::ProtocolVersion;
 
 use super::blocking::BlockedClient;
-use super::grouping::{BatchRule, CommandGroup, ShortPipeline, UniformGroup, next_group};
+use super::grouping::{
+    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_piece, next_group,
+};
 use super::host::wall_micros;
 use super::native::NativeOperation;
 use super::settled::ROUNDS;
@@ -66,6 +68,30 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 None => self.caller.request_close(),
             };
         }
+        let Some(len) = self.faster_in_pieces(&first, waiting) else {
+            return self.run_first(first, waiting).await;
+        };
+        let mut piece = VecDeque::from_iter(waiting.drain(..len - 1));
+        Box::pin(self.run_first(first, &mut piece)).await;
+        piece.into_iter().rev().for_each(|request| waiting.push_front(request));
+    }
+
+    /// The length of a pipeline's first piece, if pieces are faster than one transaction. Across masters,
+    /// that would lock and log each key that is only read. Pieces take more round trips instead.
+    fn faster_in_pieces(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
+        let front = self.front;
+        if self.is_unordered
+            || waiting.is_empty()
+            || front.databases.known(*self.db)?.is_on_one_master()
+        {
+            return None;
+        }
+        first_piece(first, waiting).filter(|_| !front.latencies.choose_transaction(waiting.len()))
+    }
+
+    /// Runs a command that does not block, and those of `waiting` that join it.
+    async fn run_first(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>) {
+        let front = self.front;
         let window = self.reserve_reads(waiting.len());
         let rule = match &window {
             Some(window) => BatchRule::Unordered { max_reads: window.objects() },

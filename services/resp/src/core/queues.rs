@@ -1,17 +1,21 @@
 //! Lets the jobs of a front that begin with the same key wait for each other, and share a transaction.
 //! So a hot list does not conflict with itself.
 //!
+//! Pipelines of `GET`s and `SET`s have many keys, and any of them may be hot. After one has conflicted, all
+//! such pipelines of its database use one *shared queue*, for as long as they keep it busy.
+//!
 //! # Invariants
 //! 1. Only users who may write a database wait in its queues, so no other user can hold a key.
 //! 2. A queue is ordered by deadline, and each job ends by its own. So no job waits beyond its
 //!    deadline, except that a blocking command awaits a commit that may have popped its element.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -24,7 +28,7 @@ use ramkeep_wire::limits::MAX_KEY;
 use super::jobs::SubmittedJob;
 use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, Step, User};
 use crate::data::{CHANNELS, DbKey, LOG_HEAD};
-use crate::limits::MAX_GROUP;
+use crate::limits::{DATABASES, MAX_GROUP};
 
 /// Maximum number of keys with which a command may join the queue of any of them. The workers of
 /// job queues shuffle their keys.
@@ -32,6 +36,10 @@ const MAX_CANDIDATE_KEYS: usize = 16;
 /// A running job gets a grace period of the deadline divided by this. An ordinary commit has ended
 /// by then, with a more exact error.
 const GRACE_DIVISOR: u32 = 8;
+/// The key of a database's shared queue. Commands on the empty key wait there too, which does no harm.
+const SHARED_QUEUE: Bytes = Bytes::new();
+/// How long pipelines use the shared queue after one has conflicted, or has found it busy.
+const SHARING_PERIOD: Duration = Duration::from_secs(1);
 
 /// The results of the first jobs, at least one, and the jobs that have not run.
 pub type SubmitResults = (Vec<Result<JobOutcome, CommandFault>>, Vec<AtomicJob>);
@@ -55,7 +63,18 @@ impl WaitingJobs {
 
 /// The queue of waiting jobs for each key that a running transaction holds.
 #[derive(Debug, Default)]
-pub(super) struct Queues(RefCell<HashMap<DbKey, VecDeque<WaitingJobs>>>);
+pub(super) struct Queues {
+    by_key: RefCell<HashMap<DbKey, VecDeque<WaitingJobs>>>,
+    /// For each database, until when its pipelines use the shared queue.
+    sharing_until: [Cell<Micros>; DATABASES as usize],
+}
+
+/// Whether jobs are plain commands on several strings. None of them is slow, or waits for a disk.
+fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) -> bool {
+    let is_plain = |job: &AtomicJob| job.has_one_key() && job.steps[0].command.native.is_some();
+    let mut keys = jobs.clone().map(|job| &job.steps[0].request[1]);
+    jobs.clone().all(is_plain) && keys.next().is_some_and(|first| keys.any(|key| key != first))
+}
 
 fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
     jobs.into_iter().map(|submitted| submitted.job).collect()
@@ -64,9 +83,19 @@ fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
 impl Queues {
     /// Chooses the key in whose queue these jobs wait. It belongs to their first command with keys.
     /// Jobs that publish use the head of the message log, because they all change it.
-    fn choose(&self, jobs: &[AtomicJob]) -> Option<DbKey> {
+    fn choose(&self, now: Micros, jobs: &[AtomicJob]) -> Option<DbKey> {
         if jobs.iter().any(|job| job.steps.iter().any(Step::publishes)) {
             return Some((CHANNELS, LOG_HEAD.into()));
+        }
+        let db = jobs.first()?.db;
+        if let Some(until) = self.sharing_until.get(usize::from(db))
+            && now < until.get()
+            && is_string_pipeline(&jobs.iter())
+        {
+            if self.has(db, &SHARED_QUEUE) {
+                until.set(now + SHARING_PERIOD);
+            }
+            return Some((db, SHARED_QUEUE));
         }
         let mut steps = jobs.iter().flat_map(|job| job.steps_in_db().map(|step| (job.db, step)));
         steps.find_map(|(db, step)| {
@@ -78,15 +107,24 @@ impl Queues {
         })
     }
 
+    /// Records that the transaction of these jobs runs again.
+    pub(super) fn record_conflict(&self, now: Micros, jobs: &[SubmittedJob]) {
+        if is_string_pipeline(&jobs.iter().map(|submitted| &submitted.job))
+            && let Some(until) = self.sharing_until.get(usize::from(jobs[0].job.db))
+        {
+            until.set(now + SHARING_PERIOD);
+        }
+    }
+
     /// Whether transactions of this front have a key. A plain operation would seldom find it unlocked.
     pub(super) fn has(&self, db: u8, key: &Bytes) -> bool {
-        let all = self.0.borrow();
+        let all = self.by_key.borrow();
         !all.is_empty() && all.contains_key(&(db, key.clone()))
     }
 
     /// Dequeues the next waiters that have the same user. Removes the queue if it is empty.
     fn next_group(&self, db_key: &DbKey) -> Vec<WaitingJobs> {
-        let mut all = self.0.borrow_mut();
+        let mut all = self.by_key.borrow_mut();
         let mut group = Vec::<WaitingJobs>::new();
         let mut count = 0;
         while let Some(next) = all.get_mut(db_key).and_then(|queue| {
@@ -114,9 +152,9 @@ impl<H: FrontHost> FrontCore<H> {
         caller: &Rc<Caller>,
         jobs: Vec<AtomicJob>,
     ) -> SubmitResults {
-        let db_key =
-            self.queues.choose(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
         let began = self.host.now();
+        let db_key =
+            self.queues.choose(began, &jobs).filter(|(db, _)| self.databases.may_write(user, *db));
         let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
             caller: caller.clone(),
             began,
@@ -145,7 +183,7 @@ impl<H: FrontHost> FrontCore<H> {
     ) -> SubmitResults {
         let (results, ended) = oneshot::channel();
         let waiting = WaitingJobs { user: user.clone(), jobs, results: Some(results) };
-        match self.queues.0.borrow_mut().entry(db_key) {
+        match self.queues.by_key.borrow_mut().entry(db_key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
             Entry::Vacant(free) => {
                 self.host.spawn(self.clone().drain_queue(free.key().clone()));
@@ -188,7 +226,7 @@ impl<H: FrontHost> FrontCore<H> {
 
     /// Fails the queued jobs whose deadlines have passed. Returns the next deadline in the queue.
     fn time_out_queued(&self, db_key: &DbKey, now: Micros) -> Option<Micros> {
-        let mut queues = self.queues.0.borrow_mut();
+        let mut queues = self.queues.by_key.borrow_mut();
         let queue = queues.get_mut(db_key)?;
         while queue.front()?.jobs[0].deadline? <= now {
             let mut late = queue.pop_front()?;
@@ -227,7 +265,7 @@ impl<H: FrontHost> FrontCore<H> {
                 if results.len() <= first {
                     if waiter.results.is_some() {
                         self.queues
-                            .0
+                            .by_key
                             .borrow_mut()
                             .entry(db_key.clone())
                             .or_default()

@@ -168,7 +168,9 @@ impl<H: FrontHost> FrontCore<H> {
         let lookups = Cell::default();
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
-            meter.take();
+            if meter.take().is_some() {
+                self.queues.record_conflict(self.host.now(), jobs);
+            }
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
             if is_cluster_full.get() {
                 self.prepare_for_full_cluster(user, jobs, &mut attempt.keyspace);
@@ -200,9 +202,7 @@ impl<H: FrontHost> FrontCore<H> {
         }
         let mut refused = None;
         while awaits_space && !shrinks.get() && done.as_ref().is_err_and(is_full) {
-            let refused = refused.get_or_insert_with(|| {
-                RefusedWrite::new(self.host.now() + time().unwrap_or(self.deadline) / 2)
-            });
+            let refused = refused.get_or_insert_with(|| self.refused_write(time()));
             if !Box::pin(refused.await_space(&*self.host, &self.throttle)).await {
                 break;
             }
@@ -237,6 +237,11 @@ impl<H: FrontHost> FrontCore<H> {
                 keys.flat_map(object_key).for_each(|key| keyspace.want((job.db, key)));
             }
         }
+    }
+
+    /// A write that waits for space for half of the `time` that it has left.
+    fn refused_write(&self, time: Option<Duration>) -> RefusedWrite {
+        RefusedWrite::new(self.host.now() + time.unwrap_or(self.deadline) / 2)
     }
 
     fn time_for_attempt(&self, deadline: Micros) -> Duration {

@@ -12,6 +12,7 @@ mod listener;
 mod logins;
 mod multi;
 pub mod passwords;
+mod pipelined_multi;
 mod scripts;
 mod session;
 mod socket;

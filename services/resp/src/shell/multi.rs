@@ -34,6 +34,12 @@ pub(super) struct WatchedKeys {
     bytes: usize,
 }
 
+impl WatchedKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}
+
 impl QueuedCommands {
     pub(super) fn push(&mut self, step: Step) -> Reply {
         self.bytes += step.size();

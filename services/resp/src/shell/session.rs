@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::clients::{ClientActivity, ClientRecord};
 use super::introspection;
 use super::multi::{QueuedCommands, WatchedKeys};
+use super::pipelined_multi::answer_transactions;
 use super::{ClientHost, Front};
 use crate::commands::{CommandName, SessionCommand};
 use crate::core::{InvalidRequest, ParsedRequest, Pipeline, Step, Subscriptions, User};
@@ -72,6 +73,11 @@ impl<'f> RespSession<'f> {
         requests: &mut VecDeque<ParsedRequest>,
         out: &mut Vec<u8>,
     ) {
+        if self.begins_plain_multi(requests)
+            && Box::pin(answer_transactions(self, requests, out)).await
+        {
+            return;
+        }
         let Some(parsed) = requests.pop_front() else {
             return;
         };
@@ -97,6 +103,17 @@ impl<'f> RespSession<'f> {
             queued: self.queued.as_ref().map(QueuedCommands::len),
             subscriptions: self.subscriptions.as_deref().map_or([0; 3], Subscriptions::counts),
         });
+    }
+
+    /// Whether the next request is a `MULTI` on which no state of this connection has an effect.
+    fn begins_plain_multi(&self, requests: &VecDeque<ParsedRequest>) -> bool {
+        let next = requests.front().and_then(|parsed| parsed.as_ref().ok()?.command.in_session());
+        matches!(next, Some(SessionCommand::Multi))
+            && self.queued.is_none()
+            && self.watched.is_empty()
+            && self.subscriptions.is_none()
+            && self.replies == ReplyMode::On
+            && self.user.as_ref().is_some_and(|user| !self.front.core.databases.blocks(user))
     }
 
     async fn run(
@@ -155,7 +172,13 @@ impl<'f> RespSession<'f> {
         Ok(())
     }
 
-    fn reply(&self, name: CommandName, reply: &Reply, began: Instant, out: &mut Vec<u8>) {
+    pub(super) fn reply(
+        &self,
+        name: CommandName,
+        reply: &Reply,
+        began: Instant,
+        out: &mut Vec<u8>,
+    ) {
         self.front.count(name, reply, began.elapsed());
         reply.write(self.protocol, out);
     }
