@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use ramkeep_memory::{RecentPeak, slack_under_writes};
+use ramkeep_memory::{RecentPeak, WriteActivity, slack_under_writes};
 use ramkeep_wire::{Micros, SegmentId};
 
 use crate::core::Backup;
@@ -29,9 +29,6 @@ const RESIDENT_SHARE: usize = 4;
 const HALF_LIFE: Duration = Duration::from_millis(100);
 /// Maximum extra spares for a burst of taken frames.
 const MAX_BURST_SPARES: u64 = 16;
-/// The writes pause once less than `1 / PAUSE_DIVISOR` of a segment was appended in this time.
-const PAUSE_AFTER: Duration = Duration::from_secs(2);
-const PAUSE_DIVISOR: u32 = 64;
 
 /// How many free frames are resident, if their number follows the use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +48,7 @@ pub struct FrameDemand {
     recent: u64,
     halved: Micros,
     resident: RecentPeak,
-    /// The backup's count of appended bytes when `writes_until` was set.
-    appended: u64,
-    writes_until: Micros,
+    writes: WriteActivity,
 }
 
 impl FrameDemand {
@@ -72,11 +67,9 @@ impl FrameDemand {
         };
         let used = frames.in_use();
         let peak = self.resident.record(now.since(Micros(0)), used + wanted);
-        if backup.appended - self.appended >= u64::from(backup.segment_size() / PAUSE_DIVISOR) {
-            self.appended = backup.appended;
-            self.writes_until = now + PAUSE_AFTER;
-        }
-        let slack = if now < self.writes_until { slack_under_writes(used) } else { 0 };
+        let size = backup.segment_size().into();
+        let is_writing = self.writes.record(now.since(Micros(0)), backup.appended, size);
+        let slack = if is_writing { slack_under_writes(used) } else { 0 };
         SpareTarget { wanted, kept: (peak - used).max(wanted + slack) }
     }
 }

@@ -32,6 +32,7 @@ mod shared;
 mod sigbus;
 mod signals;
 mod sync;
+mod write_activity;
 
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 #[cfg(loom)]
@@ -46,3 +47,4 @@ pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};
 pub use signals::block_write_signals;
+pub use write_activity::WriteActivity;

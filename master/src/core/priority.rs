@@ -32,6 +32,12 @@ impl ClientPriority {
         now.0 < self.expected_until.load(Relaxed)
     }
 
+    /// Whether a request has come in about the last `period`.
+    #[must_use]
+    pub fn has_had_requests(&self, now: Micros, period: Duration) -> bool {
+        now < Micros(self.expected_until.load(Relaxed)) + period
+    }
+
     /// Whether cleaning, expiry, moves and snapshots should pause between their slices.
     #[must_use]
     #[inline]

@@ -38,6 +38,10 @@ const WITHOUT_ASSIST: DeadAllowance = DeadAllowance { part: 2, segments: 24, byt
 /// one. The maximum keeps up with the writes if sources are three quarters live.
 const MAX_ASSIST_PER_BYTE: u64 = 4;
 
+/// After a mass expiry, most of a log is dead through no fault of the writers. So they assist only if it is
+/// too long for the most live bytes that it had in this time.
+const LIVE_PEAK_SECONDS: u64 = 60;
+
 /// Sets how much writers clean, and how much of the log stays resident.
 #[derive(Debug, Default)]
 pub(in crate::store) struct CleanerPace {
@@ -50,6 +54,7 @@ pub(in crate::store) struct CleanerPace {
     client_bytes: u64,
     /// The recent peak number of segments needed in RAM.
     resident: RecentPeak,
+    live_bytes: RecentPeak<LIVE_PEAK_SECONDS>,
     /// The cleaner's statistics at the last call of [`Self::take_debt`].
     at_last_assist: CleaningStats,
 }
@@ -71,7 +76,8 @@ impl CleanerPace {
         self.write_rate.record_written(now, written, log.segment_size() as u64);
         self.write_rate.record_client_writes(now, self.client_bytes);
         if self.is_elastic {
-            self.assist_rate = surplus_segments(log, live, WITHOUT_ASSIST).min(MAX_ASSIST_PER_BYTE);
+            let peak = self.live_bytes.record(now.since(Micros(0)), live as usize) as u64;
+            self.assist_rate = surplus_segments(log, peak, WITHOUT_ASSIST).min(MAX_ASSIST_PER_BYTE);
         }
     }
 

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use ramkeep_memory::WriteActivity;
 use ramkeep_wire::Micros;
 
 /// A master is quiet once less than a segment was written to it in this time.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
-/// The writes pause once less than `1 / PAUSE_DIVISOR` of a segment was written in this time.
-const PAUSE_AFTER: Duration = Duration::from_secs(1);
-const PAUSE_DIVISOR: u64 = 64;
 /// Writes are *fast* from 10 MiB a second on. Work that pauses between slices keeps up with less.
 const FAST_BYTES: u64 = 1 << 20;
 const FAST_PERIOD: Duration = Duration::from_millis(100);
@@ -39,8 +37,7 @@ pub(in crate::store) struct WriteRate {
     /// Counts written bytes. The cleaner's do not count, because a quiet master cleans.
     long: Option<PeriodStart>,
     is_quiet: bool,
-    /// Counts written bytes over a shorter period, to detect pauses.
-    middle: PeriodStart,
+    activity: WriteActivity,
     is_writing: bool,
     burst: PeriodStart,
     is_fast: bool,
@@ -58,10 +55,7 @@ impl WriteRate {
         if let Some(is_busy) = start.renew(present, segment_size, QUIET_AFTER) {
             self.is_quiet = !is_busy;
         }
-        if let Some(is_busy) = self.middle.renew(present, segment_size / PAUSE_DIVISOR, PAUSE_AFTER)
-        {
-            self.is_writing = is_busy;
-        }
+        self.is_writing = self.activity.record(now.since(Micros(0)), written, segment_size);
     }
 
     /// Updates the fast state from the total bytes that clients have `written` until `now`.
@@ -83,7 +77,7 @@ impl WriteRate {
 
     /// When the present long period began, if the master is quiet.
     pub(super) fn quiet_period(&self) -> Option<Micros> {
-        self.long.filter(|_| self.is_quiet).map(|start| start.time)
+        self.long.filter(|_| self.is_quiet && !self.is_writing).map(|start| start.time)
     }
 
     /// Records the total of `filled` segments. Returns the number filled in the last `period`.
