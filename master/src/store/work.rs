@@ -15,7 +15,11 @@ use crate::index::{EntryHashes, Reference};
 /// The work of one step of bulk work: about 50 to 100 small objects.
 pub(super) const SLICE_WORK: u64 = 16 << 10;
 /// The fixed cost of accessing an object: a cache miss.
-const LOOKUP: u64 = 24;
+pub(super) const LOOKUP: u64 = 24;
+/// The cost of reading the header of an entry that follows the last one.
+pub(super) const NEXT_ENTRY: u64 = 8;
+/// The fixed cost of appending a tombstone, and of taking its object out of the index.
+pub(super) const REMOVAL: u64 = 96;
 /// The fixed cost of adding a sort key to an index or removing it.
 const INDEX_CHANGE: u64 = 256;
 

@@ -1,10 +1,11 @@
 //! Objects that expire, and counters that know their kind.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_master::store::{Cleaned, Gate, Store};
 use ramkeep_wire::data::{Op, Status};
-use ramkeep_wire::{ClientId, LogPosition, RpcId, WallTime};
+use ramkeep_wire::{ClientId, LogPosition, RpcId, SplitMix64, WallTime};
 
 use super::durable::make_durable;
 use super::replay::{empty, log_of, lost, recover};
@@ -49,7 +50,7 @@ fn left(store: &Store, client: &mut Connection) -> Option<Duration> {
     client.told.ttl
 }
 
-/// More steps than a round through a small index takes.
+/// More steps than the search of a small log takes.
 fn remove_overdue(store: &Store, now: WallTime) -> u64 {
     (0..100).map(|_| store.remove_overdue(now).removed).sum()
 }
@@ -188,5 +189,43 @@ fn one_renewed_deadline_does_not_hide_that_memory_is_full() {
         client.wall = WallTime(now);
         assert_eq!(write(&mut client, full.unwrap()), expected);
         assert_eq!(remove_overdue(&store, client.wall), 0);
+    }
+}
+
+#[test]
+fn the_work_of_expiry_does_not_grow_with_lasting_objects() {
+    let work_beside = |lasting: u32| {
+        let store = store(false, 64 << 10, 40);
+        let mut client = Connection::default();
+        write_for(&store, &mut client, b"k", b"v");
+        client.gives.ttl = None;
+        for number in 0..lasting {
+            call(&store, &mut client, ask(Op::Write, &number.to_le_bytes(), b"v"));
+        }
+        let before = store.work();
+        assert_eq!(store.remove_overdue(DEADLINE).removed, 1);
+        assert_eq!(store.next_expiry(), WallTime::NEVER);
+        store.work() - before
+    };
+    assert_eq!(work_beside(10_000), work_beside(0));
+}
+
+/// The cleaner moves the objects again and again, and slots are reused.
+#[test]
+fn each_object_is_removed_at_its_last_deadline() {
+    let store = store(false, 64 << 10, 8);
+    let mut client = Connection::default();
+    let mut random = SplitMix64(1);
+    let mut deadlines = BTreeMap::new();
+    for now in (0..20_000).map(WallTime) {
+        client.wall = now;
+        let overdue = deadlines.extract_if(.., |_, deadline| *deadline <= now).count();
+        assert_eq!(store.remove_overdue(now).removed, overdue as u64, "at {now:?}");
+        let key = random.below(600).to_le_bytes();
+        let ttl = Some(random.below(5_000) + 1).filter(|micros| *micros < 4_000);
+        client.gives.ttl = ttl.map(Duration::from_micros);
+        deadlines.insert(key, client.gives.ttl.map_or(WallTime::NEVER, |ttl| now + ttl));
+        while store.clean(None) != Cleaned::Idle {}
+        assert_eq!(call(&store, &mut client, ask(Op::Write, &key, &[0; 300])).status, Status::Ok);
     }
 }

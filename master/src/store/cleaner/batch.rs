@@ -226,5 +226,8 @@ impl LiveEntry {
         writer.log().relocated(survivor);
         let lasting = self.len - usize::from(replaces.is_some()) * OPTIONAL_LEN;
         writer.object_relocated(self.hash, Reference::new(source.slot, self.at), copy, lasting);
+        if let Some(due) = expiry::due_time_of_entry(entry) {
+            writer.deadlines_mut().record_copy(survivor.id, copy, due);
+        }
     }
 }

@@ -112,20 +112,20 @@ impl Store {
         has_more
     }
 
-    /// Whether an object may be overdue.
+    /// When the next object may become overdue.
     #[must_use]
-    pub fn has_overdue(&self, now: WallTime) -> bool {
-        self.writer().deadlines.is_due(now)
+    pub fn next_expiry(&self) -> WallTime {
+        self.writer().deadlines.next_due()
     }
 
     /// Removes some overdue objects. Does nothing before the earliest deadline.
     pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
         let mut writer = self.writer();
         let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
-        if !may_append || !writer.deadlines.is_due(now) {
+        if !may_append || !(writer.deadlines.is_due(now) || writer.deadlines.is_urgent) {
             return ExpiryStep::default();
         }
-        let step = expiry::continue_round(&mut writer, self, now);
+        let step = expiry::remove_some(&mut writer, self, now);
         MutexGuard::unlock_fair(writer);
         step
     }

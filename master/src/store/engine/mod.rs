@@ -248,7 +248,7 @@ impl Store {
                 small_tables: SmallTables::default(),
                 sweep: Sweep::default(),
                 removals: Removals::default(),
-                deadlines: Deadlines::NONE,
+                deadlines: Deadlines::default(),
                 evictor: Evictor::new(uses),
                 orphans: Orphans::default(),
                 departures: Departures::default(),

@@ -198,8 +198,9 @@ impl Writer {
         }
         self.account.added(key_len, value_len, len);
         let is_part = current.map_or_else(|| is_part(owned.key()), |old| old.is_part);
-        self.deadlines.record(new.expiry);
-        self.deadlines.record(expiry::due_time_of_entry(&object));
+        if let Some(due) = expiry::due_time_of_entry(&object) {
+            self.deadlines.record(appended.end.segment(), reference, due);
+        }
         let new =
             CountedObject { bytes: key_len + value_len, is_part, expires: new.expiry.is_some() };
         self.notify_change(KeyChange::Written { owned, old: current.as_ref(), reference, new });

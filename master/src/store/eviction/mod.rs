@@ -184,7 +184,7 @@ pub(super) fn evict(
                 || evict_towards(writer, store, guard, scope, goal, budget, now);
         }
     }
-    ExpiryStep { removed: before - writer.account().objects, is_urgent }
+    ExpiryStep { removed: before - writer.account().objects, is_urgent, may_pause: false }
 }
 
 /// Evicts up to `keys` keys at the request of a front, which has found a master short of space.

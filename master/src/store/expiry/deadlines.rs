@@ -1,21 +1,28 @@
-//! Tracks the earliest deadline of a master's objects, and the rounds that remove overdue ones.
+//! Tracks the deadlines of a master's objects, and whether writers wait for overdue ones.
 //!
 //! # Invariants
-//! 1. No object of an owned tablet has a deadline before `earliest`.
+//! 1. Each object in the index that has a deadline lies in one of the ranges.
 
 use std::time::Duration;
 
 use planted::Mutant;
 use ramkeep_wire::data::{Attributes, Departure};
 use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
-use ramkeep_wire::{Spot, TableId, WallTime};
+use ramkeep_wire::{SegmentId, TableId, WallTime};
 
 use super::due_hashes::DueHashes;
+use super::due_ranges::{DueRange, DueRanges};
+use crate::index::Reference;
 
-/// Time without urgent rounds after an urgent round has freed almost nothing.
+/// Time without urgent searches after one has freed almost nothing.
 const URGENCY_COOLDOWN: Duration = Duration::from_secs(1);
-/// A round is worth waiting for if it frees more than `1 / MIN_GAIN_DIVISOR` of the live bytes.
+/// A search is worth waiting for if it frees more than `1 / MIN_GAIN_DIVISOR` of the live bytes.
 const MIN_GAIN_DIVISOR: u64 = 1_000;
+/// The search keeps up with writers if it takes a step for this many new deadlines. With scattered
+/// deadlines, a step removes few more objects than that.
+const DEADLINES_PER_STEP: u32 = 8;
+/// The bound on new deadlines that are remembered, so that an earlier load does not hurry the search.
+const MAX_NEW_DEADLINES: u32 = 1_024;
 
 /// Reads the wall clock. The store calls it only where a deadline matters.
 #[derive(Clone, Copy)]
@@ -47,57 +54,38 @@ impl std::fmt::Debug for WallClock<'_> {
     }
 }
 
-/// The schedule of expiry rounds through the index, and the progress of the current round.
-#[derive(Debug)]
+/// The schedule of the search for overdue objects.
+#[derive(Debug, Default)]
 pub(in crate::store) struct Deadlines {
-    earliest: WallTime,
-    /// The earliest deadline among the objects that this round has kept, or that were written
-    /// since.
-    left: WallTime,
-    /// The earliest deadline that rounds have seen outside the owned tablets.
-    unowned: WallTime,
-    /// The round's cursor. `None` between rounds.
-    at: Option<Spot>,
+    pub(super) ranges: DueRanges,
+    pub(super) due_hashes: DueHashes,
     /// A writer waits for the memory of overdue objects.
     pub(in crate::store) is_urgent: bool,
-    /// Bytes that expired since the urgent round began.
+    /// Bytes that expired since the urgent search began.
     freed: u64,
-    /// No round is urgent before this time.
+    /// No search is urgent before this time.
     cooldown_until: WallTime,
-    due_hashes: DueHashes,
+    /// The recorded deadlines for which the search has not taken a step yet.
+    new_deadlines: u32,
 }
 
 impl Deadlines {
-    /// No object has a deadline.
-    pub(crate) const NONE: Self = Self {
-        earliest: WallTime::NEVER,
-        left: WallTime::NEVER,
-        unowned: WallTime::NEVER,
-        at: None,
-        is_urgent: false,
-        freed: 0,
-        cooldown_until: WallTime(0),
-        due_hashes: DueHashes::NONE,
-    };
-
-    /// Records the deadline of an object in the index.
-    #[inline]
-    pub(crate) fn record(&mut self, deadline: Option<WallTime>) {
-        if let Some(deadline) = deadline {
-            self.earliest = self.earliest.min(deadline);
-            self.left = self.left.min(deadline);
-        }
+    /// Records the [`due_time`](super::due_time) of an object that the cleaner has copied.
+    pub(crate) fn record_copy(&mut self, segment: SegmentId, at: Reference, due: WallTime) {
+        self.ranges.add(DueRange::of(segment, at, due));
     }
 
-    /// Records a deadline that applies only once its tablet is owned.
-    pub(super) fn record_unowned(&mut self, deadline: WallTime) {
-        self.unowned = self.unowned.min(deadline);
+    /// The same for an object that was written.
+    pub(crate) fn record(&mut self, segment: SegmentId, at: Reference, due: WallTime) {
+        self.ranges.add(DueRange::of(segment, at, due));
+        self.new_deadlines = MAX_NEW_DEADLINES.min(self.new_deadlines + 1);
     }
 
-    /// Lists a hash that stores overdue fields for the fronts.
-    pub(super) fn record_due_hash(&mut self, table: TableId, key: &[u8], now: WallTime) {
-        let next_visit = self.due_hashes.add(table, key, now);
-        self.record(next_visit);
+    /// Whether writers have recorded enough deadlines to call for one more step at once.
+    pub(super) fn take_step_of_writers(&mut self) -> bool {
+        let left = self.new_deadlines.checked_sub(DEADLINES_PER_STEP);
+        self.new_deadlines = left.unwrap_or(self.new_deadlines);
+        left.is_some()
     }
 
     /// Hands a front some keys of hashes that store overdue fields.
@@ -107,31 +95,27 @@ impl Deadlines {
         now: WallTime,
     ) -> Vec<Departure> {
         if self.due_hashes.follow(table, now) {
-            self.record(Some(now));
+            self.ranges.resume();
         }
         self.due_hashes.take(table)
     }
 
     /// Activates the deadlines outside the owned tablets, after the master has taken tablets.
     pub(crate) fn tablets_taken(&mut self) {
-        let unowned = std::mem::replace(&mut self.unowned, WallTime::NEVER);
-        self.record(Some(unowned));
+        self.ranges.resume();
+    }
+
+    /// When the next object may become overdue.
+    pub(crate) fn next_due(&self) -> WallTime {
+        self.ranges.next_visit()
     }
 
     /// Whether an object may be overdue.
     pub(crate) fn is_due(&self, now: WallTime) -> bool {
-        self.earliest <= now
+        self.next_due() <= now
     }
 
-    /// Returns the round's cursor. Begins a round if none is in progress.
-    pub(super) fn cursor(&mut self) -> Spot {
-        if self.at.is_none() {
-            self.left = WallTime::NEVER;
-        }
-        self.at.unwrap_or_default()
-    }
-
-    /// Requests a full round without pauses. Returns whether such a round is in progress.
+    /// Requests a search without pauses. Returns whether one is in progress.
     pub(crate) fn expedite(&mut self, now: WallTime) -> bool {
         // A clock that jumps back does not extend the cooldown.
         let is_cooling_down =
@@ -141,21 +125,15 @@ impl Deadlines {
         }
         if !self.is_urgent {
             self.is_urgent = true;
-            self.at = None;
             self.freed = 0;
         }
         true
     }
 
-    /// Moves the cursor; `None` ends the round. The master has `live` bytes of objects.
-    pub(super) fn advance(&mut self, next: Option<Spot>, now: WallTime, live: u64) {
-        self.at = next;
-        if next.is_none() {
-            if self.is_urgent && self.freed <= live / MIN_GAIN_DIVISOR {
-                self.cooldown_until = now + URGENCY_COOLDOWN;
-            }
-            self.earliest = self.left;
-            self.is_urgent = false;
+    /// Records that all due ranges were visited. The master has `live` bytes of objects.
+    pub(super) fn end_search(&mut self, now: WallTime, live: u64) {
+        if std::mem::take(&mut self.is_urgent) && self.freed <= live / MIN_GAIN_DIVISOR {
+            self.cooldown_until = now + URGENCY_COOLDOWN;
         }
     }
 

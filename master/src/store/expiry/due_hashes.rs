@@ -2,14 +2,14 @@
 //! keys and removes the fields (`docs/design/expiry.md`).
 //!
 //! # Invariants
-//! 1. The lists are hints. The rounds of expiry find a hash again and again, until its fields are gone.
-//! 2. Keys are listed only while a front asks for those of their table. Other hashes cause no rounds.
+//! 1. The lists are hints. The search finds a hash again and again, until its fields are gone.
+//! 2. Keys are listed only while a front asks for those of their table. Other hashes wait unvisited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::data::{Departure, DepartureCause};
-use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
+use ramkeep_wire::entry::Object;
 use ramkeep_wire::redis_keys::first_field_deadline;
 use ramkeep_wire::{TableId, WallTime};
 
@@ -17,21 +17,21 @@ use crate::store::transactions::WallTimer;
 
 /// The keys of a table are forgotten when no front has asked for this long.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this time, a round looks whether a front has removed the fields of a listed hash.
+/// After this time, the search looks whether a front has removed the fields of a listed hash.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A hash whose object expires this soon after its first field needs no front.
 const OBJECT_MARGIN: Duration = Duration::from_secs(1);
-/// Memory for the keys of all tables. Further ones wait for a later round.
+/// Memory for the keys of all tables. Further ones wait for a later visit.
 const MAX_BYTES: usize = 4 << 20;
 /// Size in bytes at which an answer takes no further key.
 const PAGE_BYTES: usize = 64 << 10;
 
 /// The keys of hashes with overdue fields, in the tables that fronts follow.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DueHashes {
     tables: BTreeMap<TableId, (WallTimer, BTreeSet<Vec<u8>>)>,
     bytes: usize,
-    /// Whether a round has passed a due hash of a table that no front follows.
+    /// Whether the search has passed a due hash of a table that no front follows.
     has_skipped: bool,
 }
 
@@ -46,20 +46,8 @@ pub(super) fn due_time(object: &Object<'_>) -> Option<WallTime> {
     object.expiry.is_none_or(|end| end > due + OBJECT_MARGIN).then_some(due)
 }
 
-/// Like [`due_time`], for the object in an entry.
-#[inline]
-pub(in crate::store) fn due_time_of_entry(entry: &NewEntry<'_>) -> Option<WallTime> {
-    match entry {
-        NewEntry::Object(object) => due_time(object),
-        NewEntry::Verbatim(bytes) => due_time(&object_in_memory(bytes)?),
-        _ => None,
-    }
-}
-
 impl DueHashes {
-    pub(super) const NONE: Self = Self { tables: BTreeMap::new(), bytes: 0, has_skipped: false };
-
-    /// Lists a hash that is due. Returns when a round should visit it again.
+    /// Lists a hash that is due. Returns when the search should visit it again.
     pub(super) fn add(&mut self, table: TableId, key: &[u8], now: WallTime) -> Option<WallTime> {
         let followed = self.tables.get_mut(&table).filter(|(timer, _)| timer.is_active(now));
         let Some((_, keys)) = followed else {
@@ -72,7 +60,7 @@ impl DueHashes {
         Some(now + RECHECK_INTERVAL)
     }
 
-    /// Follows a table from here on. Returns whether a round must look for hashes that were skipped.
+    /// Follows a table from here on. Returns whether the search must look for hashes that were skipped.
     pub(super) fn follow(&mut self, table: TableId, now: WallTime) -> bool {
         for (_, (_, keys)) in self.tables.extract_if(.., |_, (timer, _)| !timer.is_active(now)) {
             self.bytes -= keys.iter().map(|key| size(key)).sum::<usize>();
@@ -104,8 +92,8 @@ mod tests {
     const START: WallTime = WallTime(1_000);
 
     #[test]
-    fn hashes_are_listed_only_for_a_front_and_its_arrival_asks_for_a_round() {
-        let mut due = DueHashes::NONE;
+    fn hashes_are_listed_only_for_a_front_and_its_arrival_resumes_the_search() {
+        let mut due = DueHashes::default();
         assert_eq!(due.add(TABLE, b"h", START), None);
         assert!(due.follow(TABLE, START));
         assert_eq!(due.take(TABLE), []);

@@ -172,7 +172,9 @@ impl<C: LinkCarrier> DataPlane<C> {
             // A thread that sends can lose its core to a backup, while it holds a worker's lock.
             self.unsent.wake();
         }
-        match step.is_urgent || evicted.is_urgent {
+        // Each tombstone is also work for two backups, a standby and the cleaner.
+        let pauses = step.may_pause && self.master.priority().defers_maintenance(now);
+        match (step.is_urgent && !pauses) || evicted.is_urgent {
             true => now,
             false => now + EXPIRY_INTERVAL,
         }

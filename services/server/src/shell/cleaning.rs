@@ -19,8 +19,10 @@ const DURABLE_WAIT: Duration = Duration::from_millis(2);
 /// The cleaner's steps for each step of expiry, while both give way. Freeing an object's memory is more
 /// work than removing it, and a cleaner that falls behind stops giving way.
 const STEPS_PER_EXPIRY: u32 = 6;
-/// The cleaner packs at most one segment in this time, so that reads and the network hardly notice.
+/// The cleaner packs at most one segment in this time, so that the network hardly notices.
 const PACK_INTERVAL: Duration = Duration::from_millis(200);
+/// The same while clients send requests. A segment takes about 100 ms in slices, and delays some of them.
+const SLOW_PACK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
 /// is durable, and `idle_threads` when the master gets work.
@@ -47,7 +49,8 @@ pub(super) fn clean(
             let master = plane.master();
             if now >= packs_at {
                 is_packing = master.store().allow_packing();
-                packs_at = now + PACK_INTERVAL;
+                let has_clients = master.priority().has_had_requests(now, PACK_INTERVAL);
+                packs_at = now + if has_clients { SLOW_PACK_INTERVAL } else { PACK_INTERVAL };
             }
             let gives_way = master.priority().defers_maintenance(now);
             let cleaned = master.clean(None);
@@ -55,7 +58,6 @@ pub(super) fn clean(
                 true => (steps + 1) % STEPS_PER_EXPIRY,
                 false => 0,
             };
-            let wall = || plane.time().correct(now, clock::wall());
             match cleaned {
                 Cleaned::Worked => pace.end_step(now, gives_way),
                 Cleaned::Sealed => plane.unsent().wake(),
@@ -68,9 +70,12 @@ pub(super) fn clean(
                     thread::park_timeout(DURABLE_WAIT);
                     threads.leave();
                 }
-                Cleaned::Idle if master.is_quiescent() && !master.store().has_overdue(wall()) => {
+                Cleaned::Idle if master.is_quiescent() => {
+                    let wall = plane.time().correct(now, clock::wall());
+                    let until_expiry = wall.until(master.store().next_expiry()).unwrap_or_default();
+                    let longest = if is_packing { PACK_INTERVAL } else { MAX_IDLE_SLEEP };
                     drop(plane);
-                    idle_threads.wait(if is_packing { PACK_INTERVAL } else { MAX_IDLE_SLEEP });
+                    idle_threads.wait(until_expiry.clamp(CHECK_INTERVAL, longest));
                 }
                 Cleaned::Idle => {
                     drop(plane);
