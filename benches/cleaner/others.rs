@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use ramkeep_benches::process::{Cores, connect, find, resident, spawn, spawn_redis};
+use ramkeep_benches::process::{connect, find, resident, spawn, spawn_redis};
 use ramkeep_cluster::RedisPlan;
 use ramkeep_cluster::blocking::{Supervised, free_address};
 use ramkeep_resp::protocol::write_request;
@@ -43,18 +43,17 @@ impl Other {
     pub(crate) fn start(kind: Kind, memory: u64) -> Option<Self> {
         let address = free_address().unwrap();
         let port = address.port();
-        let cores = Cores::choose(false).unwrap();
         let child = match kind {
             Kind::Redis { defrag } => {
                 let plan = RedisPlan::server(address)
                     .flags(if defrag { "--activedefrag yes" } else { "--activedefrag no" })
                     .flags(&format!("--maxmemory {memory} --maxmemory-policy noeviction"));
-                spawn_redis(cores, "redis-server", plan).ok()?
+                spawn_redis("redis-server", plan).ok()?
             }
             Kind::Memcached => {
                 // -M: refuse writes instead of evicting objects.
                 let flags = format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20);
-                spawn(cores, &find("memcached")?, &flags).unwrap()
+                spawn(&find("memcached")?, &flags).unwrap()
             }
         };
         Some(Self {

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Builder as Settings, Client, Table, Transport};
@@ -53,7 +52,7 @@ fn compare(args: &ClientArgs) -> BenchResult<()> {
     let reads = usize::from(args.thousands) * CHUNK;
     let rounds = args.rounds;
     let shape = "--coordinators 1 --servers 1 --replicas 0";
-    let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
+    let cluster = BenchCluster::start(shape)?;
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns_blocking;
 use ramkeep_benches::{BenchResult, end, print_head};
 use tempfile::NamedTempFile;
@@ -37,9 +36,8 @@ fn compare(args: &EncryptionArgs) -> BenchResult<()> {
     let mut key = NamedTempFile::new()?;
     key.write_all(b"nothing that is kept secret")?;
     let tls = format!("--encrypt --key-file {}", key.path().display());
-    let cores = Cores::choose(false)?;
-    let plain = BenchCluster::start(cores, &format!("{SHAPE} --insecure"))?;
-    let encrypted = BenchCluster::start(cores, &format!("{SHAPE} {tls}"))?;
+    let plain = BenchCluster::start(&format!("{SHAPE} --insecure"))?;
+    let encrypted = BenchCluster::start(&format!("{SHAPE} {tls}"))?;
     let clusters = [(plain, "--insecure"), (encrypted, tls.as_str())];
     print_head(&["us per operation", "plain", "TLS", "ratio"]);
     for (name, workload, depth) in LOADS {

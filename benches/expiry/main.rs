@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::footprint::Footprint;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, end, print_head};
 use ramkeep_client::Client;
 use tokio::task::JoinSet;
@@ -51,7 +50,7 @@ async fn run(args: &ExpiryArgs) -> BenchResult<()> {
 }
 
 async fn measure(args: &ExpiryArgs, program: Option<&str>) -> BenchResult<()> {
-    let cluster = BenchCluster::start_from(program, Cores::choose(false)?, "--replicas 2")?;
+    let cluster = BenchCluster::start_from(program, "--replicas 2")?;
     let pids = cluster.all_pids();
     let empty = Footprint::settled(&pids)?.total();
     let client = Client::connect(&cluster.up.coordinators).await?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::footprint::Footprint;
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::{BenchResult, end, print_head, redis, short};
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
 use ramkeep_resp::protocol::write_request;
@@ -58,9 +58,8 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
     let flags = format!("--replicas {REPLICAS} {}", args.flags.join(" "));
     let mut overhead = 0.0;
     for (number, &objects) in args.objects.iter().enumerate() {
-        let cores = Cores::choose(false)?;
-        let cluster = BenchCluster::start(cores, flags.trim_end())?;
-        let (primary, redis) = redis::start(cores, REPLICAS)?;
+        let cluster = BenchCluster::start(flags.trim_end())?;
+        let (primary, redis) = redis::start(REPLICAS)?;
         let ours = cluster.all_pids();
         let theirs: Vec<u32> = redis.iter().map(Supervised::pid).collect();
         if number == 0 {

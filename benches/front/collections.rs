@@ -9,7 +9,7 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::directory::as_word;
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, median, print_head, redis, short};
@@ -67,18 +67,16 @@ async fn with_fronts(
     args: &DiskArgs,
     measure: impl AsyncFnOnce([SocketAddr; 3]) -> BenchResult<()>,
 ) -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
     let folder = tempfile::tempdir_in(&args.data)?;
     let flags = &args.up;
-    let in_tmpfs = BenchCluster::start_unchanged(None, cores, flags)?;
+    let in_tmpfs = BenchCluster::start_unchanged(None, flags)?;
     let on_disk = BenchCluster::start_unchanged(
         None,
-        cores,
         &format!("{flags} --data {}/data", as_word(folder.path())?),
     )?;
-    let (_first, tmpfs) = in_tmpfs.start_beside(cores, "resp --string-pieces")?;
-    let (_second, fast) = on_disk.start_beside(cores, "resp --string-pieces --fast-commits")?;
-    let (_third, synced) = on_disk.start_beside(cores, "resp --string-pieces")?;
+    let (_first, tmpfs) = in_tmpfs.start_beside("resp --string-pieces")?;
+    let (_second, fast) = on_disk.start_beside("resp --string-pieces --fast-commits")?;
+    let (_third, synced) = on_disk.start_beside("resp --string-pieces")?;
     measure([tmpfs.address.parse()?, fast.address.parse()?, synced.address.parse()?]).await
 }
 
@@ -190,7 +188,7 @@ fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
 }
 
 pub(crate) async fn beside_redis(args: &DiskArgs) -> BenchResult<()> {
-    let (primary, _processes) = redis::start(Cores::choose(false)?, 2)?;
+    let (primary, _processes) = redis::start(2)?;
     print_head(&[
         "op/s",
         "tmpfs",

@@ -8,7 +8,7 @@ use std::time::Instant;
 use fastrand::Rng;
 use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
@@ -91,16 +91,15 @@ fn zipf_load() -> Vec<usize> {
 }
 
 pub(crate) async fn run() -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
     let load = zipf_load();
     let flags = format!("--resp --servers {SERVERS} --memory {MEMORY}");
-    let cluster = BenchCluster::start_unchanged(None, cores, &flags)?;
+    let cluster = BenchCluster::start_unchanged(None, &flags)?;
     let ours = CacheClient::open(cluster.front()?).await?;
     ours.fill(SERVERS * MEMORY / VALUE.len()).await?;
-    let (_front, announced) = cluster.start_beside(cores, "resp --unordered-pipelines")?;
+    let (_front, announced) = cluster.start_beside("resp --unordered-pipelines")?;
     let unordered = CacheClient::open(announced.address.parse()?).await?;
 
-    let (address, _process) = redis::start(cores, 2)?;
+    let (address, _process) = redis::start(2)?;
     let theirs = CacheClient::open(address).await?;
     theirs.fill(ours.keys().await?).await?;
     let info = theirs.0.ask("INFO memory").await?.text()?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{try_join, try_join_all};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::directory::{as_word, on_disk};
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
 use ramkeep_benches::{BenchResult, print_head, short};
 
@@ -42,7 +42,7 @@ async fn write(connection: &Connection, written: &Cell<u64>, end: Instant) -> Be
 }
 
 async fn measure(name: &str, flags: &str) -> BenchResult<()> {
-    let cluster = BenchCluster::start_unchanged(None, Cores::choose(false)?, flags)?;
+    let cluster = BenchCluster::start_unchanged(None, flags)?;
     let open = || Connection::over(connect(cluster.front()?)?);
     let observer = open()?;
     let connections = (0..CONNECTIONS).map(|_| open()).collect::<BenchResult<Vec<_>>>()?;

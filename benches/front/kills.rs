@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::{join_all, try_join_all};
 use ramkeep_benches::load::{BackgroundLoad, LoadLane};
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::resp::{Connection, Reply, ReplyExt};
 use ramkeep_benches::{BenchResult, print_head};
 
@@ -193,7 +192,6 @@ async fn drill(name: &str, store: &impl KilledStore, args: &KillArgs) -> BenchRe
 }
 
 pub(crate) async fn run(args: &KillArgs) -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
     print_head(&[
         "store",
         "INCRs answered",
@@ -205,9 +203,9 @@ pub(crate) async fn run(args: &KillArgs) -> BenchResult<()> {
         "commands failed",
         "longest pause, s",
     ]);
-    let is_exact = drill("Ramkeep", &FrontedCluster::start(cores)?, args).await?;
+    let is_exact = drill("Ramkeep", &FrontedCluster::start()?, args).await?;
     if args.valkey {
-        drill("Valkey", &SentinelGroup::start(cores).await?, args).await?;
+        drill("Valkey", &SentinelGroup::start().await?, args).await?;
     }
     Ok(is_exact.then_some(()).ok_or("Ramkeep has not run every command exactly once")?)
 }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
 use ramkeep_benches::rounds::repeat;
 use ramkeep_benches::{BenchResult, print_head, redis};
@@ -51,11 +51,10 @@ async fn beside(
 }
 
 pub(crate) async fn run() -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
-    let cluster = BenchCluster::start(cores, "--resp")?;
-    let (_second, announced) = cluster.start_beside(cores, "resp")?;
+    let cluster = BenchCluster::start("--resp")?;
+    let (_second, announced) = cluster.start_beside("resp")?;
     let fronts = [cluster.front()?, announced.address.parse()?];
-    let (primary, _processes) = redis::start(cores, 2)?;
+    let (primary, _processes) = redis::start(2)?;
     let pairs = String::from_iter((0..KEYS).map(|key| format!(" {key:012} {key:0500}")));
     let keys = String::from_iter((0..KEYS).map(|key| format!(" {key:012}")));
     let commands = [

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, print_head};
 use ramkeep_client::{Client, Table};
 use ramkeep_cluster::blocking::Supervised;
@@ -60,7 +59,7 @@ async fn stop_holder(table: &Table) -> BenchResult<(Pid, u64)> {
 }
 
 pub(crate) async fn run() -> BenchResult<()> {
-    let store = FrontedCluster::start(Cores::choose(false)?)?;
+    let store = FrontedCluster::start()?;
     let coordinators = &store.cluster.up.coordinators;
     let table = open(coordinators).await?;
     let start = || {

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::directory::as_word;
-use ramkeep_benches::process::Cores;
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_cluster::{Announcement, ProcessRole};
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,7 +18,6 @@ const FRONTS: usize = 2;
 const MEMORY: &str = "--memory 256MiB";
 
 pub(crate) struct FrontedCluster {
-    cores: Cores,
     fronts: Vec<SocketAddr>,
     /// The processes that `up` has not started.
     processes: RefCell<Vec<Supervised>>,
@@ -29,18 +27,18 @@ pub(crate) struct FrontedCluster {
 }
 
 impl FrontedCluster {
-    pub(crate) fn start(cores: Cores) -> BenchResult<Self> {
-        let cluster = BenchCluster::start_unchanged(None, cores, MEMORY)?;
+    pub(crate) fn start() -> BenchResult<Self> {
+        let cluster = BenchCluster::start_unchanged(None, MEMORY)?;
         let mut fronts = Vec::new();
         let mut processes = Vec::new();
         for _ in 0..FRONTS {
-            let (process, front) = cluster.start_beside(cores, "resp")?;
+            let (process, front) = cluster.start_beside("resp")?;
             processes.push(process);
             fronts.push(front.address.parse()?);
         }
         let servers = cluster.up.of_role(ProcessRole::Server).map(|server| (server.clone(), None));
         let servers = RefCell::new(servers.collect());
-        Ok(Self { cores, fronts, processes: RefCell::new(processes), servers, cluster })
+        Ok(Self { fronts, processes: RefCell::new(processes), servers, cluster })
     }
 
     /// The servers, coordinators and fronts.
@@ -60,7 +58,7 @@ impl KilledStore for FrontedCluster {
 
         let frames = tempfile::tempdir_in("/dev/shm")?;
         let command = format!("server {MEMORY} --data {}/frames", as_word(frames.path())?);
-        let (process, server) = self.cluster.start_beside(self.cores, &command)?;
+        let (process, server) = self.cluster.start_beside(&command)?;
         self.processes.borrow_mut().push(process);
         self.servers.borrow_mut().push_back((server, Some(frames)));
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use clap::{Args, value_parser};
 use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, has_words, print_head, redis, short};
 use ramkeep_cluster::blocking::Supervised;
@@ -179,13 +178,12 @@ async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<(
 }
 
 pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
     let flags = format!("--resp {}", args.up);
-    let cluster = BenchCluster::start_unchanged(None, cores, &flags)?;
+    let cluster = BenchCluster::start_unchanged(None, &flags)?;
     // Without balancing, a database is spread from its start, as a large one is.
-    let spread = BenchCluster::start(cores, &flags)?;
-    let (primary, processes) = redis::start(cores, 2)?;
-    let (unordered, announced) = spread.start_beside(cores, "resp --unordered-pipelines")?;
+    let spread = BenchCluster::start(&flags)?;
+    let (primary, processes) = redis::start(2)?;
+    let (unordered, announced) = spread.start_beside("resp --unordered-pipelines")?;
     let with_servers = |cluster: &BenchCluster, fronts| [cluster.pids("server"), fronts].concat();
     let stores = [
         (cluster.front()?, with_servers(&cluster, cluster.pids("resp"))),

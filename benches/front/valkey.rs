@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::directory::as_word;
-use ramkeep_benches::process::{Cores, spawn_redis};
+use ramkeep_benches::process::spawn_redis;
 use ramkeep_benches::resp::{Connection, Reply, ReplyExt};
 use ramkeep_cluster::RedisPlan;
 use ramkeep_cluster::blocking::{Supervised, free_address};
@@ -25,17 +25,15 @@ const DOWN_AFTER_MS: u32 = 2_000;
 
 /// A primary, its replicas, and the sentinels that watch them.
 pub(crate) struct SentinelGroup {
-    cores: Cores,
     servers: RefCell<BTreeMap<SocketAddr, Supervised>>,
     sentinels: Vec<(SocketAddr, Supervised)>,
     directory: TempDir,
 }
 
 impl SentinelGroup {
-    pub(crate) async fn start(cores: Cores) -> BenchResult<Self> {
+    pub(crate) async fn start() -> BenchResult<Self> {
         let directory = tempfile::tempdir_in("/dev/shm")?;
-        let mut group =
-            Self { cores, servers: RefCell::default(), sentinels: Vec::new(), directory };
+        let mut group = Self { servers: RefCell::default(), sentinels: Vec::new(), directory };
         let primary = free_address()?;
         group.start_server(primary, primary)?;
         for _ in 0..REPLICAS {
@@ -50,7 +48,7 @@ impl SentinelGroup {
         for _ in 0..SENTINELS {
             let address = free_address()?;
             let plan = RedisPlan::sentinel(address, group.directory.path(), &settings)?;
-            group.sentinels.push((address, spawn_redis(cores, PROGRAM, plan)?));
+            group.sentinels.push((address, spawn_redis(PROGRAM, plan)?));
         }
         until("Valkey's replicas and sentinels", async || group.can_fail_over().await).await?;
         Ok(group)
@@ -60,7 +58,7 @@ impl SentinelGroup {
         let flags =
             format!("--dir {} --repl-diskless-load swapdb", as_word(self.directory.path())?);
         let plan = RedisPlan::server(address).following(primary).flags(&flags);
-        self.servers.borrow_mut().insert(address, spawn_redis(self.cores, PROGRAM, plan)?);
+        self.servers.borrow_mut().insert(address, spawn_redis(PROGRAM, plan)?);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
 use ramkeep_benches::rounds::{in_turns, repeat};
 use ramkeep_benches::{BenchResult, print_head, redis};
@@ -61,7 +61,7 @@ async fn idle(name: &str, store: &FrontedCluster, waits: impl Future) -> BenchRe
 }
 
 pub(crate) async fn run() -> BenchResult<()> {
-    let store = FrontedCluster::start(Cores::choose(false)?)?;
+    let store = FrontedCluster::start()?;
     let open = async |front| Connection::over(connect(store.address(front).await?)?);
     let near = open(0).await?;
     let far = open(1).await?;
@@ -114,9 +114,8 @@ pub(crate) async fn run() -> BenchResult<()> {
 }
 
 pub(crate) async fn bullmq() -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
-    let cluster = BenchCluster::start_unchanged(None, cores, "--resp")?;
-    let (primary, _processes) = redis::start(cores, 2)?;
+    let cluster = BenchCluster::start_unchanged(None, "--resp")?;
+    let (primary, _processes) = redis::start(2)?;
     print_head(&["concurrency", "Ramkeep, jobs/s", "redis", "ratio"]);
     for concurrency in ["1", "10", "100"] {
         let rate = async |address: &SocketAddr| {

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::{BenchResult, end, quantile};
 use ramkeep_client::{Builder as Settings, Client, Error, PollMode, Table, Transport};
 use tokio::runtime::Builder;
@@ -49,7 +48,7 @@ fn measure_all() -> BenchResult<()> {
     let transport = std::env::args().nth(1).map(|text| text.parse());
     let transport = transport.transpose()?.unwrap_or(Transport::Tcp);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
-    let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
+    let cluster = BenchCluster::start(shape)?;
     let settings = Client::builder().coordinators(&cluster.up.coordinators).transport(transport);
     for workers in [0, 1, 2] {
         let mut builder = match workers {

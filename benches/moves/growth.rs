@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_benches::cluster::{BenchCluster, program};
 use ramkeep_benches::directory::as_word;
-use ramkeep_benches::process::{Cores, spawn};
+use ramkeep_benches::process::spawn;
 use ramkeep_benches::rounds::repeat;
 use ramkeep_benches::{BenchResult, print_head};
 use ramkeep_client::{Client, Error, PollMode, Table};
@@ -59,10 +59,9 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
     let directory = tempfile::tempdir_in("/dev/shm")?;
     // Dropped after the cluster, so that it does not recover them.
     let mut joined: Vec<Supervised> = Vec::new();
-    let cores = Cores::choose(false)?;
     let flags = format!("--memory {memory}MiB");
     let shape = format!("--servers {SERVERS} {flags}");
-    let cluster = BenchCluster::start_unchanged(None, cores, &shape)?;
+    let cluster = BenchCluster::start_unchanged(None, &shape)?;
     let builder = Client::builder().coordinators(cluster.up.coordinators.clone());
     let client = builder.poll_mode(PollMode::Never).connect().await?;
     let mut writer = NewObjects { table: client.create_table("growth").await?, client, next: 0 };
@@ -77,7 +76,7 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
             "server --coordinators {coordinators} --listen 127.0.0.1:0 --data {data} {flags} \
              --trace error"
         );
-        joined.push(spawn(cores, &program()?, &arguments)?);
+        joined.push(spawn(&program()?, &arguments)?);
     }
     let mut writable = None;
     let mut even = None;

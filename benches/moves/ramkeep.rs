@@ -2,7 +2,6 @@
 
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_client::{Client, PollMode, Table, Transport};
 
 use crate::load::{MovingStore, StoreClient};
@@ -19,7 +18,7 @@ impl RamkeepStore {
         let flags = format!(
             "--servers {OWNERS} --replicas {replicas} --memory {memory}MiB --transport tcp"
         );
-        let store = Self(BenchCluster::start(Cores::choose(false)?, &flags)?);
+        let store = Self(BenchCluster::start(&flags)?);
         store.0.run(&format!("table create {TABLE}"))?;
         store.move_range(0, 0).await?;
         Ok(store)

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::{BenchCluster, run};
 use ramkeep_benches::directory::as_word;
-use ramkeep_benches::process::Cores;
 use ramkeep_client::{Client, PollMode, Table};
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::Tablet;
@@ -50,7 +49,7 @@ impl FailingRamkeep {
         let frames = tempfile::tempdir_in("/dev/shm")?;
         let data = as_word(frames.path())?;
         let flags = format!("--memory {memory}MiB --data {data} {flags}");
-        let cluster = BenchCluster::start_from(program, Cores::choose(false)?, flags.trim())?;
+        let cluster = BenchCluster::start_from(program, flags.trim())?;
         let builder = Client::builder().coordinators(cluster.up.coordinators.clone());
         let builder = builder.deadline(FAILOVER_TIMEOUT).poll_mode(PollMode::Never);
         let client = builder.connect().await?;

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::footprint::Footprint;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 use ramkeep_client::{Client, Table};
@@ -41,7 +40,7 @@ fn key(number: u64) -> String {
 async fn run(objects: u64) -> BenchResult<()> {
     let memory = MEMORY.0 + MEMORY.1 * objects / SERVERS;
     let flags = format!("--servers {SERVERS} --replicas 0 --memory {memory} --lease 2s");
-    let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     cluster.fill(objects, 100)?;
     let used = || {
         BenchResult::Ok([

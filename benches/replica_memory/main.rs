@@ -11,7 +11,6 @@ use clap::{Parser, ValueEnum, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, program, run};
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::footprint::Footprint;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns_blocking;
 use ramkeep_benches::{BenchResult, end, print_head, short};
 use ramkeep_client::Client;
@@ -118,7 +117,7 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
     }
     // A takeover would not show how long a recovery takes to read the replicas.
     flags += " --standby-from never";
-    let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     let load = format!(
         "bench --workload write --keys {} --value-size {VALUE_BYTES} --depth 128 --seconds {} \
          --coordinators {}",

@@ -13,7 +13,6 @@ use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::load::Waits;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::{Series, repeat_blocking};
 use ramkeep_benches::{BenchResult, end, print_head, short};
 
@@ -92,7 +91,7 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let store = as_word(directory.path())?;
     let flags = format!("--servers 4 --replicas 2 --memory {}", args.memory);
     let keys = (args.size << 20) / VALUE_BYTES as u64;
-    let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     cluster.fill(keys, VALUE_BYTES as u64)?;
     let mut load = PairLoad::start(&cluster.up.coordinators, keys)?;
     sleep(WARM_UP);
@@ -119,7 +118,7 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let second = span(&mut load, &create)?;
     drop((load, cluster));
 
-    let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     let began = Instant::now();
     cluster.run(&format!("snapshot restore {store}"))?;
     let restore = began.elapsed();

@@ -10,7 +10,7 @@ use ramkeep_wire::coordinator::Request;
 use serde_json::Value;
 
 use crate::BenchResult;
-use crate::process::{Cores, find, spawn};
+use crate::process::{find, spawn};
 
 /// After this time the status has the servers' newest figures.
 pub const HEARTBEATS: Duration = Duration::from_millis(300);
@@ -27,8 +27,8 @@ impl BenchCluster {
     ///
     /// # Errors
     /// If there is no such program, or it ends before that.
-    pub fn start(cores: Cores, flags: &str) -> BenchResult<Self> {
-        Self::start_from(None, cores, flags)
+    pub fn start(flags: &str) -> BenchResult<Self> {
+        Self::start_from(None, flags)
     }
 
     /// Starts a cluster without balancing. `command` is the path of another `ramkeep`, followed by
@@ -36,8 +36,8 @@ impl BenchCluster {
     ///
     /// # Errors
     /// If there is no such program, or it ends before the cluster is ready.
-    pub fn start_from(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
-        let cluster = Self::start_unchanged(command, cores, flags)?;
+    pub fn start_from(command: Option<&str>, flags: &str) -> BenchResult<Self> {
+        let cluster = Self::start_unchanged(command, flags)?;
         let credentials = credentials(&format!("{flags} {}", command.unwrap_or_default()));
         let version = cluster.run(&format!("status {credentials}"))?["cluster_version"].as_u64();
         // A release that shows no cluster version has no moves.
@@ -51,11 +51,11 @@ impl BenchCluster {
     ///
     /// # Errors
     /// If there is no such program, or it ends before the cluster is ready.
-    pub fn start_unchanged(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
+    pub fn start_unchanged(command: Option<&str>, flags: &str) -> BenchResult<Self> {
         let mut words = command.unwrap_or_default().split_whitespace();
         let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
         let arguments = Vec::from_iter(Up::ARGUMENTS.into_iter().chain([flags]).chain(words));
-        let process = spawn(cores, &program, &arguments.join(" "))?;
+        let process = spawn(&program, &arguments.join(" "))?;
         Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
     }
 
@@ -67,15 +67,11 @@ impl BenchCluster {
     }
 
     /// Starts one more process for this cluster, on a free port.
-    pub fn start_beside(
-        &self,
-        cores: Cores,
-        command: &str,
-    ) -> BenchResult<(Supervised, Announcement)> {
+    pub fn start_beside(&self, command: &str) -> BenchResult<(Supervised, Announcement)> {
         let coordinators = self.up.coordinators.join(",");
         let arguments =
             format!("{command} --json --listen 127.0.0.1:0 --coordinators {coordinators}");
-        let process = spawn(cores, self.up.binary.path(), &arguments)?;
+        let process = spawn(self.up.binary.path(), &arguments)?;
         let announcement = Announcement::parse(&process.line()?);
         Ok((process, announcement.ok_or("a process has not announced itself")?))
     }

@@ -1,4 +1,4 @@
-//! Finds programs, starts them on chosen cores, and measures their memory.
+//! Finds programs, starts them, and measures their memory.
 //!
 //! # Invariants
 //! 1. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
@@ -10,7 +10,6 @@ use std::process::Command;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
 use ramkeep_cluster::{RedisPlan, without_settings};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::BenchResult;
 
@@ -31,68 +30,17 @@ pub fn connect(address: SocketAddr) -> BenchResult<TcpStream> {
     Ok(eventually("a server to listen", attempt)?)
 }
 
-/// Which cores the client and a single server use.
-#[derive(Clone, Copy, Debug)]
-pub struct Cores {
-    all: CpuSet,
-    /// The server's core and the client's core, if they are pinned.
-    apart: Option<(usize, usize)>,
-}
-
-impl Cores {
-    /// Two cores of those that this process may use, if pinning is wanted and there are two.
-    pub fn choose(pin: bool) -> BenchResult<Self> {
-        let all = sched_getaffinity(None)?;
-        let mut usable = (0..CpuSet::MAX_CPU).filter(|&core| all.is_set(core));
-        let apart = usable.next().zip(usable.next()).filter(|_| pin);
-        Ok(Self { all, apart })
-    }
-
-    /// Moves this process to the client's core.
-    pub fn enter_client(self) -> BenchResult<()> {
-        self.enter(self.apart.map(|(_, client)| client))
-    }
-
-    /// Calls `start` on the server's core. The children that it starts stay there, with all their
-    /// threads.
-    fn as_server<T>(self, start: impl FnOnce() -> T) -> BenchResult<T> {
-        self.enter(self.apart.map(|(server, _)| server))?;
-        let started = start();
-        self.enter_client()?;
-        Ok(started)
-    }
-
-    fn enter(self, core: Option<usize>) -> BenchResult<()> {
-        let set = core.map_or(self.all, |core| {
-            let mut cpu_set = CpuSet::new();
-            cpu_set.set(core);
-            cpu_set
-        });
-        Ok(sched_setaffinity(None, &set)?)
-    }
-}
-
-impl std::fmt::Display for Cores {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.apart {
-            Some((server, client)) => write!(f, "server on core {server}, client on core {client}"),
-            None => write!(f, "not pinned, {} cores shared by all", self.all.count()),
-        }
-    }
-}
-
-/// Starts a program on the server's core, with a piped standard output. A space ends an
+/// Starts a program with a piped standard output. A space ends an
 /// argument; one at the end of `arguments` makes an empty one.
-pub fn spawn(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Supervised> {
-    let spawned =
-        cores.as_server(|| Supervised::start(tethered(program).args(arguments.split(' '))))?;
+pub fn spawn(program: &Path, arguments: &str) -> BenchResult<Supervised> {
+    let spawned = Supervised::start(tethered(program).args(arguments.split(' ')));
     Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
 }
 
-/// Starts `redis-server` or `valkey-server` on the server's core, and waits until it listens.
-pub fn spawn_redis(cores: Cores, program: &str, plan: RedisPlan) -> BenchResult<Supervised> {
+/// Starts `redis-server` or `valkey-server`, and waits until it listens.
+pub fn spawn_redis(program: &str, plan: RedisPlan) -> BenchResult<Supervised> {
     let command = tethered(&installed(program)?);
-    Ok(cores.as_server(|| plan.start(command))??)
+    Ok(plan.start(command)?)
 }
 
 /// A command whose process leads a group, and ends with this process.
@@ -123,9 +71,8 @@ mod tests {
 
     #[test]
     fn a_dropped_child_has_ended() {
-        let cores = Cores::choose(false).unwrap();
         let sleep = find("sleep").unwrap();
-        let child = spawn(cores, &sleep, "1000").unwrap();
+        let child = spawn(&sleep, "1000").unwrap();
         let stat = format!("/proc/{}/stat", child.pid());
         assert!(std::fs::exists(&stat).unwrap());
         drop(child);

@@ -9,7 +9,7 @@ use ramkeep_cluster::blocking::{Supervised, eventually, free_address};
 
 use crate::BenchResult;
 use crate::directory::as_word;
-use crate::process::{Cores, spawn_redis};
+use crate::process::spawn_redis;
 
 /// The append-only files of a group. Each is synced before its process acknowledges a write.
 #[derive(Clone, Copy, Debug)]
@@ -22,13 +22,12 @@ pub struct SyncedFiles<'a> {
 
 /// Starts a primary and its replicas without files, and waits until they are online. Returns the
 /// primary's address and all processes.
-pub fn start(cores: Cores, replicas: usize) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
-    start_with(cores, replicas, None)
+pub fn start(replicas: usize) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
+    start_with(replicas, None)
 }
 
 /// Starts a primary and its replicas with these files, and waits until they are online.
 pub fn start_with(
-    cores: Cores,
     replicas: usize,
     files: Option<SyncedFiles<'_>>,
 ) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
@@ -45,7 +44,7 @@ pub fn start_with(
                 // A rewrite of the file would slow redis down.
                 .flags("--auto-aof-rewrite-percentage 0");
         }
-        processes.push(spawn_redis(cores, "redis-server", plan)?);
+        processes.push(spawn_redis("redis-server", plan)?);
     }
     let are_online = |answer: &String| answer.matches("state=online").count() == replicas;
     eventually("redis to have its replicas", || replication(primary).filter(are_online))?;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::BenchResult;
 use crate::directory::as_word;
-use crate::process::{self, Cores, spawn_redis};
+use crate::process::{self, spawn_redis};
 use crate::resp::{Connection, ReplyExt};
 
 /// The slots into which Valkey divides its keys.
@@ -64,7 +64,7 @@ impl Node {
             .flags(flags)
             .flags(&format!("--dir {directory} --cluster-config-file {port}.conf"))
             .flags(&format!("--cluster-enabled yes --cluster-port {bus_port}"));
-        let process = spawn_redis(Cores::choose(false)?, "valkey-server", plan)?;
+        let process = spawn_redis("valkey-server", plan)?;
         let admin = Connection::over(process::connect(address)?)?;
         // With the default limit, a replica that lags behind an import is cut off and copied again.
         let unlimited = ["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"];

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, end, median, print_head, redis, short};
 use ramkeep_client::{Client, Table};
@@ -53,10 +52,9 @@ fn main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run(args: &TransactionArgs) -> BenchResult<()> {
-    let cores = Cores::choose(false)?;
     let TransactionArgs { transport, servers, .. } = args;
     let flags = format!("--servers {servers} --transport {transport}");
-    let cluster = BenchCluster::start_unchanged(None, cores, &flags)?;
+    let cluster = BenchCluster::start_unchanged(None, &flags)?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let builder = builder.transport(transport.parse()?);
     let turn = Duration::from_millis(args.millis);
@@ -70,7 +68,7 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
         return Ok(());
     }
     latencies(&client, &table, args.rounds).await?;
-    let (address, _processes) = redis::start(cores, 2)?;
+    let (address, _processes) = redis::start(2)?;
     client.keep_together("together", true).await?;
     let together = Bank::Ramkeep(client.clone(), client.create_table("together").await?);
     let banks = [together, Bank::Ramkeep(client, table), Bank::Redis(address)];

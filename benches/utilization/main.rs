@@ -7,7 +7,6 @@ use std::thread::sleep;
 
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
-use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns_blocking;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 
@@ -113,7 +112,7 @@ impl AgedCluster {
         let flags = format!(
             "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {memory}"
         );
-        let cluster = BenchCluster::start_from(program, Cores::choose(false)?, &flags)?;
+        let cluster = BenchCluster::start_from(program, &flags)?;
         let wanted = f64::from(percent) / 100.0;
         sleep(HEARTBEATS);
         let [limit] = cluster.memory(["limit"])?;
