@@ -170,9 +170,9 @@ fn rate(text: &str) -> Result<f64, String> {
 }
 
 fn run_length(text: &str) -> Result<Duration, String> {
-    let length = text.parse().map(Duration::from_secs).or_else(|_| units::duration(text))?;
-    let length = Some(length).filter(|length| RUN_LENGTHS.contains(length));
-    length.ok_or_else(|| "a run lasts from a second to a day".to_owned())
+    let length = text.parse().map(Duration::from_secs).or_else(|_| units::duration(text));
+    let length = length.ok().filter(|length| RUN_LENGTHS.contains(length));
+    length.ok_or_else(|| "a run lasts from a second to a day, as 5, 1500ms or 2min".to_owned())
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -4,8 +4,8 @@ use ramkeep_command_runtime::one_line;
 use serde_json::{Map, Value};
 
 /// The conditions that two results must share for a fair comparison, each with its name. Those that a
-/// saved result lacks are `None`.
-pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 5] {
+/// saved result lacks are `None`, and a speed-up that is off is empty.
+pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 7] {
     let part = |name| context.get(name).unwrap_or(&Value::Null);
     [
         ("transport", transport(part("store"))),
@@ -13,26 +13,28 @@ pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option
         ("value_size", values(&part("settings")["value_size"])),
         ("copies", copies(part("store"))),
         ("machine", machine(part("machine"))),
+        ("together", speed_up(part("store"), "together")),
+        ("fast_commits", speed_up(part("store"), "fast_commits")),
     ]
 }
 
-/// The known [`conditions`] in one line, and the opt-in speed-ups.
+/// The known [`conditions`] in one line.
 pub(crate) fn in_words(context: &Map<String, Value>) -> String {
     let mut all = Vec::from_iter(conditions(context).into_iter().filter_map(|(_, text)| text));
-    for flag in ["together", "fast_commits"] {
-        if context.get("store").is_some_and(|store| store[flag] == true) {
-            all.push(flag.replace('_', " "));
-        }
-    }
+    all.retain(|text| !text.is_empty());
     one_line(&all.join(", ")).to_string()
+}
+
+fn speed_up(store: &Value, flag: &str) -> Option<String> {
+    Some(if store[flag].as_bool()? { flag.replace('_', " ") } else { String::new() })
 }
 
 fn transport(store: &Value) -> Option<String> {
     let name = match (store["protocol"].as_str()?, store["transport"].as_str()) {
         _ if store["tls"] == true || store["encrypt"] == true => "TLS",
         ("redis", _) | (_, Some("tcp")) => "TCP",
-        (_, Some("auto")) if store["temporary"] != true => "shared memory if local",
-        (_, Some("auto" | "shm")) => "shared memory",
+        (_, Some("shm")) if store["temporary"] != true => "shared memory if local",
+        (_, Some("shm")) => "shared memory",
         (_, other) => other?,
     };
     Some(name.to_owned())

@@ -38,6 +38,7 @@ impl RunSeries {
                 "workload": self.steps[0].workload,
                 "sweep": Value::from_iter(self.steps.iter().map(BenchReport::json)),
                 "highest_rate": self.highest_rate(f64::INFINITY),
+                "stopped": self.is_stopped_sweep(),
                 "highest_rate_p99_under_1ms": self.highest_rate(LOW_LATENCY_US),
             }),
         };
@@ -75,6 +76,11 @@ impl RunSeries {
     pub(crate) fn failure(&self) -> Option<String> {
         let last = self.steps.last()?;
         last.failure().filter(|_| self.steps.len() == 1 || last.measured.error_count() > 0)
+    }
+
+    /// Whether a sweep has ended before it found the store's limit.
+    fn is_stopped_sweep(&self) -> bool {
+        self.is_sweep && self.steps.last().is_some_and(|last| last.failure().is_none())
     }
 
     /// The highest rate that was kept, with the 99th percentile of every kind below `bound_us`.
@@ -130,6 +136,9 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
             });
             notes += &format!("{name} kept {kept}, and {fast} with a p99 under 1 ms\n");
         }
+        if series.is_stopped_sweep() {
+            notes += &format!("{name} was stopped early, and may keep higher rates\n");
+        }
     }
     format!("{table}{notes}").trim_end().to_owned()
 }
@@ -158,8 +167,11 @@ mod tests {
             reads(Some(16.0), &[1_100; 16]),
             reads(Some(25.0), &[900; 20]),
         ];
-        let sweep = RunSeries { name: "x".to_owned(), context: Map::new(), is_sweep: true, steps };
+        let mut sweep =
+            RunSeries { name: "x".to_owned(), context: Map::new(), is_sweep: true, steps };
         assert!(sweep.text().ends_with("x kept 16/s, and 10/s with a p99 under 1 ms"));
         assert_eq!(sweep.failure(), None);
+        sweep.steps.pop();
+        assert!(sweep.text().ends_with("x was stopped early, and may keep higher rates"));
     }
 }
