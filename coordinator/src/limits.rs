@@ -134,6 +134,8 @@ pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
 pub const MIN_CHECKUP_INTERVAL: Duration = Duration::from_millis(5);
 /// A checkup that takes longer says too little about the server's clock.
 pub const MAX_CLOCK_ROUND_TRIP: Duration = Duration::from_millis(600);
+/// How long a server must fail to connect to a follower before operators are told.
+pub const FOLLOWER_LINK_DELAY: Duration = Duration::from_secs(4);
 /// Clocks without a majority may differ by this much at a cold start. Objects can expire this early.
 pub const MAX_COLD_CLOCK_SPREAD: Duration = Duration::from_secs(30);
 /// How long a disk must stay full before its server is taken out.

@@ -36,6 +36,8 @@ pub struct Vitals {
     pub list: ListVersion,
     /// The servers of that list that it probes, and that have not answered since the last thorough checkup.
     pub unanswered: Vec<ServerId>,
+    /// The coordinators' addresses to which it has not connected lately, or since that checkup.
+    pub unreached_coordinators: Vec<String>,
     /// The disk under its frames.
     pub disk: DiskVitals,
     /// Its clocks.
@@ -73,6 +75,8 @@ pub struct CheckupReport {
     pub clocks: Vec<(ServerId, i64)>,
     /// The coordinators that answer but store no decisions, each with the microseconds that this has lasted.
     pub journals: Vec<(PeerId, u64)>,
+    /// The servers that cannot connect to a follower, though the leader hears both.
+    pub unreached_followers: Vec<(ServerId, PeerId)>,
     /// The servers that this leader has taken out or keeps on probation, each with the reason.
     pub excluded: Vec<(ServerId, String)>,
     /// A crashed server that has neither returned, nor been replaced by a new one.

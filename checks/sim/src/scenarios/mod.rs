@@ -220,6 +220,7 @@ macro_rules! with_scenarios {
         sickness::sick_two_of_three_go_on_without_a_disk,
         sickness::safety_132_a_cluster_with_a_hung_disk_is_not_whole,
         sickness::safety_132_a_server_that_returns_with_a_hung_disk_is_rechecked,
+        sickness::safety_132_a_follower_that_a_server_cannot_reach_is_named,
         sickness::safety_131_a_wrong_clock_does_not_change_a_masters_time,
         sickness::safety_130_disks_that_fill_together_cost_no_copy,
         sickness::safety_133_a_cold_start_waits_until_the_time_is_known,

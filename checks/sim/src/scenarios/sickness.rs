@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ramkeep_coordinator::state::Server;
-use ramkeep_wire::coordinator::{Roles, ServerState};
+use ramkeep_wire::checkup::CheckupReport;
+use ramkeep_wire::coordinator::{Request, Roles, ServerState};
 
 use super::promises::{Objects, servers_in};
 use super::stage::{disk, ensure};
@@ -75,6 +76,34 @@ pub(super) fn sick_two_of_three_go_on_without_a_disk(lines: Lines) -> Played {
 pub(super) fn safety_132_a_cluster_with_a_hung_disk_is_not_whole(lines: Lines) -> Played {
     play(Sickness::HungJournal, None, "has stored nothing", lines)?;
     play(Sickness::HungDisk, None, "is slow", lines)
+}
+
+/// The server beside the follower is down, so no link between servers shows the cut.
+pub(super) fn safety_132_a_follower_that_a_server_cannot_reach_is_named(lines: Lines) -> Played {
+    let mut stage = three_hosts(lines)?;
+    let leader = stage.world.leaders_host().ok_or("nobody leads")?;
+    let hosts = Vec::from_iter(stage.backups.iter().copied().filter(|at| *at != leader));
+    let sick = SickMachine {
+        sickness: Sickness::OneWay,
+        victim: hosts[0],
+        other: hosts[1],
+        returns_after: Some(7 * SECOND),
+    };
+    sick.begin(&mut stage.world);
+    stage.ask(Request::Recheck)?;
+    stage.pass(6_000);
+    let report = checkups(&stage)?;
+    let is_named = report.unreached_followers.len() == 1 && report.rechecked_within_us.is_none();
+    ensure(is_named, &format!("the link is not named: {report:?}"))?;
+    sick.repair(&mut stage.world);
+    stage.until("the recheck ends", |stage| {
+        checkups(stage).is_ok_and(|report| report.rechecked_within_us.is_some())
+    })?;
+    stage.close()
+}
+
+fn checkups(stage: &ScenarioStage) -> Result<CheckupReport, String> {
+    Ok(stage.world.coordinator(stage.leader()?).ok_or("the leader is down")?.core().checkups())
 }
 
 /// The operator's first recheck ends while the server is away.
@@ -152,8 +181,7 @@ fn count_servers(stage: &ScenarioStage, wanted: ServerState) -> usize {
 
 /// Checks that exactly `count` servers are kept out, each for this reason.
 fn are_excluded(stage: &ScenarioStage, count: usize, reason: &str) -> Played {
-    let leader = stage.world.coordinator(stage.leader()?).ok_or("the leader is down")?;
-    let excluded = leader.core().checkups().excluded;
+    let excluded = checkups(stage)?.excluded;
     let is_told = excluded.len() == count && excluded.iter().all(|(_, why)| why.contains(reason));
     ensure(is_told, &format!("not {count} wait for \"{reason}\": {excluded:?}"))
 }

@@ -13,8 +13,9 @@ use std::collections::btree_map::Entry;
 
 use ramkeep_wire::checkup::{Checkup, CheckupReport, MAX_REPORTED, Vitals};
 use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED};
+use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::order::OrderCommand;
-use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
 use self::clocks::Clocks;
 pub(super) use self::clocks::UnknownTime;
@@ -23,7 +24,7 @@ use self::journals::Journals;
 use super::detector::FailureDetector;
 use super::effects::{LeaderEffect, Origin};
 use crate::command::Command;
-use crate::limits::{CHECKUP_INTERVAL, MIN_CHECKUP_INTERVAL};
+use crate::limits::{CHECKUP_INTERVAL, FOLLOWER_LINK_DELAY, MIN_CHECKUP_INTERVAL};
 use crate::state::State;
 
 /// The checkups of one server.
@@ -33,6 +34,25 @@ struct ServerCheckups {
     /// The server list and the unanswered probes of its last answer.
     list: ListVersion,
     unanswered: Vec<ServerId>,
+    unreached_coordinators: Vec<String>,
+    /// A live follower that it has not reached at any address, and since when there is one.
+    unreached_follower: Option<(PeerId, Micros)>,
+}
+
+impl ServerCheckups {
+    fn find_unreached_follower(&mut self, now: Micros, node: &paxos::Node) {
+        let since = self.unreached_follower.take().map_or(now, |(_, since)| since);
+        if self.unreached_coordinators.is_empty() {
+            return;
+        }
+        let is_unreached = |at: &&str| self.unreached_coordinators.iter().any(|known| known == at);
+        let follower = node.members().into_iter().find(|status| {
+            status.member.id != node.setup().me
+                && status.silent.is_some_and(|time| time < CHECKUP_INTERVAL)
+                && node.addresses_of(status.member.id).iter().all(is_unreached)
+        });
+        self.unreached_follower = follower.map(|status| (PeerId(status.member.id.0), since));
+    }
 }
 
 /// The leader's checkups, and their results.
@@ -132,6 +152,7 @@ impl Checkups {
         if self.journals.check(now, node, is_full) {
             effects.push(LeaderEffect::Propose(Command::CheckJournals, Origin::Own));
         }
+        self.servers.values_mut().for_each(|known| known.find_unreached_follower(now, node));
         if self.unproven(node).is_none() {
             self.rechecked_since = self.recheck_since.take().or(self.rechecked_since);
         }
@@ -144,6 +165,7 @@ impl Checkups {
             }
             let owes = known.list < self.awaited_list
                 || !known.unanswered.is_empty()
+                || known.unreached_follower.is_some()
                 || !self.disks.has_synced(server)
                 || !self.clocks.is_set(server);
             waits |= owes;
@@ -170,10 +192,13 @@ impl Checkups {
     ) -> bool {
         let Some(known) = self.servers.get_mut(&server) else { return false };
         vitals.unanswered.truncate(MAX_PROBED);
+        vitals.unreached_coordinators.truncate(MAX_COORDINATORS);
         *known = ServerCheckups {
             is_in_flight: false,
             list: vitals.list,
             unanswered: vitals.unanswered,
+            unreached_coordinators: vitals.unreached_coordinators,
+            unreached_follower: known.unreached_follower,
         };
         self.clocks.record(server, checkup.sent, now, vitals.clock);
         self.disks.record(now, server, checkup, vitals.disk);
@@ -194,7 +219,10 @@ impl Checkups {
     /// Names a process that has not completed the requested sync, or reached all its peers.
     fn unproven(&self, node: &paxos::Node) -> Option<String> {
         let owes = |id: &&ServerId| {
-            !self.disks.has_synced(**id) || !self.servers[id].unanswered.is_empty()
+            let known = &self.servers[id];
+            !self.disks.has_synced(**id)
+                || !known.unanswered.is_empty()
+                || known.unreached_follower.is_some()
         };
         let server = self.servers.keys().find(owes);
         let coordinator = || self.journals.awaited(node).map(|peer| format!("coordinator {peer}"));
@@ -209,10 +237,15 @@ impl Checkups {
         node: &paxos::Node,
         excluded: impl Iterator<Item = (ServerId, String)>,
     ) -> CheckupReport {
+        let unreached = self.servers.iter().filter_map(|(server, known)| {
+            let (follower, since) = known.unreached_follower?;
+            (now.since(since) >= FOLLOWER_LINK_DELAY).then_some((*server, follower))
+        });
         CheckupReport {
             disks: self.disks.slow_or_failed().take(MAX_REPORTED).collect(),
             clocks: self.clocks.wrong().take(MAX_REPORTED).collect(),
             journals: self.journals.hung(now).collect(),
+            unreached_followers: unreached.take(MAX_REPORTED).collect(),
             excluded: excluded.take(MAX_REPORTED).collect(),
             absent: state.absent_server(),
             rechecked_within_us: self.rechecked_since.map(|since| now.0.saturating_sub(since.0)),

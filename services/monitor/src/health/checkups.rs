@@ -43,6 +43,13 @@ pub(super) fn check(
         let remedy = "see whether its disk is full or hangs, and stop no other coordinator";
         found.push(Finding::new(Concern::HungJournal, Problem, text).remedy(remedy));
     }
+    for &(id, follower) in &report.unreached_followers {
+        let text = format!(
+            "server {id} cannot reach coordinator {follower}, which would take it out as a leader"
+        );
+        let remedy = "check the network and the firewalls between them";
+        found.push(Finding::new(Concern::FailingLink, Problem, text).remedy(remedy).of_server(id));
+    }
     let rechecked = report.rechecked_within_us.map_or(Duration::MAX, Duration::from_micros);
     if evidence.expected.waited.is_some_and(|waited| waited < rechecked) {
         let who = report.unproven.as_deref().unwrap_or("some process");

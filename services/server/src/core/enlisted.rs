@@ -19,6 +19,7 @@ use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
 use super::cluster_time::ClusterTime;
+use super::coordinator_checks::CoordinatorChecks;
 use super::fetching::Fetches;
 use super::interface::{
     OutboundPurpose, Outbox, RequestPurpose, ServerConfig, ServerOutput, SharedBackup,
@@ -76,6 +77,7 @@ pub(super) struct Enlisted<S, C> {
     resolver: Resolver,
     standby_calls: StandbyCalls,
     surveys: QuotaSurveys,
+    coordinator_checks: CoordinatorChecks,
     pub(super) standby_from: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
@@ -130,6 +132,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             resolver: Resolver::new(OutboundPurpose::Votes as u8),
             standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
             surveys: QuotaSurveys::new(OutboundPurpose::Surveys as u8, me),
+            coordinator_checks: CoordinatorChecks::new(OutboundPurpose::CoordinatorChecks as u8),
             standby_from: config.standby_from,
             has_claims: false,
             is_leaving: false,
@@ -251,7 +254,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Answers the leader's checkup.
-    pub(super) fn vitals(&mut self, now: Micros, wall: WallTime, checkup: &Checkup) -> Vitals {
+    pub(super) fn vitals(
+        &mut self,
+        now: Micros,
+        wall: WallTime,
+        checkup: &Checkup,
+        coordinators: &[String],
+    ) -> Vitals {
         // Without a master nothing expires, but the wall clock still has a vote.
         let unused = ClusterTime::default();
         let time = self.plane.as_ref().map_or(&unused, |plane| plane.time());
@@ -260,6 +269,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         Vitals {
             list: self.list.version,
             unanswered: self.probes.probe_unanswered(now, checkup.is_thorough),
+            unreached_coordinators: self.coordinator_checks.check(
+                now,
+                coordinators,
+                checkup.is_thorough,
+            ),
             disk: disk.unwrap_or_default(),
             clock: time.set(now, wall, checkup.origin_us),
         }
@@ -496,6 +510,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Surveys => {
                 self.surveys.calls().handle_up(connection, local, peer);
             }
+            OutboundPurpose::CoordinatorChecks => self.coordinator_checks.handle_up(connection),
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
@@ -518,7 +533,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         envelope: &Envelope<'_>,
     ) {
         match purpose {
-            OutboundPurpose::Control | OutboundPurpose::Links => {}
+            OutboundPurpose::Control
+            | OutboundPurpose::Links
+            | OutboundPurpose::CoordinatorChecks => {}
             OutboundPurpose::Votes => self.resolver.handle_received(connection, envelope),
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
             OutboundPurpose::Surveys => {
@@ -591,6 +608,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     self.surveys.handle_down(now, plane.master().store(), connection, end);
                 }
             }
+            OutboundPurpose::CoordinatorChecks => {
+                self.coordinator_checks.outbound.handle_down(now, connection);
+            }
             OutboundPurpose::Links => self.backup_lost(outbox, now, connection, end),
         }
     }
@@ -625,6 +645,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let pulls = fetches.or_else(|| self.pulls.calls().outbound().poll_output());
         let votes = pulls.or_else(|| self.resolver.calls().outbound().poll_output());
         let surveys = votes.or_else(|| self.surveys.calls().outbound().poll_output());
-        surveys.or_else(|| self.standby_calls.calls().outbound().poll_output())
+        let checks = surveys.or_else(|| self.coordinator_checks.outbound.poll_output());
+        checks.or_else(|| self.standby_calls.calls().outbound().poll_output())
     }
 }

@@ -61,10 +61,12 @@ pub enum OutboundPurpose {
     Standby,
     /// Quota surveys of other masters.
     Surveys,
+    /// Handshakes with all coordinators.
+    CoordinatorChecks,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Control,
         Self::Links,
         Self::Probes,
@@ -73,6 +75,7 @@ impl OutboundPurpose {
         Self::Votes,
         Self::Standby,
         Self::Surveys,
+        Self::CoordinatorChecks,
     ];
 
     /// The purpose of one of this core's connections.

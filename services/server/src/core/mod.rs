@@ -17,6 +17,7 @@
 mod adaptive_timeout;
 mod clients;
 mod cluster_time;
+mod coordinator_checks;
 mod data;
 mod enlisted;
 mod fetching;

@@ -83,7 +83,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     (Err(known), _) => OrderReply::StaleBallot(known),
                     (Ok(()), OrderCommand::Mirror(part)) => self.handle_mirror_part(part),
                     (Ok(()), OrderCommand::Checkup(checkup)) => {
-                        OrderReply::Vitals(enlisted.vitals(now, wall, checkup))
+                        let coordinators = self.outbox.leader.conversation().peers().members();
+                        OrderReply::Vitals(enlisted.vitals(now, wall, checkup, coordinators))
                     }
                     (Ok(()), _) => enlisted.handle_order(now, order),
                 };

@@ -27,6 +27,7 @@ fn every_reader_of_the_verdict_sees_a_sick_machine() {
         (with_disk(DiskState::Slow), "disk of server 2"),
         (view_with(|it| it.clocks.push((SICK, 7_200_000_000))), "7200.0 s ahead"),
         (view_with(|it| it.journals.push((PeerId(2), 3_000_000))), "journal of coordinator 2"),
+        (view_with(|it| it.unreached_followers.push((SICK, PeerId(3)))), "reach coordinator 3"),
     ] {
         let verdict = verdict(&view, &[]);
         assert!(verdict.health.missing().unwrap().contains(fragment), "{fragment}");
