@@ -173,6 +173,12 @@ fn a_server_that_returns_with_a_full_disk_holds_up_no_recovery() {
     }
 }
 
+/// Four servers avoid the small disk, and three cannot.
+#[test]
+fn a_cluster_is_not_whole_if_a_loss_would_fill_one_disk() {
+    run_clean(Options { network: true, sick: true, ..Options::of(2753) }.with_drawn_switches());
+}
+
 #[test]
 fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
     let options = Options {

@@ -19,6 +19,8 @@ use crate::mutants;
 const MEMORY_PER_ROOM: (u64, u64) = (3, 2);
 /// A restart needs `1 / RESTART_MARGIN_DIVISOR` more frames than its copy, because backups keep some for heads.
 const RESTART_MARGIN_DIVISOR: u64 = 4;
+/// A backup needs `1 / FREE_FRAMES_DIVISOR` of its frames free, or it refuses logs that grow.
+const FREE_FRAMES_DIVISOR: u64 = 4;
 
 /// The size of a shortage, and its description.
 type Lack = Option<(u64, String)>;
@@ -212,6 +214,29 @@ impl<'a> AfterLoss<'a> {
         })
     }
 
+    /// A backup whose disk would be too small, because masters could not avoid it any more. Of three
+    /// servers, each holds the logs of both others, however much room those have.
+    fn outgrown_disk(&self, recovered_segments: u64) -> Option<ServerId> {
+        let view = &self.view;
+        let has_choice = |master| {
+            let others = view.backups.len() - usize::from(view.backups.contains_key(master));
+            others > view.copies.into()
+        };
+        if view.copies < view.state.replicas() || self.masters.iter().any(has_choice) {
+            return None;
+        }
+        view.backups.keys().copied().find(|backup| {
+            let Some(stats) = view.backup_stats(*backup).filter(|stats| stats.lacks_room) else {
+                return false;
+            };
+            let others = self.masters.iter().chain(self.gone).filter(|master| *master != backup);
+            let logs = others.filter_map(|master| view.master_stats(*master));
+            let held: u64 = logs.map(|log| u64::from(log.segments)).sum();
+            let frames = u64::from(stats.frames);
+            held + recovered_segments.max(frames / FREE_FRAMES_DIVISOR) > frames
+        })
+    }
+
     fn frames(&self) -> Lack {
         if self.backups().is_some() {
             return None;
@@ -230,6 +255,8 @@ impl<'a> AfterLoss<'a> {
             format!("the other backups have only {free:?} free")
         } else if !self.could_copy(segments * segment) {
             "the servers with memory for it find too few on their backups".to_owned()
+        } else if let Some(backup) = self.outgrown_disk(segments) {
+            format!("the disk of {backup:?} is too small for the logs of all others")
         } else if self.copies_at_restart > view.copies
             && placeable(&free, self.copies_at_restart.into())
                 < segments + segments / RESTART_MARGIN_DIVISOR
