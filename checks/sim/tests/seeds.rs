@@ -180,6 +180,11 @@ fn a_cluster_is_not_whole_if_a_loss_would_fill_one_disk() {
 }
 
 #[test]
+fn a_draining_backup_stands_in_for_a_full_disk() {
+    run_clean(Options { network: true, sick: true, ..Options::of(2593) }.with_drawn_switches());
+}
+
+#[test]
 fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
     let options = Options {
         network: true,
@@ -239,7 +244,7 @@ fn a_full_master_ends_its_search_for_overdue_objects_in_time() {
 /// A standby begins a takeover and a plain replay at the same position. Only one is an adoption.
 #[test]
 fn a_replay_beside_a_takeover_is_no_adoption() {
-    let report = run_clean(Options { standbys: true, ..Options::of(185) });
+    let report = run_clean(Options { standbys: true, ..Options::of(187) });
     assert!(report.standbys.takeovers > 0);
 }
 

@@ -111,9 +111,7 @@ impl Replication {
             // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };
-        if matches!(health, Health::DiskFailed { .. }) {
-            self.record_failed_disk(from);
-        }
+        self.prepare_stand_ins(from, health);
         self.backups.set_if_connected(from, health);
         self.abandon_replica(ack.segment, from);
     }

@@ -149,6 +149,10 @@ impl Copyset {
         self.live.len() > self.members.len()
     }
 
+    pub(super) fn draining(&self) -> &[ServerId] {
+        &self.draining
+    }
+
     /// Whether `server` is draining, so that any other backup is preferable.
     pub(super) fn drains(&self, server: ServerId) -> bool {
         self.draining.contains(&server)

@@ -11,6 +11,7 @@ use ramkeep_wire::coordinator::ServerList;
 use ramkeep_wire::{Micros, ServerId};
 
 use super::Replication;
+use super::placement::Health;
 
 /// Interval between checks for unused connections of a bounded copyset.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,11 +39,29 @@ impl Replication {
         self.newcomers.follow(self.backups.copyset.members(), list.is_balancing);
     }
 
+    /// Makes the draining backups available, if a backup has refused a message for lack of a disk or a frame.
+    pub(super) fn prepare_stand_ins(&mut self, refusing: ServerId, health: Health) {
+        match health {
+            Health::DiskFailed { .. } => self.record_failed_disk(refusing),
+            Health::Full { .. } => self.keep_draining_links(),
+            _ => {}
+        }
+    }
+
     /// Records that a backup with a failed disk refuses writes. Draining backups may replace it.
-    pub(super) fn record_failed_disk(&mut self, server: ServerId) {
+    fn record_failed_disk(&mut self, server: ServerId) {
         if self.backups.copyset.record_failed_disk(server) {
             self.links.version += 1;
             self.examine_all();
+        }
+    }
+
+    /// Connects to the draining backups, because they may have to stand in for a full one.
+    fn keep_draining_links(&mut self) {
+        for &server in self.backups.copyset.draining() {
+            if self.links.kept.insert(server, false).is_none() {
+                self.links.version += 1;
+            }
         }
     }
 

@@ -218,13 +218,24 @@ impl Backups {
             let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
             (disk.max(DiskState::Late), self.copyset.copies_in_domain(id, holders), disk, is_other)
         };
-        let best = self.spares(now, taken).map(rank).min()?;
+        let Some(best) = self.spares(now, taken).map(rank).min() else {
+            return self.draining_spare(now, taken);
+        };
         let spares = self.spares(now, taken).filter(|id| rank(*id) == best);
         let spares: Vec<ServerId> = spares.collect();
         Some(spares[self.random.below(spares.len() as u64) as usize])
     }
 
-    /// Whether [`Self::choose`] would find a backup.
+    /// A draining backup to stand in for a full one. Otherwise the drain would stop all writes.
+    fn draining_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> Option<ServerId> {
+        let is_full =
+            |id: &ServerId| matches!(self.health(*id), Health::Full { until } if now < until);
+        let mut draining = self.copyset.draining().iter().copied();
+        let spare = draining.find(|id| !taken(*id) && self.is_healthy(now, *id));
+        spare.filter(|_| self.copyset.members().iter().any(is_full))
+    }
+
+    /// Whether [`Self::choose`] would find a member of the copyset.
     #[must_use]
     pub fn has_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> bool {
         self.spares(now, taken).next().is_some()
