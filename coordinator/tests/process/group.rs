@@ -80,9 +80,11 @@ fn a_batch_takes_one_round_trip_and_at_most_one_sync_at_each_member() {
         let counted = loop {
             let counted = batches(&group, first, COMMANDS).await;
             first += COMMANDS;
-            // A machine that was busy elsewhere is not the steady state.
+            // A machine that was busy elsewhere is not the steady state. Neither is a member that lags at
+            // a checkup, because the leader then proposes a command of its own.
             let calm = |(before, after): &(GroupCounters, GroupCounters)| {
                 (before.accepts_resent, before.elections) == (after.accepts_resent, after.elections)
+                    && after.commands - before.commands <= COMMANDS
             };
             if counted.iter().all(calm) {
                 break counted;
