@@ -2,17 +2,18 @@
 //! rolling update, and destroys a machine as soon as the verdict allows it.
 //!
 //! # Invariants, each a finding when it does not hold
-//! 1. All keys take writes within [`WRITES_WITHIN`] of the fault, and within [`OUTAGE`] at other times.
+//! 1. All keys take writes within [`WRITES_WITHIN`] of the fault, or of a loss beside a busy machine, and
+//!    within [`OUTAGE`] at other times.
 //! 2. Only the sick machine's server is taken out, and only once. A busy machine's is not.
-//! 3. The cluster is whole within [`WHOLE_WITHIN`] of the repair.
+//! 3. The cluster is whole within [`WHOLE_WITHIN`] of the repair, unless its clients have filled its memory.
 //! 4. After the loss of a machine of a whole cluster, new writes still reach a disk that works.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ramkeep_coordinator::state::State;
-use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
-use ramkeep_wire::coordinator::{Request, ServerState};
+use ramkeep_monitor::health::{Concern, Evidence, Expectations, evaluate};
+use ramkeep_wire::coordinator::{Request, ServerState, ShortageKind};
 use ramkeep_wire::{Micros, ServerId};
 
 use super::cuts::{WRITES_WITHIN, describe_cluster, restart_stopped_after};
@@ -78,6 +79,8 @@ pub(crate) struct SickTrial {
     wait_begins: Micros,
     next_poll: Micros,
     missing: Option<String>,
+    /// Whether the last verdict missed nothing but memory for the data of a machine.
+    lacks_only_memory: bool,
     /// The servers that were up, and that the trial has not killed.
     served: BTreeSet<ServerId>,
     outcome: SickOutcome,
@@ -95,6 +98,7 @@ impl SickTrial {
             wait_begins: Micros::NEVER,
             next_poll: Micros::NEVER,
             missing: None,
+            lacks_only_memory: false,
             served: BTreeSet::new(),
             outcome: SickOutcome {
                 sickness: plan.machine.sickness,
@@ -159,7 +163,10 @@ impl SickTrial {
             }
             TrialPhase::Sick => machine.go_on(world),
             TrialPhase::Repaired if lasted > WHOLE_WITHIN => {
-                return Err("the cluster is not whole".to_owned());
+                return match self.lacks_only_memory {
+                    true => Ok(Some(self.outcome.clone())),
+                    false => Err("the cluster is not whole".to_owned()),
+                };
             }
             TrialPhase::MachineLost if lasted >= OUTAGE / 2 && is_written => {
                 check_disks(world, state)?;
@@ -193,7 +200,12 @@ impl SickTrial {
                 checkups: Some(&core.checkups()),
                 ..Evidence::of_status(&status, expected)
             };
-            evaluate(&evidence).missing()
+            let health = evaluate(&evidence);
+            self.lacks_only_memory =
+                health.obstacles().all(|found| found.concern == Concern::ShortageAfterCrash)
+                    && !status.shortages.is_empty()
+                    && status.shortages.iter().all(|lack| lack.kind == ShortageKind::Memory);
+            health.missing()
         });
         self.missing = missing.expect("the leader runs");
         self.missing.is_none()
@@ -202,7 +214,12 @@ impl SickTrial {
     fn check_writes(&self, world: &World) -> Result<(), String> {
         let now = world.events.now();
         let Some(began) = self.canary.waits_since() else { return Ok(()) };
-        let is_excused = self.phase == TrialPhase::Sick && now <= self.phase_began + WRITES_WITHIN;
+        // A takeover needs several decisions in a row. After the loss, each waits for the slow journal.
+        let needs_slow_disks = self.phase == TrialPhase::MachineLost
+            && self.plan.machine.sickness == Sickness::Busy
+            && self.plan.machine.victim != self.plan.lost;
+        let is_excused = (self.phase == TrialPhase::Sick || needs_slow_disks)
+            && now <= self.phase_began + WRITES_WITHIN;
         match is_excused || now <= began + OUTAGE {
             true => Ok(()),
             false => Err(format!("keys have taken no write for {:?}", now.since(began))),
