@@ -137,7 +137,10 @@ pub const MAX_CLOCK_ROUND_TRIP: Duration = Duration::from_millis(600);
 /// How long a server must fail to connect to a follower before operators are told.
 pub const FOLLOWER_LINK_DELAY: Duration = Duration::from_secs(4);
 /// Clocks without a majority may differ by this much at a cold start. Objects can expire this early.
-pub const MAX_COLD_CLOCK_SPREAD: Duration = Duration::from_secs(30);
+pub const MAX_COLD_CLOCK_SPREAD: Duration = Duration::from_secs(2);
+/// The same where three or more machines have all started, and most of their clocks are wrong. No
+/// majority will come there, and machines without a time service should still start.
+pub const MAX_DRIFTED_CLOCK_SPREAD: Duration = Duration::from_secs(30);
 /// How long a disk must stay full before its server is taken out.
 pub const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
 /// A journal hangs if it has not stored a decision after this time.

@@ -188,14 +188,16 @@ fn are_excluded(stage: &ScenarioStage, count: usize, reason: &str) -> Played {
 
 /// Two servers start first: on two machines of which one is behind, or on one that is ahead.
 pub(super) fn safety_133_a_cold_start_waits_until_the_time_is_known(lines: Lines) -> Played {
-    for (domains, hours, reason) in
-        [("abc", [-2, 0], "no majority says"), ("aabc", [2, 2], "no other machine")]
-    {
+    for (domains, seconds, reason) in [
+        ("abc", [-7_200, 0], "no majority says"),
+        ("abc", [-3, 0], "no majority says"),
+        ("aabc", [7_200, 7_200], "no other machine"),
+    ] {
         let mut stage = after_blackout(domains, lines)?;
         let mut first = stage.backups.clone();
         let later = first.split_off(2);
-        for (machine, hours) in first.iter().zip(hours) {
-            stage.world.set_clock_error(*machine, hours * HOUR_US);
+        for (machine, seconds) in first.iter().zip(seconds) {
+            stage.world.set_clock_error(*machine, seconds * 1_000_000);
         }
         if domains.starts_with("aa") {
             stage.world.machines[first[1]].boot = stage.world.boot(first[0]);
@@ -207,7 +209,14 @@ pub(super) fn safety_133_a_cold_start_waits_until_the_time_is_known(lines: Lines
         stage.serves_again(OBJECTS)?;
         stage.close()?;
     }
-    Ok(())
+    // Three clocks that have all drifted have no majority to wait for.
+    let mut stage = after_blackout("abc", lines)?;
+    for (machine, seconds) in stage.backups.clone().into_iter().zip([0, 4, 8]) {
+        stage.world.set_clock_error(machine, seconds * 1_000_000);
+    }
+    stage.comes_back()?;
+    stage.serves_again(OBJECTS)?;
+    stage.close()
 }
 
 /// One disk has not survived the power failure.

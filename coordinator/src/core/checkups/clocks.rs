@@ -5,11 +5,12 @@
 //! leads it by 500.1 s, and the third server is two hours ahead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, ServerId};
 
-use crate::limits::{MAX_CLOCK_ROUND_TRIP, MAX_COLD_CLOCK_SPREAD};
+use crate::limits::{MAX_CLOCK_ROUND_TRIP, MAX_COLD_CLOCK_SPREAD, MAX_DRIFTED_CLOCK_SPREAD};
 use crate::mutants;
 use crate::state::State;
 
@@ -65,7 +66,8 @@ impl Clocks {
 
     /// Works out the cluster's time from the readings so far.
     pub(in crate::core) fn agree(&mut self, state: &State) {
-        let is_outnumbered = self.is_one_of_many_machines(state);
+        let (heard, expected) = self.count_machines(state);
+        let is_outnumbered = heard == 1 && expected > 2 && state.replicas() > 0;
         let majority = self.majority(state).filter(|_| !is_outnumbered);
         self.has_majority = majority.is_some();
         self.unknown = None;
@@ -80,7 +82,9 @@ impl Clocks {
         }
         // After a cold start, any guess loses data. A clock that is ahead expires the stored objects.
         // One that is behind gives new objects deadlines that have passed when it is corrected.
-        let doubt = self.dispute().or(is_outnumbered.then_some(UnknownTime::Unwitnessed));
+        let have_drifted = heard > 2 && heard == expected;
+        let limit = if have_drifted { MAX_DRIFTED_CLOCK_SPREAD } else { MAX_COLD_CLOCK_SPREAD };
+        let doubt = self.dispute(limit).or(is_outnumbered.then_some(UnknownTime::Unwitnessed));
         self.unknown = doubt.filter(|_| !mutants::GUESS_THE_TIME.is_planted());
         let earliest = self.leads.values().map(|leads| leads.wall).min();
         self.agreed = earliest.filter(|_| self.unknown.is_none());
@@ -91,32 +95,26 @@ impl Clocks {
         self.unknown
     }
 
-    fn dispute(&self) -> Option<UnknownTime> {
+    fn dispute(&self, limit: Duration) -> Option<UnknownTime> {
         let walls = || self.leads.iter().map(|(server, leads)| (leads.wall, *server));
         let (earliest, early) = walls().min()?;
         let (latest, late) = walls().max()?;
         let seconds = latest.abs_diff(earliest) / 1_000_000;
-        (seconds >= MAX_COLD_CLOCK_SPREAD.as_secs()).then_some(UnknownTime::Disputed {
-            early,
-            late,
-            seconds,
-        })
+        (seconds >= limit.as_secs()).then_some(UnknownTime::Disputed { early, late, seconds })
     }
 
-    /// Whether all readings are of one machine, while at least two others could outvote it: they run,
-    /// or their data waits for its recovery.
-    fn is_one_of_many_machines(&self, state: &State) -> bool {
+    /// Counts the machines with a reading, and all that could vote: they run, or their data waits for
+    /// its recovery.
+    fn count_machines(&self, state: &State) -> (usize, usize) {
         let machine_of = |id: &ServerId| Some(state.servers().by_id(*id)?.boot.0);
         let mut machines = BTreeSet::from_iter(self.leads.keys().filter_map(machine_of));
-        if machines.len() != 1 || state.replicas() == 0 {
-            return false;
-        }
+        let heard = machines.len();
         let away = state.servers().away();
         let servers = state.servers().iter();
         let expected =
             servers.filter(|(id, it)| !it.is_crashed() || (!it.recovered && away.contains(id)));
         machines.extend(expected.map(|(_, server)| server.boot.0));
-        machines.len() > 2
+        (heard, machines.len())
     }
 
     /// The median wall clock, if most machines are close to it.

@@ -40,6 +40,10 @@ struct ServerCheckups {
 }
 
 impl ServerCheckups {
+    fn has_unproven_link(&self) -> bool {
+        !self.unanswered.is_empty() || self.unreached_follower.is_some()
+    }
+
     fn find_unreached_follower(&mut self, now: Micros, node: &paxos::Node) {
         let since = self.unreached_follower.take().map_or(now, |(_, since)| since);
         if self.unreached_coordinators.is_empty() {
@@ -164,8 +168,7 @@ impl Checkups {
                 continue;
             }
             let owes = known.list < self.awaited_list
-                || !known.unanswered.is_empty()
-                || known.unreached_follower.is_some()
+                || known.has_unproven_link()
                 || !self.disks.has_synced(server)
                 || !self.clocks.is_set(server);
             waits |= owes;
@@ -218,12 +221,8 @@ impl Checkups {
 
     /// Names a process that has not completed the requested sync, or reached all its peers.
     fn unproven(&self, node: &paxos::Node) -> Option<String> {
-        let owes = |id: &&ServerId| {
-            let known = &self.servers[id];
-            !self.disks.has_synced(**id)
-                || !known.unanswered.is_empty()
-                || known.unreached_follower.is_some()
-        };
+        let owes =
+            |id: &&ServerId| !self.disks.has_synced(**id) || self.servers[id].has_unproven_link();
         let server = self.servers.keys().find(owes);
         let coordinator = || self.journals.awaited(node).map(|peer| format!("coordinator {peer}"));
         server.map(|server| format!("server {server}")).or_else(coordinator)
