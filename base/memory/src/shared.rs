@@ -43,6 +43,10 @@ const TMPFS: u32 = 0x0102_1994;
 /// The size of one read in [`SharedFile::load`].
 const LOAD_STEP: usize = 1 << 20;
 
+/// From this size on, a write to a disk is a system call. Through the mapping, each of its pages would
+/// take a fault, and the next sync would protect each again.
+const MIN_UNMAPPED_WRITE: usize = 16 << 10;
+
 /// The advice that gathers pages into huge ones, since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
 
@@ -333,7 +337,24 @@ impl Region {
     /// # Panics
     /// If they reach past the region's end, or past the start of a loan.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
-        copy_cold(self.writable(offset..offset + bytes.len()), bytes);
+        if bytes.len() < MIN_UNMAPPED_WRITE || !self.write_unmapped(offset, bytes) {
+            copy_cold(self.writable(offset..offset + bytes.len()), bytes);
+        }
+    }
+
+    /// Writes to the page cache, which the mapping shows. Returns false if the caller must copy the bytes
+    /// instead. That copy meets the same error of the disk, and detaches the mapping.
+    fn write_unmapped(&mut self, offset: usize, bytes: &[u8]) -> bool {
+        self.check_writable(&(offset..offset + bytes.len()));
+        let mapping = &self.file;
+        // A write would extend a file that was cut short, and its lost bytes would pass for zeros.
+        let is_whole = |length| length >= mapping.within.len() as u64;
+        mapping.is_on_disk
+            && mapping.check_attached().is_ok()
+            && rustix::fs::seek(&mapping.file, SeekFrom::End(0)).is_ok_and(is_whole)
+            && mapping.file.write_all_at(bytes, (self.start + offset) as u64).is_ok()
+            // Another thread may have detached the mapping meanwhile.
+            && mapping.check_attached().is_ok()
     }
 
     /// Copies the bytes at `offset` into `buffer`, without touching the mapping. Use it for bytes that

@@ -29,6 +29,20 @@ fn what_was_written_is_there_when_the_file_is_opened_again() {
 }
 
 #[test]
+fn a_large_write_shows_in_the_mapping_beside_small_ones() {
+    // The build's folder is on a disk, where large writes pass the mapping by.
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = folder.path().join("frames");
+    let mut region = SharedFile::open(&path, 1 << 20).unwrap().region(4096..1 << 20).unwrap();
+    let parts = [vec![1; 10], vec![2; 100_000], vec![3; 10]];
+    for (offset, part) in [0, 10, 100_010].into_iter().zip(&parts) {
+        region.write(offset, part);
+    }
+    assert!(region.starts_with(&parts.concat()));
+    assert!(fs::read(&path).unwrap()[4096..] == region[..]);
+}
+
+#[test]
 fn a_file_is_open_once_at_a_time_and_as_long_as_a_region_lives() {
     let folder = folder();
     let path = folder.path().join("frames");
