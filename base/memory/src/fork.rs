@@ -1,14 +1,8 @@
-//! Detects state that a forked child has inherited, without a system call.
-//!
-//! # Invariants
-//! 1. A [`ProcessMark`] is inherited in every descendant of the process that made it, if the C
-//!    library's `fork` made those descendants. It is never inherited in that process itself.
+//! Counts forks, so that a child knows without a system call that it is one.
 
 #![allow(unsafe_code)]
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::task::{Context, Poll};
 
 /// Grows in the child of each fork, and never in the parent.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -18,69 +12,27 @@ extern "C" fn count_fork() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Identifies the process that owns a resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProcessMark(u32);
-
-impl ProcessMark {
-    /// The mark of this process.
-    ///
-    /// # Panics
-    /// If the C library has no memory to register a function.
-    #[must_use]
-    pub fn current() -> Self {
-        // A `Once` could be inherited half done. Threads that race here register the function
-        // twice, which does no harm.
-        if !IS_COUNTING.load(Ordering::Acquire) {
-            // SAFETY: `count_fork` lives as long as the program, and only adds to an atomic, which
-            // is allowed in the child of a process with threads.
-            let refused = unsafe { libc::pthread_atfork(None, None, Some(count_fork)) };
-            assert_eq!(refused, 0, "no memory to watch for forks");
-            IS_COUNTING.store(true, Ordering::Release);
-        }
-        Self(GENERATION.load(Ordering::Relaxed))
-    }
-
-    /// Whether an ancestor of this process made the mark.
-    #[must_use]
-    #[inline]
-    pub fn is_inherited(self) -> bool {
-        self.0 != GENERATION.load(Ordering::Relaxed)
-    }
-
-    /// Whether the mark's process descends from a process that had made a mark.
-    #[must_use]
-    pub fn is_of_child(self) -> bool {
-        self.0 != 0
-    }
-
-    /// Wraps `task` so that a forked child neither runs nor drops it, even on an inherited runtime.
-    pub fn confine<F: Future<Output = ()>>(self, task: F) -> impl Future<Output = ()> + use<F> {
-        ConfinedTask { process: self, task: Some(Box::pin(task)) }
+/// Begins to count the forks that the C library's `fork` makes.
+///
+/// # Panics
+/// If the C library has no memory to register a function.
+pub fn count_forks() {
+    // A `Once` could be inherited half done. Threads that race here register the function
+    // twice, which does no harm.
+    if !IS_COUNTING.load(Ordering::Acquire) {
+        // SAFETY: `count_fork` lives as long as the program, and only adds to an atomic, which
+        // is allowed in the child of a process with threads.
+        let refused = unsafe { libc::pthread_atfork(None, None, Some(count_fork)) };
+        assert_eq!(refused, 0, "no memory to watch for forks");
+        IS_COUNTING.store(true, Ordering::Release);
     }
 }
 
-struct ConfinedTask<F> {
-    process: ProcessMark,
-    task: Option<Pin<Box<F>>>,
-}
-
-impl<F: Future<Output = ()>> Future for ConfinedTask<F> {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let is_own = !self.process.is_inherited();
-        let task = self.task.as_mut().filter(|_| is_own);
-        task.map_or(Poll::Ready(()), |task| task.as_mut().poll(cx))
-    }
-}
-
-impl<F> Drop for ConfinedTask<F> {
-    fn drop(&mut self) {
-        if self.process.is_inherited() {
-            std::mem::forget(self.task.take());
-        }
-    }
+/// 0 in the process that called [`count_forks`] first, and higher in each child than in its parent.
+#[must_use]
+#[inline]
+pub fn fork_generation() -> u32 {
+    GENERATION.load(Ordering::Relaxed)
 }
 
 /// Forks, runs `child` in the child, and returns its exit code: 101 after a panic. Returns `None`

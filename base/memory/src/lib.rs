@@ -37,8 +37,7 @@ mod write_activity;
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
-pub use fork::ProcessMark;
-pub use fork::run_forked;
+pub use fork::{count_forks, fork_generation, run_forked};
 pub use guard::Guard;
 pub use heap::{release_large_buffers_on_free, reserve_huge};
 pub use mapping::prefetch_start;

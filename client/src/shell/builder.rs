@@ -154,7 +154,11 @@ impl Builder {
             None => Error::KeyFile(error.to_string()),
         })?
         .with_transport(self.transport);
-        let shards = Shards::new(self.connections, &identity, &coordinators, self.poll_mode)?;
+        let shards = if ramkeep_rpc::platform::is_portable() {
+            Shards::new(self.connections, &identity.portable(), &coordinators, PollMode::Never)?
+        } else {
+            Shards::new(self.connections, &identity, &coordinators, self.poll_mode)?
+        };
         for shard in &shards.all {
             drive(shard).map_err(|error| no_thread(&error))?;
         }

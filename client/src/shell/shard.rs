@@ -6,7 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ramkeep_memory::ProcessMark;
+use ramkeep_rpc::platform::ProcessMark;
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::Micros;
 

@@ -4,15 +4,12 @@
 //! run out while its holder sleeps. Read through the vDSO, it costs about as much as a cache miss.
 
 use ramkeep_wire::{Micros, WallTime};
-use rustix::time::{ClockId, clock_gettime};
 
 /// The time now, in microseconds since the machine's boot.
 #[must_use]
 #[inline]
 pub fn now() -> Micros {
-    let time = clock_gettime(ClockId::Boottime);
-    // Seconds and nanoseconds since boot are never negative.
-    Micros(time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1_000)
+    Micros(super::platform::uptime_micros())
 }
 
 /// The time of day.

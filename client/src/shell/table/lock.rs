@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_memory::ProcessMark;
+use ramkeep_rpc::platform::{ProcessMark, host_name};
 
 use super::Table;
 use crate::limits::{LEAST_LOCK_TTL, MAX_LOCK_KEY};
@@ -35,12 +35,8 @@ fn keeper_has_failed() -> Error {
 
 /// The value of a lock's key: the holder's process id and host name.
 fn holder_name() -> String {
-    thread_local! {
-        static HOST: std::io::Result<String> = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    }
     let pid = std::process::id();
-    let named = HOST.try_with(|host| Some(format!("pid {pid} on {}", host.as_ref().ok()?.trim())));
-    named.ok().flatten().unwrap_or_else(|| format!("pid {pid}"))
+    host_name().map_or_else(|| format!("pid {pid}"), |host| format!("pid {pid} on {host}"))
 }
 
 impl Table {

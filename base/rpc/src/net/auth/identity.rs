@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use ramkeep_wire::Party;
@@ -17,6 +18,7 @@ pub(crate) struct SocketSettings {
     /// The credentials for TLS with processes of other users and machines.
     credentials: OnceLock<Option<Credentials>>,
     transport: Mutex<Transport>,
+    is_portable: AtomicBool,
 }
 
 impl Identity {
@@ -75,6 +77,17 @@ impl Identity {
 
     pub(crate) fn transport(&self) -> Transport {
         *self.0.sockets.transport.lock()
+    }
+
+    /// Connects only by the means that [every system](crate::platform) has.
+    #[must_use]
+    pub fn portable(self) -> Self {
+        self.0.sockets.is_portable.store(true, Ordering::Relaxed);
+        self.with_transport(Transport::Tcp)
+    }
+
+    pub(crate) fn is_portable(&self) -> bool {
+        self.0.sockets.is_portable.load(Ordering::Relaxed)
     }
 
     /// An identity that neither encrypts nor authenticates. Only insecure peers talk to it.

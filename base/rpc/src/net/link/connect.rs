@@ -22,6 +22,7 @@ use super::sharing::Link;
 use crate::net::auth::handshake::{self, HandshakeError};
 use crate::net::auth::tls::Credentials;
 use crate::net::clock;
+use crate::net::platform::KNOWS_LOCAL_USERS;
 use crate::net::polling::PollMode;
 use crate::net::throttle::LogThrottle;
 use crate::net::transport::Transport;
@@ -196,7 +197,8 @@ impl Connector<'_> {
 
     async fn by_ip(&self, at: SocketAddr) -> Result<Link, ConnectError> {
         let is_loopback = at.ip().to_canonical().is_loopback();
-        if !is_loopback && !self.identity.allows_remote_peers() {
+        let can_be_vouched_for = is_loopback && KNOWS_LOCAL_USERS;
+        if !can_be_vouched_for && !self.identity.allows_remote_peers() {
             return Err(self.no_link(HandshakeError::NoCredentials));
         }
         let is_local = is_loopback || at.ip().is_unspecified();
@@ -218,8 +220,8 @@ impl Connector<'_> {
 
     async fn by_endpoint(&self, at: Endpoint<'_>, is_local: bool) -> Result<Link, ConnectError> {
         let credentials = self.identity.credentials();
-        let may_use_plaintext =
-            is_local && !credentials.is_some_and(Credentials::are_used_everywhere);
+        let encrypts = |own: &Credentials| own.are_used_everywhere() || self.identity.is_portable();
+        let may_use_plaintext = is_local && !credentials.is_some_and(encrypts);
         match self.open(at, may_use_plaintext).await {
             // The peer is local, but plaintext was refused: try TLS.
             Err(error) if error.refusal() == Some(&Refusal::Stranger) && credentials.is_some() => {
@@ -230,7 +232,7 @@ impl Connector<'_> {
     }
 
     async fn open(&self, at: Endpoint<'_>, may_use_plaintext: bool) -> Result<Link, ConnectError> {
-        let stream = at.dial(self.mode).await;
+        let stream = at.dial(self.mode, self.identity.is_portable()).await;
         let socket = Socket::from(stream.map_err(|error| self.no_stream(error))?);
         let is_plaintext = may_use_plaintext || self.identity.is_insecure();
         match handshake::connect(&socket, self.identity, self.to, is_plaintext).await {

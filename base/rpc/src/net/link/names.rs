@@ -13,9 +13,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_memory::ProcessMark;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+
+use crate::net::platform::ProcessMark;
 
 /// How long the result of a lookup is cached.
 const CACHE_TTL: Duration = Duration::from_secs(1);

@@ -17,7 +17,6 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
-use ramkeep_memory::ProcessMark;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
@@ -25,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::net::clock;
+use crate::net::platform::ProcessMark;
 use crate::net::polling::{PollMode, PollPolicy};
 use crate::net::transport::Transport;
 use crate::net::transport::buffer::ReceiveBuffer;

@@ -4,6 +4,7 @@
 //! more. So a thread polls only while the wakes that it saves outweigh its waits.
 
 mod density;
+#[cfg(target_os = "linux")]
 pub(super) mod poller;
 pub(super) mod yielding;
 

@@ -13,11 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use ramkeep_memory::{Awaited, ProcessMark};
+use ramkeep_memory::Awaited;
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
 use crate::net::clock;
+use crate::net::platform::ProcessMark;
 use crate::net::polling::{MAX_EMPTY_POLLS, PollMode, PollPolicy, pause};
 use crate::protocol::wake::Wake;
 

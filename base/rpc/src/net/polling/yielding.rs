@@ -75,7 +75,7 @@ pub fn pause() {
         return std::hint::spin_loop();
     }
     let from = clock::now().0;
-    rustix::thread::sched_yield();
+    std::thread::yield_now();
     let to = clock::now().0;
     if to > from + QUICK_YIELD {
         QUIET.set(0);

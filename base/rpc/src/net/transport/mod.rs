@@ -6,19 +6,62 @@
 
 pub(super) mod buffer;
 pub(super) mod send;
+#[cfg(target_os = "linux")]
 pub(super) mod shm;
 pub(super) mod socket;
 pub(super) mod spare;
+#[cfg(target_os = "linux")]
 pub(super) mod stream;
+#[cfg(target_os = "linux")]
 mod watched;
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
-use std::os::linux::net::SocketAddrExt;
 use std::str::FromStr;
+use std::time::Duration;
 
-use tokio::net::unix;
+use socket2::{SockRef, TcpKeepalive};
+
+#[cfg(target_os = "linux")]
+pub(crate) use self::stream::Stream;
+#[cfg(not(target_os = "linux"))]
+pub(crate) use super::platform::stream::PortableStream as Stream;
+
+/// Idle time before the first TCP keepalive probe.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
+/// Time between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Unanswered keepalive probes after which the connection is closed.
+const KEEPALIVE_PROBES: u32 = 3;
+
+/// Sets the options that TCP has on every system.
+pub(crate) fn configure_tcp(socket: &SockRef<'_>) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
+    socket.set_tcp_keepalive(&probes.with_retries(KEEPALIVE_PROBES))
+}
+
+/// The result of a read or write on a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transferred {
+    /// The number of bytes. A read of zero bytes is the end of the stream.
+    Bytes(usize),
+    /// The operation would block.
+    Blocked,
+}
+
+impl Stream {
+    /// Waits for bytes and reads them. 0: the stream has ended.
+    pub(crate) async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            tokio::task::coop::cooperative(poll_fn(|cx| self.poll_readable(cx))).await?;
+            if let Transferred::Bytes(count) = self.receive(into)? {
+                return Ok(count);
+            }
+        }
+    }
+}
 
 /// The transport between two processes of one user on one machine. Each side names the fastest that
 /// it allows, and the slower of the two is used. All other peers use TCP.
@@ -37,12 +80,6 @@ impl Transport {
     /// The transports other than TCP that this one allows, the fastest first.
     pub(crate) fn local_transports(self) -> impl Iterator<Item = Self> {
         [Self::Shm, Self::Unix].into_iter().filter(move |transport| *transport <= self)
-    }
-
-    /// The abstract socket at which the listener of `address` offers this transport.
-    pub(crate) fn abstract_address(self, address: SocketAddr) -> io::Result<unix::SocketAddr> {
-        let name = format!("ramkeep/{self}/{address}");
-        std::os::unix::net::SocketAddr::from_abstract_name(name).map(Into::into)
     }
 }
 

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_memory::{Awaited, NARROW_BYTES, ProcessMark, Rings};
+use ramkeep_memory::{Awaited, NARROW_BYTES, Rings};
 use rustix::io::Errno;
 use rustix::net::{
     self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -29,6 +29,7 @@ use tokio::io::Interest;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::AbortHandle;
 
+use crate::net::platform::ProcessMark;
 use crate::net::polling::poller::{Poller, Watched};
 use crate::net::transport::watched::WatchedSocket;
 

@@ -6,12 +6,13 @@ use std::net::Shutdown;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
 
-use ramkeep_memory::Awaited;
 use tokio::task::coop::cooperative;
 
 use crate::net::auth::tls::Channel;
-use crate::net::transport::stream::Stream;
-pub(crate) use crate::net::transport::stream::{Transferred, Unwatched};
+use crate::net::transport::Stream;
+pub(crate) use crate::net::transport::Transferred;
+#[cfg(target_os = "linux")]
+pub(crate) use crate::net::transport::stream::Unwatched;
 
 /// A connected socket, watched by the tokio runtime that it was made on.
 pub(crate) struct Socket {
@@ -49,8 +50,10 @@ impl Socket {
 
     /// Whether events or rings indicate that a read may return bytes.
     #[inline]
+    #[cfg(target_os = "linux")]
     pub(crate) fn may_have_bytes(&self) -> bool {
-        self.has_pending() || self.stream.rings().is_some_and(|rings| rings.has(Awaited::Bytes))
+        self.has_pending()
+            || self.stream.rings().is_some_and(|rings| rings.has(ramkeep_memory::Awaited::Bytes))
     }
 
     /// Reads the available bytes.

@@ -6,7 +6,6 @@
 //! 1. A wait clears the readiness before the caller reads or writes. So no later event is missed.
 //! 2. A read that does not fill its buffer has emptied the socket. So one arrival costs one read.
 
-use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream as StdTcp};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -24,11 +23,12 @@ use tokio::io::Interest;
 use tokio::net::unix::UCred;
 
 use crate::net::auth::same_user;
+use crate::net::platform::stream::PortableStream;
 use crate::net::polling::PollMode;
 use crate::net::polling::poller::Poller;
-use crate::net::transport::Transport;
 use crate::net::transport::shm::ShmStream;
 use crate::net::transport::watched::WatchedSocket;
+use crate::net::transport::{Transferred, Transport, configure_tcp};
 
 /// The send buffer size of a Unix socket. The system may cap it.
 const SOCKET_BUFFER: usize = 1 << 20;
@@ -37,12 +37,6 @@ const SOCKET_BUFFER: usize = 1 << 20;
 /// cut has healed, a new connection is up within a second. The old one would wait up to two minutes
 /// for its next retransmission.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Idle time before the first TCP keepalive probe.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
-/// Time between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Unanswered keepalive probes after which the connection is closed.
-const KEEPALIVE_PROBES: u32 = 3;
 
 /// The origin of a connection, by which unauthenticated connections are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +72,13 @@ enum Medium {
     Tcp(WatchedSocket),
     Unix(WatchedSocket),
     Shm(ShmStream, Option<Arc<Poller>>),
+    Portable(PortableStream),
+}
+
+impl From<PortableStream> for Stream {
+    fn from(stream: PortableStream) -> Self {
+        Self::new(Medium::Portable(stream), None)
+    }
 }
 
 /// A connected stream on its way to the runtime that will watch it. It comes from tokio's
@@ -119,28 +120,15 @@ impl Unwatched {
     }
 }
 
-/// The result of a read or write on a socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transferred {
-    /// The number of bytes. A read of zero bytes is the end of the stream.
-    Bytes(usize),
-    /// The operation would block.
-    Blocked,
-}
-
 impl Stream {
     /// Takes over a connected TCP stream.
     pub(crate) fn tcp(stream: StdTcp) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
+        configure_tcp(&SockRef::from(&stream))?;
         let fd = stream.as_fd();
         let unacknowledged = u32::try_from(TCP_USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(fd, unacknowledged)?;
         // Linear instead of exponential backoff at first, to recover quickly from a short cut.
         SockRef::from(&fd).set_tcp_thin_linear_timeouts(true)?;
-        sockopt::set_socket_keepalive(fd, true)?;
-        sockopt::set_tcp_keepidle(fd, KEEPALIVE_IDLE)?;
-        sockopt::set_tcp_keepintvl(fd, KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepcnt(fd, KEEPALIVE_PROBES)?;
         Ok(Self::new(Medium::Tcp(watched(stream.into())), None))
     }
 
@@ -162,10 +150,11 @@ impl Stream {
     }
 
     pub(crate) fn transport(&self) -> Transport {
-        match self.medium {
+        match &self.medium {
             Medium::Tcp(_) => Transport::Tcp,
             Medium::Unix(_) => Transport::Unix,
             Medium::Shm(..) => Transport::Shm,
+            Medium::Portable(stream) => stream.transport(),
         }
     }
 
@@ -173,7 +162,8 @@ impl Stream {
     /// forwards remote connections, so a process with credentials does not set `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
         let owner = match &self.medium {
-            Medium::Tcp(socket) => {
+            Medium::Tcp(_) | Medium::Portable(_) => {
+                let socket = self.fd();
                 same_user::owner(peer_of(socket)?, rustix::net::getsockname(socket)?.try_into()?)?
             }
             _ => self.peer.map(|peer| peer.uid()),
@@ -188,7 +178,7 @@ impl Stream {
         let local =
             |way: &str| pid.map_or_else(|| way.to_owned(), |pid| format!("pid {pid} by {way}"));
         match &self.medium {
-            Medium::Tcp(socket) => match peer_of(socket) {
+            Medium::Tcp(_) | Medium::Portable(_) => match peer_of(self.fd()) {
                 Ok(address) => address.to_string(),
                 Err(_) => "a closed connection".to_owned(),
             },
@@ -203,6 +193,7 @@ impl Stream {
         match &self.medium {
             Medium::Tcp(socket) | Medium::Unix(socket) => socket.as_fd(),
             Medium::Shm(rings, _) => rings.socket(),
+            Medium::Portable(stream) => stream.0.as_fd(),
         }
     }
 
@@ -221,8 +212,10 @@ impl Stream {
     /// Reads the available bytes.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> io::Result<Transferred> {
-        if let Some(rings) = self.rings() {
-            return nonblocking(|| rings.receive(into));
+        match &self.medium {
+            Medium::Shm(rings, _) => return nonblocking(|| rings.receive(into)),
+            Medium::Portable(stream) => return stream.receive(into),
+            Medium::Tcp(_) | Medium::Unix(_) => {}
         }
         self.left.store(false, Ordering::Release);
         let moved = nonblocking(|| {
@@ -238,29 +231,23 @@ impl Stream {
     #[inline]
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        nonblocking(|| match &self.medium {
-            Medium::Shm(rings, _) => rings.send(bytes, &[]),
-            _ => rustix::net::send(self.fd(), bytes, flags),
-        })
+        match &self.medium {
+            Medium::Shm(rings, _) => nonblocking(|| rings.send(bytes, &[])),
+            Medium::Portable(stream) => stream.send(bytes),
+            _ => nonblocking(|| rustix::net::send(self.fd(), bytes, flags)),
+        }
     }
 
     /// Writes what the stream takes of `front` and then `back`, with at most one system call.
     pub(crate) fn send_both(&self, front: &[u8], back: &[u8]) -> io::Result<Transferred> {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         let parts = [front, back].map(IoSlice::new);
-        nonblocking(|| match &self.medium {
-            Medium::Shm(rings, _) => rings.send(front, back),
-            _ => rustix::net::sendmsg(self.fd(), &parts, &mut Default::default(), flags),
-        })
-    }
-
-    /// Waits for bytes and reads them. 0: the stream has ended.
-    pub(crate) async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
-        loop {
-            tokio::task::coop::cooperative(poll_fn(|cx| self.poll_readable(cx))).await?;
-            if let Transferred::Bytes(count) = self.receive(into)? {
-                return Ok(count);
-            }
+        match &self.medium {
+            Medium::Shm(rings, _) => nonblocking(|| rings.send(front, back)),
+            Medium::Portable(stream) => stream.send_both(front, back),
+            _ => nonblocking(|| {
+                rustix::net::sendmsg(self.fd(), &parts, &mut Default::default(), flags)
+            }),
         }
     }
 
@@ -269,8 +256,8 @@ impl Stream {
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.has_pending() {
             ready!(self.poll(cx, Awaited::Bytes))?;
-            let is_socket = self.transport() != Transport::Shm;
-            self.left.store(is_socket, Ordering::Release);
+            let is_edge_triggered = matches!(self.medium, Medium::Tcp(_) | Medium::Unix(_));
+            self.left.store(is_edge_triggered, Ordering::Release);
         }
         Poll::Ready(Ok(()))
     }
@@ -285,6 +272,10 @@ impl Stream {
         match &self.medium {
             Medium::Tcp(socket) | Medium::Unix(socket) => socket.poll(cx, what),
             Medium::Shm(rings, poller) => rings.poll(cx, what, poller.as_deref()).map(Ok),
+            Medium::Portable(stream) => match what {
+                Awaited::Bytes => stream.poll_readable(cx),
+                Awaited::Room => stream.poll_writable(cx),
+            },
         }
     }
 
@@ -331,7 +322,7 @@ fn watched(socket: OwnedFd) -> WatchedSocket {
     WatchedSocket::new(socket, Interest::READABLE | Interest::WRITABLE)
 }
 
-fn peer_of(socket: &WatchedSocket) -> rustix::io::Result<SocketAddr> {
+fn peer_of(socket: BorrowedFd<'_>) -> rustix::io::Result<SocketAddr> {
     rustix::net::getpeername(socket)?.ok_or(Errno::NOTCONN)?.try_into()
 }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustls::{Connection, pki_types::CertificateDer};
 
 use crate::net::transport::spare::{self, DECRYPTING, ENCRYPTING};
-use crate::net::transport::stream::{Stream, Transferred};
+use crate::net::transport::{Stream, Transferred};
 
 /// The maximum number of bytes that are encrypted at once, and then sent with few system calls.
 const MAX_ENCRYPT_BYTES: usize = 64 << 10;

@@ -6,7 +6,6 @@
 //! 2. After the start, the files are read on threads that do nothing else.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -26,6 +25,7 @@ use super::files::{
 use super::names::MEMBER;
 use super::verifier::SeenExpiries;
 use crate::net::auth::private::read_key;
+use crate::net::platform::FileStamp;
 use crate::protocol::identity::Identity;
 use crate::protocol::principal::PeerPrincipal;
 
@@ -61,8 +61,7 @@ struct LastReload {
     refused: Option<FileStamps>,
 }
 
-/// The inode, size and ctime of each file. The mtime is not used, because a copy can preserve it.
-type FileStamps = [Option<(u64, u64, i64, i64)>; 4];
+type FileStamps = [Option<FileStamp>; 4];
 
 impl Credentials {
     /// The identity in this process's certificate.
@@ -236,7 +235,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 fn stamps(directory: &Path) -> FileStamps {
     [AUTHORITY_FILE, CLIENTS_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
         let file = std::fs::metadata(directory.join(name)).ok()?;
-        Some((file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
+        Some(FileStamp::of(&file))
     })
 }
 
