@@ -58,6 +58,8 @@ pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The silence so far, divided by this, is the delay until the next refresh, up to
 /// [`SILENCE_TIMEOUT`]. So the client adds little to the outage of a server that hangs.
 pub(crate) const SILENCE_DIVISOR: u32 = 16;
+/// The retries in a row after which a watch checks whether its master serves reads.
+pub(crate) const MAX_WAIT_RETRIES: u32 = 32;
 /// How long a misrouted operation waits for a newer map before it retries with the old one.
 pub(crate) const MAP_REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval of the watchdog. It moves a driver that does not run after about five rounds.

@@ -88,6 +88,9 @@ pub enum AnyOperation<'a> {
     DatedRead { table: TableId, key: &'a [u8] },
     #[doc(hidden)]
     Peek { table: TableId, key: &'a [u8] },
+    /// A wait that fails as soon as the client loses touch with the key's master.
+    #[doc(hidden)]
+    InterruptibleWait(&'a EncodedOperation),
 }
 
 impl<'a> From<Operation<'a>> for AnyOperation<'a> {
@@ -188,7 +191,9 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
     };
     match operation {
         AnyOperation::Basic(operation) => basic(operation, buffer),
-        AnyOperation::Internal(encoded) => encoded.item(),
+        AnyOperation::Internal(encoded) | AnyOperation::InterruptibleWait(encoded) => {
+            encoded.item()
+        }
         AnyOperation::DatedRead { table, key } => {
             bare_item(Op::Watch, table, key, &const { Watch::unreserved(WatchPurpose::Date) })
         }

@@ -27,8 +27,13 @@ const HIDDEN: [&str; 7] = [
 ];
 
 /// Variants that the reference hides, and a trait that no program can name.
-const HIDDEN_ITEMS: [&str; 4] =
-    ["AnyOperation::Internal", "AnyOperation::DatedRead", "AnyOperation::Peek", "BoundNumber"];
+const HIDDEN_ITEMS: [&str; 5] = [
+    "AnyOperation::Internal",
+    "AnyOperation::InterruptibleWait",
+    "AnyOperation::DatedRead",
+    "AnyOperation::Peek",
+    "BoundNumber",
+];
 
 fn is_in_word(one: char) -> bool {
     one.is_alphanumeric() || one == '_'

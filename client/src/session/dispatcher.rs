@@ -23,7 +23,7 @@ use crate::counters::Counters;
 use crate::error::Error;
 use crate::limits::{
     DELAY_PER_WAITER, MAP_REFRESH_TIMEOUT, MAX_BUSY_BACKOFF, MAX_NOT_SERVED_BACKOFF, MAX_PENDING,
-    MAX_PENDING_BYTES, MAX_SPIN_POSITION, MAX_SPINS, backoff,
+    MAX_PENDING_BYTES, MAX_SPIN_POSITION, MAX_SPINS, MAX_WAIT_RETRIES, backoff,
 };
 use crate::mutants;
 use crate::operations::{AnyOperation, feature_of, result_of};
@@ -112,6 +112,11 @@ impl Dispatcher {
         };
         let op = self.slots.begin(call, item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
+        if let AnyOperation::InterruptibleWait(_) = operation
+            && let Some(slot) = self.slots.get_mut(op)
+        {
+            slot.is_interruptible = true;
+        }
         match operation.pause() {
             _ if !cluster.allows(item) => self.await_cluster_version(op, cluster),
             Some(pause) => self.wait(op, Awaited::Time, now + pause),
@@ -289,6 +294,28 @@ impl Dispatcher {
             slot.phase = OperationPhase::Waiting { awaited, until };
             self.wake_bound = self.wake_bound.min(until);
             self.needs_driver = true;
+            let has_no_master = matches!(awaited, Awaited::AnyMap | Awaited::Map(_));
+            if has_no_master || slot.attempts >= MAX_WAIT_RETRIES {
+                self.interrupt(op);
+            }
+        }
+    }
+
+    /// Lets the next sweep fail an operation, if it is an interruptible wait.
+    fn interrupt(&mut self, op: OpId) {
+        if let Some(slot) = self.slots.get_mut(op).filter(|slot| slot.is_interruptible) {
+            slot.deadline = Micros(0);
+            self.wake_bound = Micros(0);
+        }
+    }
+
+    /// Interrupts the waits that depend on a server which is lost or silent.
+    pub(super) fn interrupt_waits(&mut self, server: ServerId) {
+        for index in 0..self.slots.high_water() {
+            let (op, slot) = self.slots.at(index);
+            if slot.owed_by == Some(server) || slot.phase == OperationPhase::Queued(server) {
+                self.interrupt(op);
+            }
         }
     }
 
@@ -569,7 +596,8 @@ impl Dispatcher {
         if now >= self.wake_bound {
             self.sweep(now, cluster, calls);
         }
-        if self.servers.handle_tick(now) {
+        if let Some(silent) = self.servers.handle_tick(now) {
+            self.interrupt_waits(silent);
             cluster.request_map();
         }
     }

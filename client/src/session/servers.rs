@@ -237,14 +237,14 @@ impl ServerQueues {
         }
     }
 
-    /// Ends the pauses that have expired. Returns whether a silent server calls for a fresh map.
-    pub(super) fn handle_tick(&mut self, now: Micros) -> bool {
+    /// Ends the pauses that have expired. Returns a server whose silence calls for a fresh map.
+    pub(super) fn handle_tick(&mut self, now: Micros) -> Option<ServerId> {
         for (server, known) in &mut self.servers {
             if known.paused_until.take_if(|until| *until <= now).is_some() && known.mark_ready() {
                 self.ready.push_back(*server);
             }
         }
-        self.servers.values_mut().any(|known| known.is_silent(now))
+        self.servers.iter_mut().find_map(|(server, known)| known.is_silent(now).then_some(*server))
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {

@@ -121,6 +121,8 @@ pub(super) struct OperationSlot {
     pub(super) lease: ClientLease,
     /// An answer was lost, so the operation may have been applied.
     pub(super) uncertain: bool,
+    /// It is a wait that ends early if its master is lost, silent or not ready.
+    pub(super) is_interruptible: bool,
     pub(super) deadline: Micros,
     /// The number of retries, for the backoff.
     pub(super) attempts: u32,
@@ -174,6 +176,7 @@ impl Slots {
         slot.rpc = item.rpc;
         slot.lease = ClientLease::NONE;
         slot.uncertain = false;
+        slot.is_interruptible = false;
         slot.deadline = deadline;
         slot.attempts = 0;
         slot.refused_by = None;
@@ -207,6 +210,7 @@ impl Slots {
             rpc: RpcId(0),
             lease: ClientLease::NONE,
             uncertain: false,
+            is_interruptible: false,
             deadline: Micros(0),
             attempts: 0,
             refused_by: None,

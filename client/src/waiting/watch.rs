@@ -1,5 +1,9 @@
 //! Follows the state of one key.
 //!
+//! A healthy master may hold a wait for 10 s, so the deadline of a wait cannot reveal an outage in time.
+//! Instead the session interrupts the wait when it loses touch with the master. The follower then reads the
+//! key, and that read has the ordinary deadline.
+//!
 //! # Invariants
 //! 1. Each wait names the version that was seen last, and versions never repeat. So no change is missed,
 //!    whichever master gets the wait, and however often it is sent (SAFETY 106).
@@ -8,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_wire::data::KeyWait;
-use ramkeep_wire::limits::MAX_WAIT_TIME;
+use ramkeep_wire::limits::{MAX_WAIT_TIME, WAIT_HEARTBEAT};
 use ramkeep_wire::{Micros, Version};
 
 use super::WaitingHost;
 use crate::encoded::EncodedOperation;
-use crate::{Error, Object, Operation, Outcome};
+use crate::{AnyOperation, Error, Object, Operation, Outcome};
 
 /// A watched key and its last known state.
 #[derive(Clone, Debug)]
@@ -23,6 +27,8 @@ pub struct KeyFollower {
     seen: Option<Version>,
     /// When the object expires. Masters remove it on time only if a client reads it.
     expires: Option<Micros>,
+    /// While the master is out of touch, for how long it has been so without a report.
+    outage: Option<Duration>,
 }
 
 pub(super) fn object_of(outcome: Outcome) -> Result<Option<Object>, Error> {
@@ -36,12 +42,17 @@ impl KeyFollower {
     /// Creates a follower that has not read its key yet.
     #[must_use]
     pub fn new(key: Bytes) -> Self {
-        Self { key, seen: None, expires: None }
+        Self { key, seen: None, expires: None, outage: None }
     }
 
     /// Creates a follower that has seen `version`.
     pub(super) fn at(key: Bytes, version: Version) -> Self {
         Self { seen: Some(version), ..Self::new(key) }
+    }
+
+    /// Lets [`Self::next`] return the key's state, also if that has not changed.
+    pub fn forget(&mut self) {
+        self.seen = None;
     }
 
     /// Waits for the key's state to change, and returns it. Returns `None` at the time `until`.
@@ -55,14 +66,14 @@ impl KeyFollower {
     ) -> Result<Option<Option<Object>>, Error> {
         while host.now() < until {
             let is_overdue = self.expires.is_some_and(|at| at <= host.now());
-            let seen = self.seen.filter(|_| !is_overdue);
+            let seen = self.seen.filter(|_| !is_overdue && self.outage.is_none());
             let stop = until.min(self.expires.filter(|_| !is_overdue).unwrap_or(Micros::NEVER));
-            let object = match self.ask(host, seen, stop).await {
-                Err(Error::Timeout { .. } | Error::Unavailable { .. }) if host.now() >= stop => {
-                    continue;
-                }
-                answer => object_of(answer?)?,
+            let answer = match seen {
+                Some(seen) => self.wait(host, seen, stop).await?,
+                None => self.read(host, stop).await?,
             };
+            let Some(object) = answer.map(object_of).transpose()? else { continue };
+            self.outage = None;
             let left = object.as_ref().and_then(|object| object.ttl);
             self.expires = left
                 .filter(|ttl| *ttl < Duration::from_secs(u32::MAX.into()))
@@ -75,22 +86,47 @@ impl KeyFollower {
         Ok(None)
     }
 
-    /// Waits for a version other than `seen`. If that is `None`, reads the key.
-    async fn ask(
-        &self,
+    /// Waits for a version other than `seen`. Returns `None` at `stop`, or after an interruption.
+    async fn wait(
+        &mut self,
         host: &impl WaitingHost,
-        seen: Option<Version>,
+        seen: Version,
         stop: Micros,
-    ) -> Result<Outcome, Error> {
-        let table = host.table();
-        let deadline = host.now() + host.operation_timeout();
-        let Some(seen) = seen else {
-            return host
-                .run(Operation::Read { table, key: &self.key }.into(), stop.min(deadline))
-                .await;
+    ) -> Result<Option<Outcome>, Error> {
+        let wait = KeyWait { seen, queued_since: None };
+        let wait = EncodedOperation::wait(host.table(), self.key.clone(), wait);
+        let deadline = host.now() + host.operation_timeout() + MAX_WAIT_TIME;
+        self.outage = match host
+            .run(AnyOperation::InterruptibleWait(&wait), stop.min(deadline))
+            .await
+        {
+            Err(Error::Unavailable { .. }) => Some(Duration::ZERO),
+            Err(Error::Timeout { .. }) if host.now() >= stop => None,
+            // Silence shows only when a heartbeat is missing, so it has begun earlier.
+            Err(Error::Timeout { .. }) => Some(WAIT_HEARTBEAT.min(host.operation_timeout() / 2)),
+            answer => return answer.map(Some),
         };
-        let wait =
-            EncodedOperation::wait(table, self.key.clone(), KeyWait { seen, queued_since: None });
-        host.run((&wait).into(), stop.min(deadline + MAX_WAIT_TIME)).await
+        Ok(None)
+    }
+
+    /// Reads the key. Returns `None` at `stop`, and the next read then has only the rest of the time.
+    async fn read(
+        &mut self,
+        host: &impl WaitingHost,
+        stop: Micros,
+    ) -> Result<Option<Outcome>, Error> {
+        let began = host.now();
+        let spent = self.outage.replace(Duration::ZERO).unwrap_or_default();
+        let deadline = began + host.operation_timeout().saturating_sub(spent);
+        let read = Operation::Read { table: host.table(), key: &self.key };
+        match host.run(read.into(), stop.min(deadline)).await {
+            Err(Error::Timeout { .. } | Error::Unavailable { .. })
+                if stop < deadline && stop <= host.now() =>
+            {
+                self.outage = Some(spent + stop.since(began));
+                Ok(None)
+            }
+            answer => answer.map(Some),
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ramkeep_client::Error;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable, BlockingWatch};
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT, is_gone};
+use ramkeep_wire::limits::MAX_WAIT_TIME;
 use rustix::process::Signal;
 
 use crate::harness::{Cluster, await_that, binary, send, suspend};
@@ -161,4 +162,27 @@ fn a_waiter_outlasts_an_outage_and_a_stopped_holder_waits_for_its_children() {
     all.iter().rev().for_each(|process| send(process.pid, Signal::CONT));
     send(holder.pid() as i32, Signal::TERM);
     assert_eq!(waiter.line().unwrap(), "yes");
+}
+
+#[test]
+fn a_watch_reports_an_outage_before_its_wait_would_end_and_then_the_unchanged_state() {
+    let (cluster, table) = with_table("3");
+    table.write("k", "same").unwrap();
+    let table = table.with_deadline(Duration::from_secs(1));
+    let mut watches = [table.watch("k"), table.watch_leader("k")];
+    let await_state = |watch: &mut BlockingWatch| {
+        let mut items = std::iter::from_fn(|| watch.next_within(WAIT_TIMEOUT));
+        assert_eq!(items.find_map(Result::ok).unwrap().unwrap().value, "same");
+    };
+    let await_error = |watch: &mut BlockingWatch| {
+        assert!(watch.next_within(MAX_WAIT_TIME).unwrap().unwrap_err().is_safe_to_repeat());
+    };
+    let all = [cluster.of_role("coordinator"), cluster.of_role("server")].concat();
+    watches.iter_mut().for_each(await_state);
+    all.iter().for_each(|process| suspend(process.pid));
+    watches.iter_mut().for_each(await_error);
+    all.iter().rev().for_each(|process| send(process.pid, Signal::CONT));
+    watches.iter_mut().for_each(await_state);
+    drop(cluster);
+    watches.iter_mut().for_each(await_error);
 }

@@ -380,6 +380,7 @@ impl<L: Clone> ClientSession<L> {
         match target {
             Target::Server(id) => {
                 self.dispatcher.servers_mut().link_down(now, id, Some(reason));
+                self.dispatcher.interrupt_waits(id);
                 self.dispatcher.resend_unanswered(now, id, &mut self.cluster);
                 self.cluster.request_map();
             }

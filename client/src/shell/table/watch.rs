@@ -50,7 +50,8 @@ impl WaitingHost for WaitingTable {
 /// The states of a key: a [`Stream`] of `Result<Option<Object>, Error>`. The first is the present state.
 /// Each further one is the latest state after a change, so changes in quick succession can merge.
 ///
-/// After [`Error::Timeout`] or [`Error::Unavailable`] the watch goes on, and misses nothing. Any other
+/// An outage gives [`Error::Timeout`] or [`Error::Unavailable`], each time it has lasted about the table's
+/// deadline. The watch goes on, and gives the key's state when the outage ends, changed or not. Any other
 /// error is its last item.
 #[must_use = "streams do nothing unless polled"]
 pub struct KeyWatch {
@@ -71,7 +72,11 @@ impl Table {
     /// # async fn follow(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
     /// let mut changes = table.watch("config");
     /// while let Some(state) = changes.next().await {
-    ///     println!("{:?}", state?.map(|object| object.value));
+    ///     match state {
+    ///         Ok(object) => println!("fresh: {object:?}"),
+    ///         Err(error) if error.is_safe_to_repeat() => println!("stale: {error}"),
+    ///         Err(error) => return Err(error),
+    ///     }
     /// }
     /// # Ok(()) }
     /// ```
@@ -118,8 +123,12 @@ impl KeyWatch {
             let Some(waiting) = &mut self.waiting else {
                 return Poll::Ready(None);
             };
-            let (follower, state) = ready!(waiting.as_mut().poll(cx));
+            let (mut follower, state) = ready!(waiting.as_mut().poll(cx));
             let is_last = matches!(&state, Some(Err(error)) if !error.is_safe_to_repeat());
+            if let Some(Err(_)) = state {
+                follower.forget();
+                self.value = None;
+            }
             self.waiting = None;
             self.follower = (!is_last).then_some(follower);
             if let Some(Ok(object)) = state.as_ref().filter(|_| self.skips_renewals) {
