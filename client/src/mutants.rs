@@ -17,6 +17,8 @@ planted::mutants! {
     LOCK_SKIPS_QUEUE = "lock-skips-queue",
     /// Locks: a commit trusts the guard of a lock that it requires, and does not check the key.
     COMMIT_TRUSTS_GUARD = "commit-trusts-guard",
+    /// Merges commits although one of them changes a key of the other.
+    MERGE_OVERLAPPING = "merge-overlapping",
     /// Client: decides a fast commit before its votes are synced.
     DECIDE_UNCONFIRMED = "decide-unconfirmed",
     /// Client: an attempt without changes does not validate an object that it has only assumed.

@@ -8,9 +8,9 @@ use ramkeep_client::{Client, Error, Table, Transaction};
 use ramkeep_testkit::Cluster;
 
 /// A deadline that an overloaded machine keeps.
-const LONG_DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const LONG_DEADLINE: Duration = Duration::from_secs(60);
 
-async fn open(cluster: &Cluster) -> (Client, Table) {
+pub(crate) async fn open(cluster: &Cluster) -> (Client, Table) {
     let client = cluster.client().with_deadline(LONG_DEADLINE);
     let table = client.create_table("t").await.unwrap();
     (client, table)

@@ -55,7 +55,7 @@ pub use self::slots::OpId;
 use crate::error::Error;
 
 /// The error of a mutation whose result is unknown.
-const MAYBE_APPLIED: Error = Error::Timeout { maybe_applied: true };
+pub(crate) const MAYBE_APPLIED: Error = Error::Timeout { maybe_applied: true };
 /// The error of an operation that reached its deadline before it could begin.
 pub(crate) const DEADLINE_EXCEEDED: Error = Error::Timeout { maybe_applied: false };
 

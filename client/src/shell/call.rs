@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ramkeep_rpc::clock;
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::{Micros, TableId};
 use tracing::{Instrument, Span, debug_span};
 
 use super::queue::Ticket;
@@ -212,6 +212,12 @@ pub(super) fn run_single<'a>(
     time: Duration,
 ) -> impl Future<Output = OpResult> {
     SingleCall::new(shard, CallSubject::Data(operation), time).instrument(span(|| operation, 1))
+}
+
+/// Waits for `time`. The caller may have no runtime, so the timer is a read that is never sent.
+pub(super) async fn sleep(shard: &Shard, time: Duration) {
+    let read = AnyOperation::ReadLater { table: TableId(0), key: b"timer", pause: time };
+    drop(SingleCall::new(shard, CallSubject::Data(read), time).await);
 }
 
 /// The span of a call with `count` operations. It has no keys and no values.

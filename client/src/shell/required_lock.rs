@@ -1,51 +1,164 @@
-//! A transaction's requirement that a lock is still held.
+//! Ends the transactions that require a lock.
+//!
+//! Each of their commits takes a shared lock on the lock's key. A master grants only 24 of those at a time, and
+//! none may be left when the key is renewed. So a commit needs one of the lock's few *permits*, and a renewal
+//! withholds them all. While permits are short, the keeper merges the commits that wait.
 //!
 //! # Invariants
 //! 1. The commit checks that the lock's key has a version which its holder has made (SAFETY 111).
-//! 2. That version is chosen right before the commit, so renewals during a long closure cause no conflict.
+//! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.
+//! 3. Callers never take the last permits, so one whose future is not polled holds up no other.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{ClusterId, Micros, TableId, Version};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-use super::call::run_single;
-use super::keeper::{LockState, unless};
+use super::Transaction;
+use super::call::{require_transactions, run_commit, run_single, sleep};
+use super::keeper::{CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
 use super::shard::Shard;
-use crate::{AnyOperation, Error, Operation, Outcome};
+use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
+use crate::transaction::{Ending, Prepares};
+use crate::{Error, Operation, Outcome};
+
+/// The commits under one lock that run at a time. As many earlier ones may still have their records.
+pub(super) const COMMIT_PERMITS: u32 = 10;
+/// The permits that only the keeper takes.
+const KEEPER_PERMITS: usize = 6;
 
 /// A lock's key, and what its keeper knows of it. This does not keep the lock held.
-#[derive(Clone, Debug)]
-pub(super) struct RequiredLock {
+#[derive(Debug)]
+pub(super) struct LockView {
     pub(super) cluster: ClusterId,
     pub(super) table: TableId,
     pub(super) key: Bytes,
     pub(super) state: watch::Receiver<LockState>,
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) queue: mpsc::UnboundedSender<Box<QueuedCommit>>,
+}
+
+/// A lock, at the version of its holder's last renewal.
+#[derive(Clone, Debug)]
+pub(super) struct RequiredLock {
+    lock: Arc<LockView>,
+    version: Version,
 }
 
 impl RequiredLock {
-    /// The version of the holder's last renewal.
-    pub(super) fn version(&self) -> Result<Version, Error> {
-        self.state.borrow().tenure().map(|tenure| tenure.version).ok_or(Error::LockLost)
+    fn new(lock: &Arc<LockView>) -> Result<Self, Error> {
+        let tenure = lock.state.borrow().tenure().ok_or(Error::LockLost)?;
+        Ok(Self { lock: lock.clone(), version: tenure.version })
     }
 
-    /// After a failed commit, fails if the lock is lost. If its key has a version that the keeper does
+    /// Whether the keeper has neither renewed nor given up the lock since.
+    pub(super) fn is_current(&self) -> bool {
+        matches!(*self.lock.state.borrow(), LockState::Held(tenure) if tenure.version == self.version)
+    }
+
+    /// After a failed commit, fails if the lock's key is gone. If the key has a version that the keeper does
     /// not know yet, it waits until the keeper has found out whose that is.
-    pub(super) async fn verify(&mut self, shard: &Shard, deadline: Micros) -> Result<(), Error> {
-        let table = self.table;
-        let key = &self.key;
+    async fn verify(&self, shard: &Shard, deadline: Micros) -> Result<(), Error> {
+        let read = Operation::Read { table: self.lock.table, key: &self.lock.key };
         let left = || deadline.since(clock::now());
-        let stored = match run_single(shard, Operation::Read { table, key }.into(), left()).await {
+        let stored = match run_single(shard, read.into(), left()).await {
             Ok(Outcome::Read(Some(object))) => object.version,
             Ok(_) | Err(Error::TableNotFound) => return Err(Error::LockLost),
             Err(error) => return Err(error),
         };
-        // The caller may have no runtime, so the timer is a read that is never sent.
-        let timer =
-            run_single(shard, AnyOperation::ReadLater { table, key, pause: left() }, left());
+        let mut state = self.lock.state.clone();
         let is_known =
             |state: &LockState| state.tenure().is_none_or(|tenure| tenure.version >= stored);
-        unless(async { drop(self.state.wait_for(is_known).await) }, timer).await;
-        self.version().map(drop)
+        unless(async { drop(state.wait_for(is_known).await) }, sleep(shard, left())).await;
+        Self::new(&self.lock).map(drop)
     }
+}
+
+/// Adds a permit of each lock that `held` has none of. Returns false if that would leave a lock fewer than `spare`.
+pub(super) fn try_permits(
+    locks: &[RequiredLock],
+    spare: usize,
+    held: &mut Vec<OwnedSemaphorePermit>,
+) -> bool {
+    for permits in locks.iter().map(|required| &required.lock.permits) {
+        if !held.iter().any(|permit| Arc::ptr_eq(permit.semaphore(), permits)) {
+            match permits.clone().try_acquire_owned() {
+                Ok(permit) if permits.available_permits() >= spare => held.push(permit),
+                _ => return false,
+            }
+        }
+    }
+    true
+}
+
+/// Commits or validates an attempt, provided that all `locks` are held.
+pub(super) async fn end_under(
+    transaction: &mut Transaction,
+    locks: &[Arc<LockView>],
+) -> Result<(), Error> {
+    // Keys that have had a conflict are likely to have another, which would fail a whole group.
+    let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
+    loop {
+        let required = locks.iter().map(RequiredLock::new).collect::<Result<Vec<_>, _>>()?;
+        for RequiredLock { lock, version } in &required {
+            transaction.attempt.require_version(lock.table, lock.key.clone(), *version);
+        }
+        let tried = match transaction.attempt.ending(clock::now()) {
+            Ok(Ending::Commit(prepares)) => {
+                try_commit(transaction, prepares, &required, max_group).await?
+            }
+            Ok(validation) => CommitTry::Ended(transaction.finish(validation).await),
+            Err(error) => CommitTry::Ended(Err(error)),
+        };
+        match tried {
+            CommitTry::Again { max_group: next } => max_group = next,
+            CommitTry::Ended(Err(error @ (Error::Conflict | Error::TableNotFound))) => {
+                for lock in &required {
+                    Box::pin(lock.verify(&transaction.shard, transaction.attempt.deadline()))
+                        .await?;
+                }
+                if required.iter().all(RequiredLock::is_current) {
+                    return Err(error);
+                }
+            }
+            CommitTry::Ended(result) => return result,
+        }
+    }
+}
+
+async fn try_commit(
+    transaction: &Transaction,
+    prepares: Prepares,
+    locks: &[RequiredLock],
+    max_group: usize,
+) -> Result<CommitTry, Error> {
+    let shard = &transaction.shard;
+    require_transactions(shard, "a transaction", transaction.left()).await?;
+    if transaction.left().is_zero() {
+        return Err(DEADLINE_EXCEEDED);
+    }
+    let mut permits = Vec::new();
+    if try_permits(locks, KEEPER_PERMITS, &mut permits) {
+        let prepares = prepares.holding(permits);
+        return Ok(CommitTry::Ended(run_commit(shard, &prepares, transaction.left()).await));
+    }
+    drop(permits);
+    let is_on_one_master = shard.lock_own()?.session.commits_in_one_phase(&prepares);
+    let (reply, replied) = oneshot::channel();
+    let queued = QueuedCommit {
+        client: transaction.shards.clone(),
+        shard: shard.clone(),
+        prepares,
+        locks: locks.to_vec(),
+        deadline: transaction.attempt.deadline(),
+        is_on_one_master,
+        max_group,
+        reply,
+    };
+    let busiest = locks.iter().min_by_key(|required| required.lock.permits.available_permits());
+    let queue = &busiest.expect("a lock has had no permit").lock.queue;
+    queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
+    replied.await.map_err(|_| MAYBE_APPLIED)
 }

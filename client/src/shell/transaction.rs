@@ -12,7 +12,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::TableId;
 
 use super::call::{require_transactions, run_batch, run_commit, run_single};
-use super::required_lock::RequiredLock;
+use super::required_lock::{LockView, end_under};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::{Client, LockGuard, Table};
@@ -30,11 +30,11 @@ use crate::types::{NewObject, NewValue, Object, Outcome};
 /// Reads take no locks, so two of them may be inconsistent. Such a transaction never commits.
 #[must_use = "a transaction changes nothing until it is committed"]
 pub struct Transaction {
-    shards: Arc<Shards>,
-    shard: Arc<Shard>,
+    pub(super) shards: Arc<Shards>,
+    pub(super) shard: Arc<Shard>,
     pub(super) attempt: Attempt,
     /// The locks that the current attempt requires.
-    locks: Vec<RequiredLock>,
+    locks: Vec<Arc<LockView>>,
 }
 
 impl Drop for Transaction {
@@ -135,16 +135,17 @@ impl Transaction {
     /// [`Error::LockLost`]. The lock's master checks that as part of the commit, so a holder that has stalled
     /// changes nothing after the next one has begun.
     ///
-    /// The lock's key counts as a key that the transaction reads. A renewal during the commit is a conflict.
+    /// The lock's key counts as a key that the transaction reads. It causes no conflicts: when many
+    /// transactions require one lock, the client merges their commits.
     pub fn require_lock(&mut self, guard: &LockGuard) {
         if guard.process.is_inherited() {
             self.attempt.refuse(Error::Forked);
-        } else if guard.requirement.cluster != self.shard.identity.cluster() {
+        } else if guard.handle.view.cluster != self.shard.identity.cluster() {
             self.attempt.refuse(Error::Config(
                 "the lock is of another cluster than the transaction".to_owned(),
             ));
         } else {
-            self.locks.push(guard.requirement.clone());
+            self.locks.push(guard.handle.view.clone());
         }
     }
 
@@ -369,20 +370,19 @@ impl Transaction {
     async fn end(&mut self) -> Result<(), Error> {
         self.shard.check_process()?;
         let locks = std::mem::take(&mut self.locks);
-        for lock in &locks {
-            self.attempt.require_version(lock.table, lock.key.clone(), lock.version()?);
-        }
-        let ended = self.commit_or_validate().await;
-        if matches!(ended, Err(Error::Conflict | Error::TableNotFound)) {
-            for mut lock in locks {
-                Box::pin(lock.verify(&self.shard, self.attempt.deadline())).await?;
-            }
+        let ended = if locks.is_empty() {
+            self.finish(self.attempt.ending(clock::now())?).await
+        } else {
+            Box::pin(end_under(self, &locks)).await
+        };
+        if ended == Err(Error::Conflict) {
+            self.shard.lock_own()?.session.count_conflict();
         }
         ended
     }
 
-    async fn commit_or_validate(&mut self) -> Result<(), Error> {
-        let ended = match self.attempt.ending(clock::now())? {
+    pub(super) async fn finish(&self, ending: Ending) -> Result<(), Error> {
+        match ending {
             Ending::Validate(checks) => {
                 let mut results = checks.iter().zip(self.run(&checks, self.left()).await);
                 results.try_for_each(|(check, result)| self.attempt.validate(check, result))
@@ -391,11 +391,7 @@ impl Transaction {
                 require_transactions(&self.shard, "a transaction", self.left()).await?;
                 run_commit(&self.shard, &prepares, self.left()).await
             }
-        };
-        if ended == Err(Error::Conflict) {
-            self.shard.lock_own()?.session.count_conflict();
         }
-        ended
     }
 
     async fn set_ttl(
@@ -437,7 +433,7 @@ impl Transaction {
         run_batch(&self.shard, all.len(), |at| &all[at], |result| result, time).await
     }
 
-    fn left(&self) -> Duration {
+    pub(super) fn left(&self) -> Duration {
         self.attempt.deadline().since(clock::now())
     }
 

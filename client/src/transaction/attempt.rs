@@ -323,14 +323,14 @@ impl Attempt {
         self.written.get_or_insert_default().clone()
     }
 
-    /// Lets the attempt succeed only if a key has this version. No read may follow.
+    /// Lets the attempt succeed only if a key has this version. No read may follow, but another version may.
     pub fn require_version(&mut self, table: TableId, key: Bytes, version: Version) {
         if mutants::COMMIT_TRUSTS_GUARD.is_planted() {
             return;
         }
         self.checks_every_read = true;
         let usage = self.keys.entry((table, key)).or_default();
-        match usage.read() {
+        match usage.read().filter(|_| !usage.is_only_required) {
             Some(seen) if seen.version == version => {}
             Some(_) => self.refuse(Error::Conflict),
             None => {
@@ -442,6 +442,7 @@ impl Attempt {
                 is_declared_shrinking: self.is_declared_shrinking,
                 kind: self.kind,
                 written: self.written.clone(),
+                _held: None,
             }));
         }
         // One read is consistent by itself. A validation also ends a reservation.

@@ -2,8 +2,12 @@
 //! simulator both drive it.
 
 mod attempt;
+#[cfg(feature = "shell")]
+mod merging;
 mod plan;
 
 pub use self::attempt::{Attempt, Ending, PendingChange, Stamp};
+#[cfg(feature = "shell")]
+pub(crate) use self::merging::{MergeRefusal, MergedCommit};
 pub use self::plan::{CommitKind, Prepares, WrittenVersions};
 pub(crate) use self::plan::{PlannedKey, StoredSize};

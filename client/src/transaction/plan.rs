@@ -4,6 +4,7 @@
 //! 1. A key whose object is not known counts as absent. So a commit that is said to shrink does,
 //!    unless its caller has declared it, or others change a key that it has not read.
 
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -67,6 +68,8 @@ pub struct Prepares {
     pub(crate) is_declared_shrinking: bool,
     pub(crate) kind: CommitKind,
     pub(crate) written: Option<WrittenVersions>,
+    /// Lives until the session has seen the commit's locks end, which is after its caller has the result.
+    pub(crate) _held: Option<Arc<dyn std::fmt::Debug + Send + Sync + RefUnwindSafe>>,
 }
 
 impl PlannedKey {
@@ -111,6 +114,12 @@ impl Prepares {
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         session.commit(now, call, self, deadline)
+    }
+
+    /// Keeps `permits` for as long as the commit holds locks.
+    #[cfg(feature = "shell")]
+    pub(crate) fn holding(self, permits: impl std::fmt::Debug + Send + Sync + 'static) -> Self {
+        Self { _held: Some(Arc::new(std::panic::AssertUnwindSafe(permits))), ..self }
     }
 
     /// Passes on the versions of its keys after the commit, if the caller has asked for them.
@@ -198,6 +207,7 @@ mod tests {
         let prepares = Prepares {
             kind: CommitKind::Synced,
             written: None,
+            _held: None,
             priority: Priority::default(),
             keys: keys.into(),
             is_declared_shrinking: false,
@@ -215,6 +225,7 @@ mod tests {
                 is_declared_shrinking,
                 kind: CommitKind::Synced,
                 written: None,
+                _held: None,
             }
             .needs_no_lock()
         };

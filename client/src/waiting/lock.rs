@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Acquires, renews and releases one lock.
 #[derive(Debug)]
 pub struct Contender {
-    key: Bytes,
+    pub(crate) key: Bytes,
     value: Bytes,
     ttl: Duration,
 }

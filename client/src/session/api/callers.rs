@@ -137,6 +137,12 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.routes().is_on_one_master(table)
     }
 
+    /// Whether the cached map lets a commit take one phase.
+    #[cfg(feature = "shell")]
+    pub(crate) fn commits_in_one_phase(&self, prepares: &Prepares) -> bool {
+        crate::session::one_phase::is_possible(prepares, &self.cluster)
+    }
+
     /// Begins a commit of at least one key.
     pub(crate) fn commit(
         &mut self,

@@ -5,6 +5,7 @@
 //! 1. The locks of a shard are limited, so that their waits always leave capacity for renewals.
 
 mod alarm;
+mod commit_queue;
 mod host;
 mod request;
 
@@ -13,16 +14,19 @@ use std::sync::Arc;
 use ramkeep_rpc::clock;
 use ramkeep_wire::limits::MAX_WAITS;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::LocalSet;
 
 use self::alarm::AlarmClock;
+use self::commit_queue::CommitQueue;
+pub(super) use self::commit_queue::{CommitTry, LARGE_GROUP, QueuedCommit};
 use self::host::KeeperHost;
 pub(super) use self::host::unless;
 use self::request::LockRequest;
 pub(super) use self::request::LockState;
 use super::Table;
 use super::driver::drive_on_runtime;
+use super::required_lock::{COMMIT_PERMITS, LockView};
 use super::shard::Shard;
 use super::shards::{Shards, no_thread};
 use crate::error::Error;
@@ -39,13 +43,13 @@ const _: () = assert!(MAX_LOCKS.is_multiple_of(LOCKS_PER_SHARD));
 /// The caller's handle to a lock. Dropping it releases the lock.
 #[derive(Debug)]
 pub(super) struct LockHandle {
-    pub(super) state: watch::Receiver<LockState>,
-    pub(super) interest: watch::Receiver<()>,
+    pub(super) view: Arc<LockView>,
+    _interest: watch::Receiver<()>,
 }
 
 enum KeeperTask {
     Drive(Arc<Shard>),
-    Lock(Box<LockRequest>, LockQueue),
+    Lock(Box<LockRequest>, LockQueue, CommitQueue),
 }
 
 /// The handle of the keeper thread, which ends when this is dropped and all locks have ended.
@@ -62,7 +66,9 @@ async fn spawn_each(mut tasks: mpsc::UnboundedReceiver<KeeperTask>) {
     while let Some(task) = tasks.recv().await {
         match task {
             KeeperTask::Drive(shard) => drive_on_runtime(&shard, &Handle::current()),
-            KeeperTask::Lock(request, queue) => drop(tokio::task::spawn_local(request.run(queue))),
+            KeeperTask::Lock(request, queue, commits) => {
+                tokio::task::spawn_local(request.run(queue, commits));
+            }
         }
     }
 }
@@ -122,9 +128,20 @@ impl LockKeeper {
         let host = KeeperHost { table: table.clone(), own, alarm: keeper.alarm.clone() };
         let state = watch::Sender::new(LockState::Wanted);
         let interest = watch::Sender::new(());
-        let handle = LockHandle { state: state.subscribe(), interest: interest.subscribe() };
-        let request = LockRequest { host, contender, waits, state, interest };
-        let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), queue));
+        let permits = Arc::new(Semaphore::new(COMMIT_PERMITS as usize));
+        let (commits, arrivals) = mpsc::unbounded_channel();
+        let view = Arc::new(LockView {
+            cluster: table.shard.identity.cluster(),
+            table: table.id(),
+            key: contender.key.clone(),
+            state: state.subscribe(),
+            permits: permits.clone(),
+            queue: commits,
+        });
+        let handle = LockHandle { view, _interest: interest.subscribe() };
+        let commits = CommitQueue::new(permits.clone(), arrivals);
+        let request = LockRequest { host, contender, waits, state, interest, permits };
+        let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), queue, commits));
         Ok(handle)
     }
 }

@@ -5,15 +5,20 @@
 //!    and a lock that it takes or renews too late is released.
 //! 2. A lock that is over is never held again.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, maybe_done, poll_immediate};
 use ramkeep_rpc::clock;
 use ramkeep_wire::Version;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::coop::unconstrained;
 
+use super::commit_queue::CommitQueue;
 use super::host::{KeeperHost, unless};
 use crate::error::Error;
+use crate::shell::required_lock::COMMIT_PERMITS;
 use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
 
 /// Backoff of a waiter after an operation has failed in an outage.
@@ -50,10 +55,12 @@ pub(super) struct LockRequest {
     pub(super) state: watch::Sender<LockState>,
     /// Closes when the caller no longer wants the lock.
     pub(super) interest: watch::Sender<()>,
+    /// Those of the commits that require the lock.
+    pub(super) permits: Arc<Semaphore>,
 }
 
 impl LockRequest {
-    pub(super) async fn run(self, mut queue: LockQueue) {
+    pub(super) async fn run(self, mut queue: LockQueue, commits: CommitQueue) {
         let taken = self.acquire(&mut queue).await;
         let holding = async {
             self.finish(match taken {
@@ -61,7 +68,7 @@ impl LockRequest {
                 failed => failed.map(|_| false),
             });
         };
-        join(holding, queue.leave(&self.host)).await;
+        join(commits.serve_during(pin!(holding)), queue.leave(&self.host)).await;
     }
 
     /// Reports to the caller how the lock has ended. Only the first report counts.
@@ -132,6 +139,14 @@ impl LockRequest {
         })
     }
 
+    /// Keeps further commits from starting. Their shared locks would overlap, and starve the `write`.
+    async fn before_commits<T>(&self, write: impl Future<Output = T>) -> T {
+        // Once it is in line, this request gets each permit that comes back, and keeps it until the end.
+        let mut all = pin!(maybe_done(unconstrained(self.permits.acquire_many(COMMIT_PERMITS))));
+        poll_immediate(&mut all).await;
+        write.await
+    }
+
     /// Renews the lock for as long as it is wanted, and releases it. Returns whether it was held until then.
     async fn hold(&self, mut tenure: Tenure) -> Result<bool, Error> {
         let Self { host, contender, interest, .. } = self;
@@ -145,13 +160,13 @@ impl LockRequest {
             if unless(interest.closed(), idle).await.is_none() {
                 break;
             }
-            let renewal = async { Ok(contender.renew(host, tenure).await) };
+            let renewal = async { Ok(self.before_commits(contender.renew(host, tenure)).await) };
             match host.with_grace_period(tenure.ends, renewal, |_| self.finish(Ok(false))).await {
                 Ok(Some(renewed)) => tenure = renewed,
                 _ => return Ok(false),
             }
         }
-        let release = contender.release(host, tenure);
+        let release = self.before_commits(contender.release(host, tenure));
         host.with_grace_period(host.now() + host.operation_timeout(), release, |error| {
             self.finish(Err(error));
         })

@@ -8,7 +8,6 @@ use ramkeep_rpc::platform::{ProcessMark, host_name};
 use super::Table;
 use crate::limits::{LEAST_LOCK_TTL, MAX_LOCK_KEY};
 use crate::shell::keeper::{LockHandle, LockKeeper, LockState};
-use crate::shell::required_lock::RequiredLock;
 use crate::waiting::{Contender, LockQueue, Tenure};
 use crate::{Error, Version};
 
@@ -24,9 +23,8 @@ use crate::{Error, Version};
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     token: Version,
-    handle: LockHandle,
+    pub(in crate::shell) handle: LockHandle,
     pub(in crate::shell) process: ProcessMark,
-    pub(in crate::shell) requirement: RequiredLock,
 }
 
 fn keeper_has_failed() -> Error {
@@ -115,22 +113,14 @@ impl Table {
             getrandom::u64().map_err(|error| Error::Unavailable { reason: error.to_string() })?;
         let key = Bytes::copy_from_slice(key);
         let contender = Contender::new(key.clone(), Bytes::copy_from_slice(value), ttl);
-        let queue = LockQueue::new(key.clone(), ttl, random);
-        let mut handle = LockKeeper::submit(self, contender, queue, waits)?;
-        let cluster = self.shard.identity.cluster();
-        let requirement =
-            RequiredLock { cluster, table: self.id, key, state: handle.state.clone() };
-        let state = handle
-            .state
-            .wait_for(|state| !matches!(state, LockState::Wanted))
-            .await
-            .map(|state| state.clone());
+        let queue = LockQueue::new(key, ttl, random);
+        let handle = LockKeeper::submit(self, contender, queue, waits)?;
+        let is_decided = |state: &LockState| !matches!(state, LockState::Wanted);
+        let state = handle.view.state.clone().wait_for(is_decided).await.map(|state| state.clone());
         match state {
             Ok(
                 LockState::Held(Tenure { token, .. }) | LockState::Over { token: Some(token), .. },
-            ) => {
-                Ok(Some(LockGuard { token, handle, process: ProcessMark::current(), requirement }))
-            }
+            ) => Ok(Some(LockGuard { token, handle, process: ProcessMark::current() })),
             Ok(LockState::Over { end, .. }) => end.map(|_| None),
             _ => Err(keeper_has_failed()),
         }
@@ -147,7 +137,7 @@ impl LockGuard {
     /// Whether the lock is held, as far as this process knows. Once false, it stays false.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        !self.process.is_inherited() && self.handle.state.borrow().tenure().is_some()
+        !self.process.is_inherited() && self.handle.view.state.borrow().tenure().is_some()
     }
 
     /// Waits until the lock is lost: its key was changed, its table was dropped, or no renewal has succeeded
@@ -157,7 +147,7 @@ impl LockGuard {
     /// Cancel safe: the call changes nothing.
     pub async fn lost(&self) {
         if self.is_held() {
-            let mut state = self.handle.state.clone();
+            let mut state = self.handle.view.state.clone();
             let _ = state.wait_for(|state| matches!(state, LockState::Over { .. })).await;
         }
     }
@@ -173,8 +163,8 @@ impl LockGuard {
         if self.process.is_inherited() {
             return Err(Error::Forked);
         }
-        let LockHandle { mut state, interest } = self.handle;
-        drop(interest);
+        let mut state = self.handle.view.state.clone();
+        drop(self.handle);
         // After a success, this also waits until the keeper has left the queue.
         let has_failed =
             |state: &LockState| matches!(state, LockState::Over { end, .. } if *end != Ok(true));
