@@ -37,7 +37,7 @@ pub enum Error {
     },
     /// There is no such table, or it was dropped. A write that was under way then may have run
     /// before, and is gone with the table.
-    #[error("no such table")]
+    #[error("no such table: it was never created, or it was dropped")]
     TableNotFound,
     /// Key or value over its limit; nothing was sent.
     #[error("too large: a key has at most {MAX_KEY} bytes and a value at most {MAX_VALUE}")]
@@ -179,13 +179,16 @@ pub enum Error {
     /// A lock that the transaction requires is lost or released; nothing was changed.
     #[error("the transaction requires a lock that is no longer held; nothing was changed")]
     LockLost,
+    /// `Client::open_table` has found no table of this name.
+    #[error("there is no table {0:?}; `create_table` or `ramkeep table create` makes it")]
+    UnknownTable(String),
 }
 
 fn describe_timeout(maybe_applied: bool) -> &'static str {
     match maybe_applied {
         true => "no answer in time; the operation may or may not have been applied",
         false => {
-            "conflicts on its keys, or a server that is slow or waits, used up the deadline; the \
+            "no answer in time: a server is stopped, slow or waiting, or transactions hold the keys; the \
              operation was not applied"
         }
     }

@@ -90,8 +90,11 @@ pub use position::ScanPosition;
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::{PollMode, Transport};
 pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
-pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
-pub use ramkeep_wire::{TableId, Version};
+pub use ramkeep_wire::coordinator::{
+    ClusterStatus, CoordinatorReport, MappedTable, RecoveryReport, ServerEntry, ServerReport,
+    ServerState, ShortageKind, Tablet, TabletState,
+};
+pub use ramkeep_wire::{ServerId, TableId, Version};
 pub use range::RangePosition;
 #[cfg(feature = "shell")]
 pub use shell::{

@@ -1,12 +1,15 @@
-//! The client's own limits, by name. Those of messages are in [`ramkeep_wire::limits`].
+//! The limits of keys, values and the client, by name.
 
 use std::time::Duration;
 
 pub(crate) use ramkeep_coordinator_client::backoff;
 use ramkeep_coordinator_client::limits::MAX_OPEN_REQUESTS;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN};
-pub use ramkeep_wire::limits::{MAX_COORDINATORS, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
-use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_KEY, MAX_PAYLOAD, MAX_VALUE};
+pub use ramkeep_wire::limits::{
+    MAX_COORDINATORS, MAX_KEY, MAX_TABLE_NAME, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
+    MAX_VALUE,
+};
+use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_PAYLOAD};
 
 /// Maximum number of pending operations. Further callers wait.
 pub const MAX_PENDING: usize = 1 << 16;

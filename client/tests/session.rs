@@ -44,6 +44,7 @@ async fn tables_are_made_found_listed_and_dropped() {
     let cluster = Cluster::start(2);
     let client = cluster.client().await;
     assert_eq!(client.table("t").await.unwrap_err(), Error::TableNotFound);
+    assert!(client.open_table("t").await.unwrap_err().to_string().contains("no table \"t\""));
     let table = client.create_table("t").await.unwrap();
     let again = client.create_table("t").await.unwrap();
     let found = client.table("t").await.unwrap();

@@ -119,6 +119,11 @@ impl BlockingClient {
         block_on(self.0.table(name)).map(BlockingTable)
     }
 
+    /// Waits for [`Client::open_table`].
+    pub fn open_table(&self, name: &str) -> Result<BlockingTable, Error> {
+        block_on(self.0.open_table(name)).map(BlockingTable)
+    }
+
     blocking! { Client:
         fn keep_together(name: &str, is_together: bool) -> Result<(), Error>;
         fn drop_table(name: &str) -> Result<(), Error>;

@@ -160,6 +160,20 @@ impl Client {
         }
     }
 
+    /// As [`Client::table`], with an error that names a missing table.
+    ///
+    /// # Errors
+    /// [`Error::UnknownTable`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn open_table(&self, name: &str) -> Result<Table, Error> {
+        match self.table(name).await {
+            Err(Error::TableNotFound) => Err(Error::UnknownTable(name.to_owned())),
+            opened => opened,
+        }
+    }
+
     /// Removes a table and all its objects.
     ///
     /// # Errors
