@@ -16,3 +16,8 @@ async fn names(client: &Client, status: &ClusterStatus, table: &MappedTable) {
     let _: (&[CoordinatorReport], &[RecoveryReport]) = (&status.coordinators, &status.recoveries);
     let _: (&Tablet, TabletState) = (&table.tablets[0], table.tablets[0].state);
 }
+
+async fn increments(table: &Table, blocking: &BlockingTable) {
+    let _: Vec<Result<i64, Error>> = Table::multi_increment(table, &[("key", 1)]).await;
+    let _: Vec<Result<i64, Error>> = BlockingTable::multi_increment(blocking, &[("key", 1)]);
+}

@@ -193,6 +193,7 @@ impl BlockingTable {
         fn multi_restore(items: &[(impl AsRef<[u8]>, RestoredObject<'_>)])
             -> Vec<Result<Version, Error>>;
         fn multi_remove(keys: &[impl AsRef<[u8]>]) -> Vec<Result<Option<Version>, Error>>;
+        fn multi_increment(items: &[(impl AsRef<[u8]>, i64)]) -> Vec<Result<i64, Error>>;
         fn create_index(name: &str, field: &str) -> Result<(), Error>;
         fn create_numeric_index(name: &str, field: &str) -> Result<(), Error>;
         fn drop_index(name: &str) -> Result<(), Error>;

@@ -78,6 +78,9 @@ async fn batches(flights: &Table) -> Result<(), Error> {
         println!("{key:?} {:?}", object.value);
     }
 
+    let sums = flights.multi_increment(&[("sold", 2), ("LH1", 1), ("free", -2)]).await;
+    assert_eq!(sums, [Ok(2), Err(Error::NotACounter), Ok(-2)]); // LH1 is "a"
+
     let found = flights.multi_read(&["LH2", "none"]).await?;
     assert!(matches!(&found[..], [Some(second), None] if second.value == "b"));
     Ok(())

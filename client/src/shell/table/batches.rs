@@ -2,7 +2,7 @@
 
 use ramkeep_wire::Version;
 
-use super::{Table, read_outcome, removed_outcome, written_outcome};
+use super::{Table, read_outcome, removed_outcome, sum_outcome, written_outcome};
 use crate::error::Error;
 use crate::operations::{AnyOperation, RestoredObject};
 use crate::shell::call::run_batch;
@@ -111,6 +111,24 @@ impl Table {
             reject: Reject::never(),
         };
         self.run_each(keys.len(), operation, removed_outcome).await
+    }
+
+    /// Runs [`Table::increment`] for many keys, batched per server, and returns each sum, in order. Not
+    /// atomic: each increment may fail separately. Those of the same key all count, in any order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_increment<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, i64)],
+    ) -> Vec<Result<i64, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Increment {
+            table,
+            key: items[index].0.as_ref(),
+            delta: items[index].1,
+        };
+        self.run_each(items.len(), operation, sum_outcome).await
     }
 
     fn run_each<'o, O: Into<AnyOperation<'o>>, T>(
