@@ -24,10 +24,6 @@ mod driver;
 mod environment;
 pub(crate) mod front;
 mod gathering;
-#[cfg(feature = "serde")]
-mod json;
-#[cfg(feature = "serde")]
-mod json_encoder;
 mod keeper;
 mod park;
 mod queue;
@@ -39,6 +35,8 @@ mod spin;
 mod table;
 mod transaction;
 mod turn;
+#[cfg(feature = "serde")]
+mod typed;
 mod watchdog;
 
 pub use builder::Builder;

@@ -1,11 +1,11 @@
-//! Typed values. They are stored as JSON, so indexes and the command line understand them.
+//! Reads and writes one value as JSON.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::blocking::{BlockingTable, BlockingTransaction};
-use super::{Table, Transaction, json_encoder};
-use crate::{Error, Object, Version};
+use super::json_encoder;
+use crate::blocking::{BlockingTable, BlockingTransaction};
+use crate::{Error, Object, Table, Transaction, Version};
 
 fn encode(value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, Error> {
     json_encoder::to_vec(value).map_err(|error| Error::Json(error.to_string()))

@@ -444,7 +444,7 @@ mod tests {
         for name in names {
             // An iterator has a `position` of its own.
             let name = if name == "position" { "last_position" } else { name };
-            let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
+            let is_there = |end| include_str!("mod.rs").contains(&format!("fn {name}{end}"));
             assert!(is_there('(') || is_there('<'), "{name}");
         }
     }
