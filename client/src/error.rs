@@ -180,7 +180,7 @@ pub enum Error {
     #[error("the transaction requires a lock that is no longer held; nothing was changed")]
     LockLost,
     /// `Client::open_table` has found no table of this name.
-    #[error("there is no table {0:?}; `create_table` or `ramkeep table create` makes it")]
+    #[error("there is no table \"{0}\"; `create_table` or `ramkeep table create` makes it")]
     UnknownTable(String),
 }
 

@@ -101,4 +101,6 @@ pub use shell::{
     Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table,
     TableInfo, Transaction, blocking,
 };
+#[cfg(feature = "serde")]
+pub use shell::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

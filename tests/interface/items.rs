@@ -69,7 +69,8 @@ fn items_of(source: &str) -> Vec<String> {
             }
             (Some("blocking!" | "on_table!"), _) => is_in_macro = true,
             _ if line.starts_with("impl") => {
-                owner = first_word(line.trim_end_matches(" {").rsplit(' ').next().unwrap());
+                let name = line.split_once("> ").filter(|_| line.starts_with("impl<"));
+                owner = first_word(name.map_or(&line["impl ".len()..], |(_, name)| name));
             }
             (Some("pub"), Some("use" | "mod")) => {}
             (Some("pub"), Some(kind @ ("struct" | "enum" | "trait" | "type"))) => {

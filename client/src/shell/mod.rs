@@ -43,3 +43,5 @@ pub use builder::Builder;
 pub use client::{Client, TableInfo};
 pub use table::{Bounds, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table};
 pub use transaction::Transaction;
+#[cfg(feature = "serde")]
+pub use typed::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Builder, Client, Error, Reject, Table};
+use serde::{Deserialize, Serialize};
 
 pub(crate) fn run() -> Result<(), Error> {
     with_a_runtime()?;
@@ -28,7 +29,7 @@ async fn with_a_runtime() -> Result<(), Error> {
     batches(&client.create_table("batches").await?).await?;
     transactions(&client).await?;
     ranges(&client).await?;
-    typed_values(&flights).await?;
+    typed_values(&client).await?;
     waiting(&client, &flights).await?;
     deadlines(&flights).await
 }
@@ -125,11 +126,19 @@ async fn ranges(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn typed_values(flights: &Table) -> Result<(), Error> {
-    flights.write_json("crew", &["Ada", "Bob"]).await?;
-    let crew: Option<Vec<String>> = flights.read_json("crew").await?;
+async fn typed_values(client: &Client) -> Result<(), Error> {
+    #[derive(Serialize, Deserialize)]
+    struct Session { user: String, visits: u32 }
 
-    assert_eq!(crew.unwrap(), ["Ada", "Bob"]);
+    let sessions = client.create_table("sessions").await?.typed::<Session>();
+    let new = Session { user: "Ada".into(), visits: 0 };
+    sessions.put("7f3a", &new, Some(Duration::from_secs(1800)), Reject::exists()).await?;
+    let visit = |old: Option<Session>| old.map(|old| Session { visits: old.visits + 1, ..old });
+    sessions.update("7f3a", visit).await?; // keeps the time to live
+    client.transact(async |tx| tx.typed(&sessions).update("7f3a", visit).await).await?;
+    let visits = sessions.read("7f3a").await?.map(|session| session.value.visits);
+
+    assert_eq!(visits, Some(2));
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_client::blocking::{BlockingClient, BlockingRange};
-use ramkeep_client::{Error, RangePosition};
+use ramkeep_client::{Error, RangePosition, Reject};
 use serde_json::json;
 
 use crate::harness::Cluster;
@@ -76,7 +76,8 @@ fn a_value_that_would_not_read_back_is_not_written() -> Result<(), Error> {
     let extremes = (f64::MAX, f32::MIN_POSITIVE, u128::MAX, i128::MIN, None::<f64>, 0.5..1.5);
     table.write_json("k", &extremes)?;
     for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-        let refusal = Error::Json(format!("JSON has no number for {number}"));
+        let refusal =
+            Error::Json(format!(r#"JSON has no number for {number} (table "t", key "k")"#));
         let nested = BTreeMap::from([("a", vec![(1, Ok::<_, ()>(Some(0.0..number)))])]);
         assert_eq!(table.write_json("k", &number).unwrap_err(), refusal);
         assert_eq!(table.write_json("k", &(number as f32)).unwrap_err(), refusal);
@@ -90,5 +91,52 @@ fn a_value_that_would_not_read_back_is_not_written() -> Result<(), Error> {
     assert!(serde_json::from_str::<serde_json::Value>(&too_deep.to_string()).is_err());
     assert!(table.write_json("k", &too_deep).unwrap_err().to_string().contains("127 levels"));
     assert_eq!(table.read_json("k")?, Some(deepest));
+    Ok(())
+}
+
+#[test]
+fn a_typed_view_has_times_to_live_conditions_and_updates_also_in_transactions() -> Result<(), Error>
+{
+    let (_cluster, client) = connected();
+    let carts = client.create_table("carts")?.typed::<Vec<u8>>();
+    let hour = Duration::from_hours(1);
+    let push = |item| move |old: Option<Vec<u8>>| Some([old?, vec![item]].concat());
+    let first = carts.put("a", &vec![0], Some(hour), Reject::exists())?;
+    let second = carts.put_keeping_ttl("a", &vec![1], Reject::unless_version(first))?;
+    let stale = carts.put("a", &vec![], None, Reject::unless_version(first));
+    assert_eq!(stale, Err(Error::Rejected { version: Some(second) }));
+    assert!(carts.update("a", push(2))?.is_some());
+    assert_eq!(carts.update("none", push(2))?, None);
+    client.transact(|tx| {
+        tx.typed(&carts).write_for("b", &vec![], hour)?;
+        tx.typed(&carts).write("c", &vec![])?;
+        ["a", "b", "c", "none"]
+            .iter()
+            .try_for_each(|key| tx.typed(&carts).update(key, push(3)).map(drop))
+    })?;
+    let stored = carts.multi_read(&["a", "b", "c", "none"])?.into_iter().flatten();
+    let stored = Vec::from_iter(stored.map(|cart| (cart.value, cart.ttl.is_some())));
+    assert_eq!(stored, [(vec![1, 2, 3], true), (vec![3], true), (vec![3], false)]);
+    assert!(carts.touch("c", hour)?.unwrap().ttl.is_some());
+    Ok(())
+}
+
+#[test]
+fn a_value_of_another_type_is_named_and_kept_and_ends_no_stream() -> Result<(), Error> {
+    let (_cluster, client) = connected();
+    let table = client.create_ordered_table("t")?;
+    let flags = table.typed::<bool>();
+    table.write("a\n", "maybe")?;
+    flags.write("b", &true)?;
+    let error = flags.update("a\n", |_| Some(true)).unwrap_err();
+    assert!(error.to_string().ends_with(r#"(table "t", key "a\n")"#), "{error}");
+    assert_eq!(table.read_json::<bool>("a\n"), Err(error.clone()));
+    let values = flags.entries(table.prefix("")).map(|entry| Ok(entry?.1.value));
+    assert_eq!(Vec::from_iter(values), [Err(error.clone()), Ok(true)]);
+    assert_eq!(flags.scan().filter(Result::is_ok).count(), 1);
+    let mut watch = flags.watch("a\n");
+    assert_eq!(watch.next(), Some(Err(error)));
+    flags.write("a\n", &true)?;
+    assert!(watch.next().unwrap()?.unwrap().value);
     Ok(())
 }

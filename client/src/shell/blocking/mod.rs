@@ -47,6 +47,15 @@ macro_rules! blocking {
     )*};
 }
 
+// These come after the macro, which they use.
+#[cfg(feature = "serde")]
+mod typed;
+
+#[cfg(feature = "serde")]
+pub use self::typed::{
+    BlockingEntries, BlockingTypedTable, BlockingTypedTransaction, BlockingTypedWatch,
+};
+
 /// A [`Client`] whose calls block. Cheap to clone, and usable from any thread.
 #[derive(Clone, Debug)]
 pub struct BlockingClient(Client);

@@ -7,12 +7,36 @@ use super::json_encoder;
 use crate::blocking::{BlockingTable, BlockingTransaction};
 use crate::{Error, Object, Table, Transaction, Version};
 
-fn encode(value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, Error> {
-    json_encoder::to_vec(value).map_err(|error| Error::Json(error.to_string()))
+/// An error shows at most this many bytes of a key.
+const MAX_SHOWN_KEY: usize = 100;
+
+fn error_at(table: &str, key: &[u8], cause: &serde_json::Error) -> Error {
+    let shown = String::from_utf8_lossy(&key[..key.len().min(MAX_SHOWN_KEY)]);
+    let more = if key.len() > MAX_SHOWN_KEY { "..." } else { "" };
+    Error::Json(format!("{cause} (table \"{table}\", key \"{}{more}\")", shown.escape_debug()))
 }
 
-fn decode<T: DeserializeOwned>(object: Option<Object>) -> Result<Option<T>, Error> {
-    object.map(|object| object.json()).transpose()
+pub(super) fn encode(
+    table: &str,
+    key: &[u8],
+    value: &(impl Serialize + ?Sized),
+) -> Result<Vec<u8>, Error> {
+    json_encoder::to_vec(value).map_err(|cause| error_at(table, key, &cause))
+}
+
+pub(super) fn decode<T: DeserializeOwned>(
+    table: &str,
+    key: &[u8],
+    object: &Object,
+) -> Result<T, Error> {
+    parse(object).map_err(|cause| error_at(table, key, &cause))
+}
+
+fn parse<T: DeserializeOwned>(object: &Object) -> serde_json::Result<T> {
+    match object.counter() {
+        Some(number) => serde_json::from_value(number.into()),
+        None => serde_json::from_slice(&object.value),
+    }
 }
 
 impl Object {
@@ -21,11 +45,7 @@ impl Object {
     /// # Errors
     /// [`Error::Json`].
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        let read = match self.counter() {
-            Some(number) => serde_json::from_value(number.into()),
-            None => serde_json::from_slice(&self.value),
-        };
-        read.map_err(|error| Error::Json(error.to_string()))
+        parse(self).map_err(|error| Error::Json(error.to_string()))
     }
 }
 
@@ -41,10 +61,11 @@ impl Table {
         &self,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
-        decode(self.read(key).await?)
+        let found = self.read(key.as_ref()).await?;
+        found.map(|object| decode(self.name(), key.as_ref(), &object)).transpose()
     }
 
-    /// Writes a value as JSON.
+    /// Writes a value as JSON, without a time to live. [`Table::typed`] offers more.
     ///
     /// # Errors
     /// As [`Table::write`], and [`Error::Json`]. That includes a value that could not be read again: one
@@ -57,7 +78,8 @@ impl Table {
         key: impl AsRef<[u8]>,
         value: &(impl Serialize + ?Sized),
     ) -> Result<Version, Error> {
-        self.write(key, encode(value)?).await
+        let bytes = encode(self.name(), key.as_ref(), value)?;
+        self.write(key, bytes).await
     }
 }
 
@@ -74,10 +96,11 @@ impl Transaction {
         table: &Table,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
-        decode(self.read(table, key).await?)
+        let found = self.read(table, key.as_ref()).await?;
+        found.map(|object| decode(table.name(), key.as_ref(), &object)).transpose()
     }
 
-    /// Writes a value as JSON.
+    /// Writes a value as JSON, without a time to live. [`Table::typed`] offers more.
     ///
     /// # Errors
     /// [`Error::Json`], as for [`Table::write_json`].
@@ -87,7 +110,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         value: &(impl Serialize + ?Sized),
     ) -> Result<(), Error> {
-        encode(value).map(|bytes| self.write(table, key, bytes))
+        encode(table.name(), key.as_ref(), value).map(|bytes| self.write(table, key, bytes))
     }
 }
 
@@ -97,7 +120,8 @@ impl BlockingTable {
         &self,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
-        decode(self.read(key)?)
+        let found = self.read(key.as_ref())?;
+        found.map(|object| decode(self.name(), key.as_ref(), &object)).transpose()
     }
 
     /// Waits for [`Table::write_json`].
@@ -106,7 +130,8 @@ impl BlockingTable {
         key: impl AsRef<[u8]>,
         value: &(impl Serialize + ?Sized),
     ) -> Result<Version, Error> {
-        self.write(key, encode(value)?)
+        let bytes = encode(self.name(), key.as_ref(), value)?;
+        self.write(key, bytes)
     }
 }
 
@@ -117,7 +142,8 @@ impl BlockingTransaction {
         table: &BlockingTable,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
-        decode(self.read(table, key)?)
+        let found = self.read(table, key.as_ref())?;
+        found.map(|object| decode(table.name(), key.as_ref(), &object)).transpose()
     }
 
     /// As [`Transaction::write_json`].
@@ -127,6 +153,6 @@ impl BlockingTransaction {
         key: impl AsRef<[u8]>,
         value: &(impl Serialize + ?Sized),
     ) -> Result<(), Error> {
-        encode(value).map(|bytes| self.write(table, key, bytes))
+        encode(table.name(), key.as_ref(), value).map(|bytes| self.write(table, key, bytes))
     }
 }

@@ -2,3 +2,10 @@
 
 mod json;
 mod json_encoder;
+mod streams;
+mod table;
+mod transaction;
+
+pub use self::streams::{TypedEntries, TypedWatch};
+pub use self::table::{TypedObject, TypedTable};
+pub use self::transaction::TypedTransaction;

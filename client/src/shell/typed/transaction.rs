@@ -1,0 +1,90 @@
+//! The typed view of a table inside a transaction.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{TypedObject, TypedTable};
+use crate::{Error, NewValue, Transaction};
+
+/// The reads and changes of a [`Transaction`] in one [`TypedTable`]. After [`Error::Json`] from a change, the
+/// transaction lacks that change.
+#[derive(Debug)]
+pub struct TypedTransaction<'a, T> {
+    transaction: &'a mut Transaction,
+    view: &'a TypedTable<T>,
+}
+
+impl Transaction {
+    /// Reads and changes typed values, as in `tx.typed(&accounts).read("ada")`.
+    pub fn typed<'a, T>(&'a mut self, view: &'a TypedTable<T>) -> TypedTransaction<'a, T> {
+        TypedTransaction { transaction: self, view }
+    }
+}
+
+impl<T> TypedTransaction<'_, T> {
+    /// As [`Transaction::remove`].
+    pub fn remove(&mut self, key: impl AsRef<[u8]>) {
+        self.transaction.remove(&self.view.table, key);
+    }
+}
+
+impl<T: DeserializeOwned> TypedTransaction<'_, T> {
+    /// As [`Transaction::read`].
+    pub async fn read(&mut self, key: impl AsRef<[u8]>) -> Result<Option<TypedObject<T>>, Error> {
+        let key = key.as_ref();
+        self.view.decode_found(key, self.transaction.read(&self.view.table, key).await?.as_ref())
+    }
+
+    /// As [`Transaction::multi_read`].
+    pub async fn multi_read(
+        &mut self,
+        keys: &[impl AsRef<[u8]>],
+    ) -> Result<Vec<Option<TypedObject<T>>>, Error> {
+        self.view.decode_each(keys, &self.transaction.multi_read(&self.view.table, keys).await?)
+    }
+}
+
+impl<T: Serialize> TypedTransaction<'_, T> {
+    /// As [`Transaction::write`]. The new object does not expire.
+    pub fn write(&mut self, key: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
+        let bytes = self.view.encode(key.as_ref(), value)?;
+        self.transaction.write(&self.view.table, key, bytes);
+        Ok(())
+    }
+
+    /// As [`Transaction::write_for`].
+    pub fn write_for(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        let bytes = self.view.encode(key.as_ref(), value)?;
+        self.transaction.write_for(&self.view.table, key, bytes, ttl);
+        Ok(())
+    }
+
+    /// As [`Transaction::put_keeping_ttl`].
+    pub fn put_keeping_ttl(&mut self, key: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
+        let bytes = self.view.encode(key.as_ref(), value)?;
+        self.transaction.put_keeping_ttl(&self.view.table, key, NewValue::Bytes(&bytes));
+        Ok(())
+    }
+
+    /// Replaces a value by what `change` makes of it, and keeps its time to live. Returns false if `change`
+    /// returns `None`, which changes nothing.
+    pub async fn update(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        change: impl FnOnce(Option<T>) -> Option<T>,
+    ) -> Result<bool, Error>
+    where
+        T: DeserializeOwned,
+    {
+        let old = self.read(key.as_ref()).await?;
+        let Some(new) = change(old.map(|old| old.value)) else { return Ok(false) };
+        self.put_keeping_ttl(key, &new).map(|()| true)
+    }
+}
