@@ -176,8 +176,8 @@ pub enum Error {
     /// The text is not a valid position, or the position belongs to another range.
     #[error("this is no position of this range")]
     InvalidPosition,
-    /// A lock that the transaction requires is lost or released; nothing was changed.
-    #[error("the transaction requires a lock that is no longer held; nothing was changed")]
+    /// The lock or the membership that the call needs is lost or released; nothing was changed.
+    #[error("a lock or membership that this requires is no longer held; nothing was changed")]
     LockLost,
     /// `Client::open_table` has found no table of this name.
     #[error("there is no table \"{0}\"; `create_table` or `ramkeep table create` makes it")]

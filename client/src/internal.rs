@@ -12,4 +12,7 @@ pub use crate::transaction::{
     Attempt, CommitKind, Ending, PendingChange, Prepares, Stamp, WrittenVersions,
 };
 pub use crate::usage::UsageOfMasters;
-pub use crate::waiting::{Contender, KeyFollower, LockHost, LockQueue, Tenure, WaitingHost};
+pub use crate::waiting::{
+    Contender, GroupKeys, KeyFollower, Listing, LockHost, LockQueue, MemberView, Tenure,
+    WaitingHost,
+};

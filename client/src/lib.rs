@@ -98,9 +98,10 @@ pub use ramkeep_wire::{ServerId, TableId, Version};
 pub use range::RangePosition;
 #[cfg(feature = "shell")]
 pub use shell::{
-    Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table,
-    TableInfo, Transaction, blocking,
+    Bounds, Builder, Client, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader,
+    LeaderWatch, LockGuard, Membership, Range, Scan, Table, TableInfo, Transaction, blocking,
 };
 #[cfg(feature = "serde")]
 pub use shell::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
+pub use waiting::Member;

@@ -34,6 +34,10 @@ pub const LEAST_LOCK_TTL: Duration = Duration::from_millis(100);
 pub const MAX_LOCK_KEY: usize = MAX_KEY - 15;
 /// Maximum number of locks that one client holds or waits for. Further ones are refused.
 pub const MAX_LOCKS: usize = 1 << 16;
+/// Maximum length of a group's name in bytes. Each member is a lock with a longer key.
+pub const MAX_GROUP_NAME: usize = MAX_LOCK_KEY - 15;
+/// Maximum number of members in a group, including those that have died lately.
+pub const MAX_GROUP_MEMBERS: usize = MAX_VALUE / crate::waiting::ROSTER_ENTRY_LEN;
 
 /// How long operations may take, unless the caller says otherwise.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);

@@ -19,6 +19,8 @@ planted::mutants! {
     COMMIT_TRUSTS_GUARD = "commit-trusts-guard",
     /// Merges commits although one of them changes a key of the other.
     MERGE_OVERLAPPING = "merge-overlapping",
+    /// Groups: removes entries from the roster although their members live.
+    UNLIST_THE_LIVING = "unlist-the-living",
     /// Client: decides a fast commit before its votes are synced.
     DECIDE_UNCONFIRMED = "decide-unconfirmed",
     /// Client: an attempt without changes does not validate an object that it has only assumed.

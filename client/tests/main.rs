@@ -7,6 +7,7 @@ mod common;
 mod environment;
 mod failures;
 mod guest;
+mod membership;
 mod required_locks;
 mod session;
 mod transactions;

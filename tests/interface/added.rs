@@ -87,3 +87,49 @@ fn typed_blocking(
 fn typed_calls_can_be_spawned(table: Table, mut tx: Transaction) {
     tokio::spawn(async move { typed(&table, &mut tx, Duration::ZERO).await });
 }
+
+async fn membership(table: &Table, time: Duration) -> Result<(), Error> {
+    let group: Group = Table::group(table, "name").clone();
+    let own: Membership = Group::join(&group, "value", time).await?;
+    let _: (u64, bool) = (Membership::id(&own), Membership::is_held(&own));
+    Membership::set_value(&own, "value").await?;
+    Membership::lost(&own).await;
+    let _: bool = Membership::leave(own).await?;
+    let Member { id, value, .. } = Group::members(&group).await?.remove(0);
+    let _: (u64, Bytes) = (id, value);
+    let mut watch = Group::watch(&group);
+    let _: Option<Result<Vec<Member>, Error>> = GroupWatch::next(&mut watch).await;
+
+    let election: Election = Table::election(table, "key").clone();
+    let mut watch = Election::watch_leader(&election);
+    let Leader { term, value, .. } = LeaderWatch::next(&mut watch).await.unwrap()?.unwrap();
+    let _: (Option<u64>, Bytes) = (term, value);
+    let guard = Election::campaign(&election, "value", time).await?;
+    LockGuard::set_value(&guard, "value").await
+}
+
+fn membership_blocking(table: &BlockingTable, time: Duration) -> Result<(), Error> {
+    let group: BlockingGroup = BlockingTable::group(table, "name").clone();
+    let own: BlockingMembership = BlockingGroup::join(&group, "value", time)?;
+    let _: (u64, bool) = (BlockingMembership::id(&own), BlockingMembership::is_held(&own));
+    BlockingMembership::set_value(&own, "value")?;
+    BlockingMembership::lost(&own);
+    let _: bool = BlockingMembership::leave(own)?;
+    let Member { id, value, .. } = BlockingGroup::members(&group)?.remove(0);
+    let _: (u64, Bytes) = (id, value);
+    let mut watch = BlockingGroup::watch(&group);
+    let _: Option<Result<Vec<Member>, Error>> = BlockingGroupWatch::next_within(&mut watch, time);
+
+    let election: BlockingElection = BlockingTable::election(table, "key").clone();
+    let mut watch = BlockingElection::watch_leader(&election);
+    let Leader { term, value, .. } =
+        BlockingLeaderWatch::next_within(&mut watch, time).unwrap()?.unwrap();
+    let _: (Option<u64>, Bytes) = (term, value);
+    let guard = BlockingElection::campaign(&election, "value", time)?;
+    BlockingLockGuard::set_value(&guard, "value")
+}
+
+fn members_can_be_spawned(table: Table) {
+    let _: [usize; 2] = [limits::MAX_GROUP_MEMBERS, limits::MAX_GROUP_NAME];
+    tokio::spawn(async move { membership(&table, Duration::ZERO).await });
+}

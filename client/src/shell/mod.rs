@@ -41,7 +41,10 @@ mod watchdog;
 
 pub use builder::Builder;
 pub use client::{Client, TableInfo};
-pub use table::{Bounds, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table};
+pub use table::{
+    Bounds, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader, LeaderWatch,
+    LockGuard, Membership, Range, Scan, Table,
+};
 pub use transaction::Transaction;
 #[cfg(feature = "serde")]
 pub use typed::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};

@@ -132,6 +132,30 @@ impl Contender {
         None
     }
 
+    /// Renews a tenure with a new value. `None` if the lock is lost. The answer can come after the end.
+    ///
+    /// # Errors
+    /// Those of a write that has changed nothing. The tenure then goes on.
+    pub async fn set_value<H: LockHost>(
+        &self,
+        host: &H,
+        tenure: Tenure,
+        value: &[u8],
+    ) -> Result<Option<Tenure>, Error> {
+        let sent = host.now();
+        let put = Operation::Put {
+            table: host.table(),
+            key: &self.key,
+            object: NewObject { value: NewValue::Bytes(value), ttl: Some(self.ttl) },
+            reject: Reject::unless_version(tenure.version),
+        };
+        match version_of(host.run(put.into(), tenure.ends + H::DEADLINE_GRACE).await) {
+            // Without the key's version, the holder cannot renew it.
+            Err(Error::Timeout { maybe_applied: true }) => Ok(None),
+            version => Ok(version?.map(|version| self.tenure(tenure.token, version, sent))),
+        }
+    }
+
     /// Frees the lock. Returns false if it was lost, and then leaves the next holder alone.
     ///
     /// # Errors

@@ -1,8 +1,10 @@
-//! Watches and locks (`docs/design/waiting.md`). Their logic is async, but has no runtime, clock or
+//! Watches, locks and groups (`docs/design/waiting.md`). Their logic is async, but has no runtime, clock or
 //! sockets: a [`WaitingHost`] gives them. So the simulator runs it as it ships.
 
 mod lock;
+mod members;
 mod queue;
+mod roster;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -13,7 +15,10 @@ use std::time::Duration;
 use ramkeep_wire::{Micros, TableId};
 
 pub use self::lock::{Contender, Tenure};
+pub use self::members::{Member, MemberView};
 pub use self::queue::LockQueue;
+pub(crate) use self::roster::ROSTER_ENTRY_LEN;
+pub use self::roster::{GroupKeys, Listing};
 pub use self::watch::KeyFollower;
 use crate::{AnyOperation, Error, Operation, Outcome};
 

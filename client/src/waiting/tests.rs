@@ -1,4 +1,4 @@
-//! The queue of a lock, on a table in virtual time.
+//! The queue of a lock and the roster of a group, on a table in virtual time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, TableId, Version};
 
-use super::{LockHost, LockQueue, WaitingHost};
+use super::{GroupKeys, Listing, LockHost, LockQueue, MemberView, WaitingHost};
 use crate::{AnyOperation, Error, Object, Operation, Outcome, mutants};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -144,6 +144,58 @@ fn a_queue_lasts_while_its_waiter_lives_and_expires_after_its_death() {
     assert!(table.objects.borrow().is_empty());
 }
 
+fn member(table: &VirtualTable, id: u64, seconds: u32) -> Listing {
+    let listing = Listing { keys: GroupKeys("group".into()), id };
+    table.put(&listing.keys.member(id), Vec::new(), seconds * SECOND);
+    finish(listing.announce(table));
+    listing
+}
+
+/// Brings a view up to date, and returns the members whose keys that has read.
+fn refresh(table: &VirtualTable, keys: &GroupKeys, view: &mut MemberView) -> Vec<u64> {
+    view.handle_roster(table.read(&keys.roster()).as_ref());
+    let due = Vec::from_iter(view.due(table.now()));
+    view.handle_reads(table.now(), due.iter().map(|id| table.read(&keys.member(*id))).collect());
+    due
+}
+
+#[test]
+fn a_check_removes_only_dead_members_and_restores_its_own() {
+    let table = VirtualTable::default();
+    let [own, ..] = [(3, 9_000), (1, 1), (2, 9)].map(|(id, seconds)| member(&table, id, seconds));
+    let listed = || refresh(&table, &own.keys, &mut MemberView::default());
+    table.pass(2 * SECOND);
+    finish(own.check(&table));
+    assert_eq!(listed(), [3, 2]);
+    table.put(&own.keys.roster(), Vec::new(), Duration::ZERO);
+    for _ in 0..8 {
+        finish(own.check(&table));
+        table.pass(1_000 * SECOND);
+        assert_eq!(listed(), [3]);
+    }
+    table.pass(3_600 * SECOND);
+    assert!(table.objects.borrow().is_empty());
+}
+
+#[test]
+fn a_watcher_reads_a_member_only_after_an_announcement_and_at_its_deadline() {
+    let table = VirtualTable::default();
+    let [_, second] = [(1, 2), (2, 9)].map(|(id, seconds)| member(&table, id, seconds));
+    let mut view = MemberView::default();
+    let mut after = |seconds| {
+        table.pass(seconds * SECOND);
+        (refresh(&table, &second.keys, &mut view), view.take_has_changed(), view.members().len())
+    };
+    assert_eq!(after(0), (vec![1, 2], true, 2));
+    assert_eq!(after(1), (vec![], false, 2));
+    assert_eq!(after(1), (vec![1], true, 1));
+    finish(second.announce(&table));
+    assert_eq!(after(1), (vec![2], false, 1));
+    finish(second.withdraw(&table));
+    assert_eq!(after(0), (vec![], true, 0));
+}
+
 planted::caught! {
+    mutants::UNLIST_THE_LIVING => a_check_removes_only_dead_members_and_restores_its_own,
     mutants::LOCK_SKIPS_QUEUE => a_newcomer_passes_dead_waiters_and_no_living_one,
 }

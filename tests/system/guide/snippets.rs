@@ -31,6 +31,7 @@ async fn with_a_runtime() -> Result<(), Error> {
     ranges(&client).await?;
     typed_values(&client).await?;
     waiting(&client, &flights).await?;
+    membership(&client.create_table("services").await?).await?;
     deadlines(&flights).await
 }
 
@@ -145,9 +146,11 @@ async fn typed_values(client: &Client) -> Result<(), Error> {
 async fn waiting(client: &Client, flights: &Table) -> Result<(), Error> {
     let mut states = flights.watch("gate");
     while let Some(state) = states.next().await {
-        if let Some(gate) = state? {
-            println!("go to {:?}", gate.value);
-            break;
+        match state {
+            Ok(Some(gate)) if gate.value == "A26" => break,
+            Ok(_) => println!("another gate, or none"),
+            Err(error) if error.is_safe_to_repeat() => println!("the board is stale: {error}"),
+            Err(error) => return Err(error),
         }
     }
 
@@ -168,6 +171,34 @@ async fn waiting(client: &Client, flights: &Table) -> Result<(), Error> {
     guard.release().await?;
 
     assert!(matches!(flights.multi_read(&["boarded", "boarding"]).await?[..], [Some(_), None]));
+    Ok(())
+}
+
+async fn membership(services: &Table) -> Result<(), Error> {
+    let election = services.election("scheduler");
+    let mut leaders = election.watch_leader();
+    let guard = election.campaign("starting", Duration::from_secs(10)).await?;
+    guard.set_value("10.0.0.7:8080").await?; // keeps the lock and the term
+    if let Some(Ok(Some(leader))) = leaders.next().await {
+        println!("{:?} leads in term {:?}", leader.value, leader.term);
+    }
+    guard.release().await?;
+
+    let workers = services.group("workers");
+    let me = workers.join("starting", Duration::from_secs(10)).await?;
+    me.set_value("10.0.0.7:8080").await?;
+    let mut lists = workers.watch();
+    while let Some(list) = lists.next().await {
+        match list {
+            Ok(members) if members.iter().any(|member| member.id == me.id()) => break,
+            Ok(members) => println!("{} others are alive", members.len()),
+            Err(error) if error.is_safe_to_repeat() => println!("the list is stale: {error}"),
+            Err(error) => return Err(error),
+        }
+    }
+    me.leave().await?;
+
+    assert_eq!(services.scan().next().await, None);
     Ok(())
 }
 

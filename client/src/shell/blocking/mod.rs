@@ -48,9 +48,13 @@ macro_rules! blocking {
 }
 
 // These come after the macro, which they use.
+mod membership;
 #[cfg(feature = "serde")]
 mod typed;
 
+pub use self::membership::{
+    BlockingElection, BlockingGroup, BlockingGroupWatch, BlockingLeaderWatch, BlockingMembership,
+};
 #[cfg(feature = "serde")]
 pub use self::typed::{
     BlockingEntries, BlockingTypedTable, BlockingTypedTransaction, BlockingTypedWatch,
@@ -323,6 +327,10 @@ impl BlockingLockGuard {
         self.0.is_held()
     }
 
+    blocking! { LockGuard:
+        fn set_value(value: impl AsRef<[u8]>) -> Result<(), Error>;
+    }
+
     /// Waits for [`LockGuard::lost`].
     pub fn lost(&self) {
         block_on(self.0.lost());
@@ -450,10 +458,11 @@ mod tests {
         };
         let names: Vec<&str> = source.lines().filter_map(name).collect();
         assert!(names.contains(&"read") && names.contains(&"multi_read"));
+        let forms = concat!(include_str!("mod.rs"), include_str!("membership.rs"));
         for name in names {
             // An iterator has a `position` of its own.
             let name = if name == "position" { "last_position" } else { name };
-            let is_there = |end| include_str!("mod.rs").contains(&format!("fn {name}{end}"));
+            let is_there = |end| forms.contains(&format!("fn {name}{end}"));
             assert!(is_there('(') || is_there('<'), "{name}");
         }
     }

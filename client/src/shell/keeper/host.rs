@@ -24,6 +24,9 @@ pub(super) struct KeeperHost {
     pub(super) table: Table,
     pub(super) own: Arc<Shards>,
     pub(super) alarm: Arc<AlarmClock>,
+    /// Lets the members of one client change rosters one at a time. A thousand rivals for one key would
+    /// fill the connections that renewals need.
+    pub(super) roster_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Waits for `work`, unless `stop` ends first.

@@ -7,6 +7,7 @@
 mod alarm;
 mod commit_queue;
 mod host;
+mod listing;
 mod request;
 
 use std::sync::Arc;
@@ -22,8 +23,9 @@ use self::commit_queue::CommitQueue;
 pub(super) use self::commit_queue::{CommitTry, LARGE_GROUP, QueuedCommit};
 use self::host::KeeperHost;
 pub(super) use self::host::unless;
-use self::request::LockRequest;
-pub(super) use self::request::LockState;
+pub(super) use self::listing::{KeeperReply, KeptListing};
+use self::request::{LockDuties, LockRequest};
+pub(super) use self::request::{LockState, ValueChange};
 use super::Table;
 use super::driver::drive_on_runtime;
 use super::required_lock::{COMMIT_PERMITS, LockView};
@@ -44,12 +46,13 @@ const _: () = assert!(MAX_LOCKS.is_multiple_of(LOCKS_PER_SHARD));
 #[derive(Debug)]
 pub(super) struct LockHandle {
     pub(super) view: Arc<LockView>,
+    pub(super) values: mpsc::UnboundedSender<Box<ValueChange>>,
     _interest: watch::Receiver<()>,
 }
 
 enum KeeperTask {
     Drive(Arc<Shard>),
-    Lock(Box<LockRequest>, LockQueue, CommitQueue),
+    Lock(Box<LockRequest>, Box<LockDuties>),
 }
 
 /// The handle of the keeper thread, which ends when this is dropped and all locks have ended.
@@ -57,6 +60,7 @@ pub(super) struct LockKeeper {
     /// Each lock has one further reference to its shard.
     shards: Vec<Arc<Shards>>,
     alarm: Arc<AlarmClock>,
+    roster_turn: Arc<tokio::sync::Mutex<()>>,
     tasks: mpsc::UnboundedSender<KeeperTask>,
     /// Closes when the thread ends.
     pub(super) running: watch::Sender<()>,
@@ -66,8 +70,8 @@ async fn spawn_each(mut tasks: mpsc::UnboundedReceiver<KeeperTask>) {
     while let Some(task) = tasks.recv().await {
         match task {
             KeeperTask::Drive(shard) => drive_on_runtime(&shard, &Handle::current()),
-            KeeperTask::Lock(request, queue, commits) => {
-                tokio::task::spawn_local(request.run(queue, commits));
+            KeeperTask::Lock(request, duties) => {
+                tokio::task::spawn_local(request.run(*duties));
             }
         }
     }
@@ -78,7 +82,13 @@ impl LockKeeper {
         let (tasks, received) = mpsc::unbounded_channel();
         let (running, alive) = watch::channel(());
         let alarm = Arc::new(AlarmClock::new(clock::now));
-        let keeper = Self { shards: Vec::new(), alarm: alarm.clone(), tasks, running };
+        let keeper = Self {
+            shards: Vec::new(),
+            roster_turn: Arc::default(),
+            alarm: alarm.clone(),
+            tasks,
+            running,
+        };
         // If the runtime cannot start, the requests are dropped, and their callers get an error.
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -119,13 +129,19 @@ impl LockKeeper {
         contender: Contender,
         queue: LockQueue,
         waits: bool,
+        listing: Option<KeptListing>,
     ) -> Result<LockHandle, Error> {
         table.shard.check_process()?;
         let mut known = table.shards.keeper.lock();
         let running = known.take().filter(|keeper| !keeper.tasks.is_closed());
         let keeper = known.insert(running.map_or_else(Self::start, Ok)?);
         let own = keeper.shard_with_capacity(&table.shards)?;
-        let host = KeeperHost { table: table.clone(), own, alarm: keeper.alarm.clone() };
+        let host = KeeperHost {
+            table: table.clone(),
+            own,
+            alarm: keeper.alarm.clone(),
+            roster_turn: keeper.roster_turn.clone(),
+        };
         let state = watch::Sender::new(LockState::Wanted);
         let interest = watch::Sender::new(());
         let permits = Arc::new(Semaphore::new(COMMIT_PERMITS as usize));
@@ -138,10 +154,12 @@ impl LockKeeper {
             permits: permits.clone(),
             queue: commits,
         });
-        let handle = LockHandle { view, _interest: interest.subscribe() };
+        let (values, changes) = mpsc::unbounded_channel();
+        let handle = LockHandle { view, values, _interest: interest.subscribe() };
         let commits = CommitQueue::new(permits.clone(), arrivals);
         let request = LockRequest { host, contender, waits, state, interest, permits };
-        let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), queue, commits));
+        let duties = LockDuties { queue, commits, changes, listing };
+        let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), Box::new(duties)));
         Ok(handle)
     }
 }
@@ -157,6 +175,7 @@ mod tests {
         let client = Shards::new(1, &Identity::new(None), &[], PollMode::Never).unwrap();
         let mut keeper = LockKeeper {
             shards: Vec::new(),
+            roster_turn: Arc::default(),
             alarm: Arc::new(AlarmClock::new(clock::now)),
             tasks: mpsc::unbounded_channel().0,
             running: watch::Sender::new(()),

@@ -12,17 +12,20 @@ use std::time::Duration;
 use futures_util::future::{join, maybe_done, poll_immediate};
 use ramkeep_rpc::clock;
 use ramkeep_wire::Version;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::coop::unconstrained;
 
 use super::commit_queue::CommitQueue;
 use super::host::{KeeperHost, unless};
+use super::listing::{KeeperReply, KeptListing};
 use crate::error::Error;
 use crate::shell::required_lock::COMMIT_PERMITS;
 use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
 
 /// Backoff of a waiter after an operation has failed in an outage.
 const OUTAGE_BACKOFF: Duration = Duration::from_millis(200);
+/// The pause after a value was refused. Each refusal abandons a wait, which keeps its slot for seconds.
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The state of a lock. Its channel closes when the keeper has cleaned up.
 #[derive(Clone, Debug)]
@@ -47,6 +50,21 @@ impl LockState {
     }
 }
 
+/// A holder's request for another value.
+pub(in crate::shell) struct ValueChange {
+    pub(in crate::shell) value: Vec<u8>,
+    pub(in crate::shell) reply: KeeperReply,
+}
+
+/// What the task of a lock serves besides its key.
+pub(super) struct LockDuties {
+    pub(super) queue: LockQueue,
+    pub(super) commits: CommitQueue,
+    pub(super) changes: mpsc::UnboundedReceiver<Box<ValueChange>>,
+    /// Set if the lock is the membership of a group.
+    pub(super) listing: Option<KeptListing>,
+}
+
 /// The keeper's end of a lock.
 pub(super) struct LockRequest {
     pub(super) host: KeeperHost,
@@ -60,15 +78,19 @@ pub(super) struct LockRequest {
 }
 
 impl LockRequest {
-    pub(super) async fn run(self, mut queue: LockQueue, commits: CommitQueue) {
+    pub(super) async fn run(self, duties: LockDuties) {
+        let LockDuties { mut queue, commits, changes, listing } = duties;
         let taken = self.acquire(&mut queue).await;
-        let holding = async {
+        let holding = pin!(async {
             self.finish(match taken {
-                Ok(Some(tenure)) => self.hold(tenure).await,
+                Ok(Some(tenure)) => self.hold(tenure, changes).await,
                 failed => failed.map(|_| false),
             });
-        };
-        join(commits.serve_during(pin!(holding)), queue.leave(&self.host)).await;
+        });
+        match listing {
+            Some(listing) => Box::pin(listing.keep_during(&self.host, holding)).await,
+            None => drop(join(commits.serve_during(holding), queue.leave(&self.host)).await),
+        }
     }
 
     /// Reports to the caller how the lock has ended. Only the first report counts.
@@ -147,8 +169,25 @@ impl LockRequest {
         write.await
     }
 
+    /// Returns the tenure that follows the change, or `None` if the lock is lost.
+    async fn set_value(&self, tenure: Tenure, change: ValueChange) -> Option<Tenure> {
+        if change.reply.is_closed() {
+            return Some(tenure);
+        }
+        let set = self.contender.set_value(&self.host, tenure, &change.value).await.transpose()?;
+        drop(change.reply.send(set.clone().map(drop)));
+        if set.is_err() {
+            self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;
+        }
+        Some(set.unwrap_or(tenure))
+    }
+
     /// Renews the lock for as long as it is wanted, and releases it. Returns whether it was held until then.
-    async fn hold(&self, mut tenure: Tenure) -> Result<bool, Error> {
+    async fn hold(
+        &self,
+        mut tenure: Tenure,
+        mut changes: mpsc::UnboundedReceiver<Box<ValueChange>>,
+    ) -> Result<bool, Error> {
         let Self { host, contender, interest, .. } = self;
         loop {
             if !self.publish(tenure) {
@@ -157,10 +196,17 @@ impl LockRequest {
             }
             let idle =
                 unless(host.sleep_until(tenure.renews), contender.wait_for_renewal(host, tenure));
-            if unless(interest.closed(), idle).await.is_none() {
-                break;
-            }
-            let renewal = async { Ok(self.before_commits(contender.renew(host, tenure)).await) };
+            // A renewal that is due goes first, so values that are refused cannot starve it.
+            let change = match unless(interest.closed(), unless(idle, changes.recv())).await {
+                None | Some(Some(None)) => break,
+                Some(change) => change.flatten(),
+            };
+            let renewal = self.before_commits(async {
+                Ok(match change {
+                    Some(change) => Box::pin(self.set_value(tenure, *change)).await,
+                    None => contender.renew(host, tenure).await,
+                })
+            });
             match host.with_grace_period(tenure.ends, renewal, |_| self.finish(Ok(false))).await {
                 Ok(Some(renewed)) => tenure = renewed,
                 _ => return Ok(false),

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_rpc::platform::{ProcessMark, host_name};
+use tokio::sync::oneshot;
 
 use super::Table;
 use crate::limits::{LEAST_LOCK_TTL, MAX_LOCK_KEY};
-use crate::shell::keeper::{LockHandle, LockKeeper, LockState};
+use crate::session::MAYBE_APPLIED;
+use crate::shell::call::sleep;
+use crate::shell::keeper::{KeptListing, LockHandle, LockKeeper, LockState, ValueChange, unless};
 use crate::waiting::{Contender, LockQueue, Tenure};
 use crate::{Error, Version};
 
@@ -23,12 +26,23 @@ use crate::{Error, Version};
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     token: Version,
+    table: Table,
+    /// The term of an election, which stays in front of each value.
+    pub(super) value_prefix: String,
     pub(in crate::shell) handle: LockHandle,
     pub(in crate::shell) process: ProcessMark,
 }
 
+// The keeper's thread has all the state, so a panic beside a guard leaves none half changed.
+impl std::panic::UnwindSafe for LockGuard {}
+impl std::panic::RefUnwindSafe for LockGuard {}
+
 fn keeper_has_failed() -> Error {
     Error::Unavailable { reason: "the thread for locks could not start its runtime".to_owned() }
+}
+
+pub(super) fn random_number() -> Result<u64, Error> {
+    getrandom::u64().map_err(|error| Error::Unavailable { reason: error.to_string() })
 }
 
 /// The value of a lock's key: the holder's process id and host name.
@@ -75,7 +89,7 @@ impl Table {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<LockGuard>, Error> {
-        self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false).await
+        self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false, None).await
     }
 
     /// Waits until this caller is the leader. That is a lock whose key has the leader's `value`, such as its
@@ -92,35 +106,42 @@ impl Table {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<LockGuard, Error> {
-        self.contend(key.as_ref(), value.as_ref(), ttl, true).await?.ok_or_else(keeper_has_failed)
+        self.contend(key.as_ref(), value.as_ref(), ttl, true, None)
+            .await?
+            .ok_or_else(keeper_has_failed)
     }
 
-    async fn contend(
+    pub(super) async fn contend(
         &self,
         key: &[u8],
         value: &[u8],
         ttl: Duration,
         waits: bool,
+        listing: Option<KeptListing>,
     ) -> Result<Option<LockGuard>, Error> {
         if ttl < LEAST_LOCK_TTL {
             return Err(Error::Config(format!(
-                "a lock's time to live is at least {LEAST_LOCK_TTL:?}"
+                "the time to live of a lock or a member is at least {LEAST_LOCK_TTL:?}"
             )));
         } else if key.len() > MAX_LOCK_KEY {
             return Err(Error::Config(format!("a lock's key has at most {MAX_LOCK_KEY} bytes")));
         }
-        let random =
-            getrandom::u64().map_err(|error| Error::Unavailable { reason: error.to_string() })?;
         let key = Bytes::copy_from_slice(key);
         let contender = Contender::new(key.clone(), Bytes::copy_from_slice(value), ttl);
-        let queue = LockQueue::new(key, ttl, random);
-        let handle = LockKeeper::submit(self, contender, queue, waits)?;
+        let queue = LockQueue::new(key, ttl, random_number()?);
+        let handle = LockKeeper::submit(self, contender, queue, waits, listing)?;
         let is_decided = |state: &LockState| !matches!(state, LockState::Wanted);
         let state = handle.view.state.clone().wait_for(is_decided).await.map(|state| state.clone());
         match state {
             Ok(
                 LockState::Held(Tenure { token, .. }) | LockState::Over { token: Some(token), .. },
-            ) => Ok(Some(LockGuard { token, handle, process: ProcessMark::current() })),
+            ) => Ok(Some(LockGuard {
+                token,
+                table: self.clone(),
+                value_prefix: String::new(),
+                handle,
+                process: ProcessMark::current(),
+            })),
             Ok(LockState::Over { end, .. }) => end.map(|_| None),
             _ => Err(keeper_has_failed()),
         }
@@ -150,6 +171,33 @@ impl LockGuard {
             let mut state = self.handle.view.state.clone();
             let _ = state.wait_for(|state| matches!(state, LockState::Over { .. })).await;
         }
+    }
+
+    /// Changes the value of the lock's key, such as a leader's address. The lock and its token stay.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::LockLost`]. A value that is refused does not cost the lock.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied.
+    pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.table.shard.check_process()?;
+        let value = [self.value_prefix.as_bytes(), value.as_ref()].concat();
+        let (reply, replied) = oneshot::channel();
+        drop(self.handle.values.send(Box::new(ValueChange { value, reply })));
+        self.await_keeper(replied).await
+    }
+
+    /// Waits for the result of a request, at most until the table's deadline.
+    pub(super) async fn await_keeper(
+        &self,
+        replied: oneshot::Receiver<Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let replied = unless(self.lost(), replied);
+        let ended = unless(sleep(&self.table.shard, self.table.deadline), replied)
+            .await
+            .ok_or(MAYBE_APPLIED)?;
+        ended.and_then(Result::ok).unwrap_or(Err(Error::LockLost))
     }
 
     /// Frees the lock. Returns false if it was lost before.

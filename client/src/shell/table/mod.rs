@@ -2,6 +2,9 @@
 
 mod batches;
 mod bounds;
+mod election;
+mod group;
+mod group_watch;
 mod indexes;
 mod lock;
 mod range;
@@ -15,6 +18,9 @@ use std::time::Duration;
 use ramkeep_wire::{TableId, Version};
 
 pub use self::bounds::{Bounds, IndexBounds};
+pub use self::election::{Election, Leader, LeaderWatch};
+pub use self::group::{Group, Membership};
+pub use self::group_watch::GroupWatch;
 pub use self::indexes::IndexInfo;
 pub use self::lock::LockGuard;
 pub use self::range::Range;

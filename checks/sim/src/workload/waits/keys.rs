@@ -24,7 +24,7 @@ const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a client watches.
 const WATCH_TIME: Duration = Duration::from_millis(700);
 
-struct SimWaitingTable<'h> {
+pub(super) struct SimWaitingTable<'h> {
     host: &'h SimHost,
     id: TableId,
 }
@@ -76,7 +76,7 @@ fn version_of(object: Option<Object>) -> u64 {
 }
 
 impl SimWaitingTable<'_> {
-    async fn plain(&self, operation: Operation<'_>) -> Option<Outcome> {
+    pub(super) async fn plain(&self, operation: Operation<'_>) -> Option<Outcome> {
         self.run(operation.into(), self.now() + self.operation_timeout()).await.ok()
     }
 
@@ -100,7 +100,7 @@ impl SimWaitingTable<'_> {
 }
 
 impl WaitingClient {
-    async fn table(&self) -> Option<SimWaitingTable<'_>> {
+    pub(super) async fn table(&self) -> Option<SimWaitingTable<'_>> {
         let (id, _) = self.front.host.open_table(&table_name(WAITS_DB), true).await.ok()?;
         Some(SimWaitingTable { host: &self.front.host, id })
     }
@@ -172,7 +172,10 @@ impl WaitingClient {
                 _ => contender.wait_for_renewal(&table, tenure).await,
             }
             let began = self.tick();
-            tenure = contender.renew(&table, tenure).await?;
+            tenure = match self.below(4) {
+                0 => contender.set_value(&table, tenure, b"changed").await.ok()??,
+                _ => contender.renew(&table, tenure).await?,
+            };
             self.record_lock(tenure, false, began);
         }
         let began = self.tick();

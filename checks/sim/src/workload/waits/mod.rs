@@ -2,6 +2,7 @@
 //! of them do the same kind of work, so that they meet.
 
 mod channel;
+mod group;
 mod keys;
 mod queues;
 
@@ -51,10 +52,11 @@ pub async fn work(
         client.sleep_up_to(30_000 * plan.max_idle_beats).await;
         let mut choice = plan.beats.fork(u64::MAX - host.true_time().0 / PHASE);
         // Faults make operations fail. What they leave is checked by those who go on.
-        match (choice.below(0..5), host.cluster_version()) {
+        match (choice.below(0..6), host.cluster_version()) {
             (0, version) if version >= ProtocolVersion::V14 => drop(client.use_watch().await),
             (1, version) if version >= ProtocolVersion::V14 => drop(client.use_lock().await),
             (2, _) => client.use_channel().await,
+            (5, version) if version >= ProtocolVersion::V14 => drop(client.use_group().await),
             _ => client.use_queue(choice.choose(&queues::QUEUES)).await,
         }
     }
