@@ -4,6 +4,7 @@
 
 mod crowds;
 mod deadlines;
+mod required_lock;
 mod transfers;
 
 use std::process::ExitCode;
@@ -30,7 +31,7 @@ struct TransactionArgs {
     #[arg(long, default_value = "tcp")]
     transport: String,
     /// Servers
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 3)]
     servers: u32,
     /// Rounds, in which the stores take turns; the tables show medians over them
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
@@ -41,6 +42,9 @@ struct TransactionArgs {
     /// Measure only hot keys under a long and a short deadline, which needs no redis
     #[arg(long)]
     only_deadlines: bool,
+    /// Measure only transactions that all require one lock
+    #[arg(long)]
+    only_lock: bool,
     /// Measure only 30 and 3,000 contenders for a lock and for a key, on one client and on this many
     #[arg(long, value_name = "CLIENTS", value_parser = value_parser!(u16).range(1..))]
     only_crowds: Option<u16>,
@@ -63,6 +67,9 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
     }
     let client = builder.connect().await?;
     let table = client.create_table("accounts").await?;
+    if args.only_lock {
+        return required_lock::compare(&client, &table, args.rounds, turn).await;
+    }
     deadlines::compare(&client, &table, args.rounds, turn).await?;
     if args.only_deadlines {
         return Ok(());

@@ -1,0 +1,148 @@
+//! A group of 1,000 members with 50 watchers. Members die in a quiet cluster, during a move, and together with a
+//! server. No living member may disappear, and each dead one must within its time to live and a second.
+#![forbid(unsafe_code)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::{BenchResult, end, print_head};
+use ramkeep_client::{Client, Group};
+use ramkeep_cluster::blocking::Supervised;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+const PROCESSES: u8 = 10;
+const MEMBERS_EACH: usize = 100;
+const WATCHERS: usize = 50;
+const TTL: Duration = Duration::from_secs(5);
+const TOLERANCE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Measures how soon the watchers of a group notice that members have died.
+#[derive(Debug, Parser)]
+struct MembersArgs {
+    /// Be the process of this number, whose members have it as their value
+    #[arg(long, hide = true)]
+    process: Option<u8>,
+}
+
+/// What one watcher has seen.
+#[derive(Clone, Debug, Default)]
+struct GroupSighting {
+    /// The members of each process in the last list, and when that came.
+    counts: BTreeMap<u8, usize>,
+    at: Option<Instant>,
+    /// The processes that have ever lost a member.
+    shrunk: BTreeSet<u8>,
+}
+
+#[tokio::main(worker_threads = 1)]
+async fn main() -> ExitCode {
+    let outcome = match MembersArgs::parse().process {
+        Some(number) => be_members(number).await,
+        None => measure().await,
+    };
+    end("members", outcome)
+}
+
+async fn group_of(client: Client) -> BenchResult<Group> {
+    Ok(client.create_table("services").await?.group("workers"))
+}
+
+async fn be_members(number: u8) -> BenchResult<()> {
+    let group = group_of(Client::from_env().await?).await?;
+    let mut members = JoinSet::new();
+    for group in vec![group; MEMBERS_EACH] {
+        members.spawn(async move {
+            group.join([number], TTL).await?.lost().await;
+            Err("a living member has lost its place".into())
+        });
+    }
+    members.join_next().await.ok_or("no members")??
+}
+
+async fn follow(group: Group, seen: watch::Sender<GroupSighting>) {
+    let mut lists = group.watch();
+    while let Some(Ok(members)) = lists.next().await {
+        let mut counts = BTreeMap::new();
+        members.iter().for_each(|member| *counts.entry(member.value[0]).or_default() += 1);
+        seen.send_modify(|seen| {
+            for (process, before) in std::mem::replace(&mut seen.counts, counts) {
+                if seen.counts.get(&process) < Some(&before) {
+                    seen.shrunk.insert(process);
+                }
+            }
+            seen.at = Some(Instant::now());
+        });
+    }
+}
+
+/// Waits until all watchers list exactly the members of the first `living` processes. Returns when the last did.
+async fn await_lists(
+    watchers: &mut [watch::Receiver<GroupSighting>],
+    living: u8,
+) -> BenchResult<Instant> {
+    let expected = BTreeMap::from_iter((0..living).map(|process| (process, MEMBERS_EACH)));
+    let mut last = None;
+    for watcher in watchers {
+        let has_lost = |seen: &GroupSighting| seen.shrunk.range(..living).next().is_some();
+        let listed = watcher.wait_for(|seen| seen.counts == expected || has_lost(seen));
+        let seen = tokio::time::timeout(PATIENCE, listed).await??;
+        if has_lost(&seen) {
+            return Err("a living member has disappeared".into());
+        }
+        last = last.max(seen.at);
+    }
+    Ok(last.ok_or("no watchers")?)
+}
+
+async fn measure() -> BenchResult<()> {
+    let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
+    let mut watchers = Vec::new();
+    for _ in 0..WATCHERS {
+        let (seen, watcher) = watch::channel(GroupSighting::default());
+        tokio::spawn(follow(
+            group_of(Client::connect(&cluster.up.coordinators).await?).await?,
+            seen,
+        ));
+        watchers.push(watcher);
+    }
+    let began = Instant::now();
+    let mut processes = Vec::new();
+    for number in 0..PROCESSES {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.env("RAMKEEP_COORDINATORS", cluster.up.coordinators.join(","));
+        processes.push(Supervised::start(command.arg(format!("--process={number}")))?);
+    }
+    print_head(&["event", "until all watchers know, s"]);
+    println!(
+        "| all members join | {:.2} |",
+        (await_lists(&mut watchers, PROCESSES).await? - began).as_secs_f64()
+    );
+    let server =
+        cluster.pid_of_server(1).and_then(|pid| Pid::from_raw(pid as i32)).ok_or("no server 1")?;
+    let faults: [(&str, &dyn Fn() -> BenchResult<()>); 3] = [
+        ("in a quiet cluster", &|| Ok(())),
+        ("and their table moves", &|| cluster.run("move services --range 0-f --to 1").map(drop)),
+        ("and their server is killed", &|| Ok(kill_process(server, Signal::KILL)?)),
+    ];
+    for (name, fault) in faults {
+        let died = Instant::now();
+        processes.pop().ok_or("no process is left")?.end(Signal::KILL)?;
+        // The fault comes when the dead are about to expire.
+        tokio::time::sleep(TTL * 4 / 5).await;
+        fault()?;
+        let time = await_lists(&mut watchers, processes.len() as u8).await? - died;
+        println!("| {MEMBERS_EACH} die {name} | {:.2} |", time.as_secs_f64());
+        if time > TTL + TOLERANCE {
+            return Err("dead members were listed for too long".into());
+        }
+        tokio::time::sleep(TTL).await;
+        await_lists(&mut watchers, processes.len() as u8).await?;
+    }
+    Ok(())
+}
