@@ -11,6 +11,7 @@ RUN apt-get update \
 RUN useradd --system --uid 10001 --home-dir /var/lib/ramkeep ramkeep \
     && install -d -o ramkeep -g ramkeep -m 700 /var/lib/ramkeep /etc/ramkeep
 COPY --from=build /source/target/release/ramkeep /usr/bin/ramkeep
+COPY packaging/ramkeep-laptop /usr/bin/
 USER 10001
 WORKDIR /var/lib/ramkeep
 ENTRYPOINT ["ramkeep"]

@@ -1,4 +1,5 @@
-//! The Ramkeep client.
+//! The client of Ramkeep, a key-value store in the memory of a cluster. Connect once, open a [`Table`], and clone
+//! it for any task or thread.
 //!
 //! ```
 //! use ramkeep_client::{Client, Error, Reject};
@@ -38,28 +39,33 @@
 //! again takes effect exactly once (RIFL, Lee et al., SOSP 2015). An [`Error`] says whether the
 //! operation may have been applied.
 //!
-//! `Client::transact` reads and changes any keys in one transaction. `Table::range` reads an ordered
-//! table in the order of its keys, and `Table::find` reads by a field of the values.
-//! `Table::watch` follows a key, and `Table::lock` takes a lock. The feature `serde` adds typed values.
+//! # A tour
 //!
-//! `Client::from_env` connects with the `RAMKEEP_*` variables that the command line reads. Programs
-//! without an async runtime use the module `blocking`. For a program's own tests, the crate
-//! `ramkeep-testkit` starts a cluster in one line.
+//! | to | use |
+//! |---|---|
+//! | connect | [`Client::from_env`], or a [`Builder`] |
+//! | change a key only in a known state | [`Reject`], [`Table::update`] |
+//! | keep a session or limit a rate | [`Table::write_for`], [`Table::touch`], [`Table::increment_for`] |
+//! | store your own types | `Table::typed`, with the feature `serde` |
+//! | send many keys at once | [`Table::multi_read`], [`Table::multi_write`], [`Table::multi_increment`] |
+//! | change several keys atomically | [`Client::transact`] |
+//! | list or search | [`Table::scan`], [`Table::range`], [`Table::find`] |
+//! | keep a cache fresh | [`Table::watch`] |
+//! | let one program act at a time | [`Table::lock`], [`Election`], [`Transaction::require_lock`] |
+//! | learn who is alive | [`Group`] |
+//! | work without an async runtime | [`blocking`] |
+//! | test your program | the crate `ramkeep-testkit`, which starts a cluster in one line |
 //!
 //! A program that uses this crate keeps compiling with every later release. The other crates of
 //! Ramkeep, except the testkit, are internal.
 //!
 //! # Latency
-//! A call that is alone polls the socket itself, so one read at a time costs little more than a bare
+//! On Linux, a call that is alone polls the socket itself, so one read at a time costs little more than a bare
 //! echo over the same socket. That holds on every runtime, and for `blocking`. Polling delays the
 //! thread's other tasks and timers by about 250 microseconds at a time. `Builder` sets the poll mode.
 //!
 //! Calls that overlap sleep, and a background task sends them in batches. No call depends on another
 //! call's future, so a program may leave futures unpolled, as `buffered` and `select!` do.
-//!
-//! # Inside
-//! [`session`] is a pure state machine, which the simulator also runs. The private module `shell`
-//! drives it with sockets and a clock.
 #![forbid(unsafe_code)]
 
 mod counters;
@@ -73,6 +79,8 @@ pub mod mutants;
 mod operations;
 mod position;
 mod range;
+// The pure state machine, which the simulator runs too. `shell` drives it with sockets and a clock.
+#[doc(hidden)]
 pub mod session;
 mod transaction;
 mod types;
@@ -105,3 +113,7 @@ pub use shell::{
 pub use shell::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
 pub use waiting::Member;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
