@@ -24,7 +24,7 @@ const LOWEST_PRIORITY: i32 = 19;
 const IDLE_DELAY: Duration = Duration::from_millis(100);
 
 /// How often the spares are reviewed while no frame is taken.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which free frames are kept prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

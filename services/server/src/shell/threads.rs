@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// The longest sleep of a background thread while the master is idle.
-pub(super) const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
+pub(super) const MAX_IDLE_SLEEP: Duration = Duration::from_secs(1);
 
 /// The threads that clean, replay and prepare memory.
 #[derive(Debug, Default)]
