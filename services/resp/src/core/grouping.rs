@@ -176,9 +176,9 @@ pub(super) fn next_group(
     CommandGroup::Transaction { len: transaction_len(first, followers()) }
 }
 
-/// If a long pipeline of single operations mostly reads: the length of its first piece, which is a write or
+/// If a long pipeline of single operations mostly reads: the length of its first slice, which is a write or
 /// the `GET`s before one.
-pub(super) fn first_piece(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
+pub(super) fn first_slice(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
     let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
     let len = Some(transaction_len(first, followers())).filter(|len| *len >= LONG_PIPELINE)?;
     let forms = || once(first).chain(followers()).take(len).map(|step| step.command.native);
@@ -307,15 +307,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pipeline_that_mostly_reads_has_pieces() {
-        let piece = |first: &str, rest: &str| {
+    fn only_a_pipeline_that_mostly_reads_has_slices() {
+        let slice = |first: &str, rest: &str| {
             let waiting = VecDeque::from_iter(rest.split_terminator("; ").map(parse));
-            first_piece(&parse(first).unwrap(), &waiting)
+            first_slice(&parse(first).unwrap(), &waiting)
         };
-        assert_eq!(piece("get a", "get b; set c 1; get d"), Some(2));
-        assert_eq!(piece("incr a", "incr b; get c; get d"), Some(1));
+        assert_eq!(slice("get a", "get b; set c 1; get d"), Some(2));
+        assert_eq!(slice("incr a", "incr b; get c; get d"), Some(1));
         for rest in ["get b; ".repeat(9), "incr b; get c; ".repeat(9), "llen b; ".repeat(3)] {
-            assert_eq!(piece("get a", &rest), None, "{rest}");
+            assert_eq!(slice("get a", &rest), None, "{rest}");
         }
     }
 

@@ -13,7 +13,7 @@ use ramkeep_wire::ProtocolVersion;
 
 use super::blocking::BlockedClient;
 use super::grouping::{
-    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_piece, next_group,
+    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_slice, next_group,
 };
 use super::host::wall_micros;
 use super::native::NativeOperation;
@@ -68,17 +68,17 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 None => self.caller.request_close(),
             };
         }
-        let Some(len) = self.faster_in_pieces(&first, waiting) else {
+        let Some(len) = self.faster_in_slices(&first, waiting) else {
             return self.run_first(first, waiting).await;
         };
-        let mut piece = VecDeque::from_iter(waiting.drain(..len - 1));
-        Box::pin(self.run_first(first, &mut piece)).await;
-        piece.into_iter().rev().for_each(|request| waiting.push_front(request));
+        let mut slice = VecDeque::from_iter(waiting.drain(..len - 1));
+        Box::pin(self.run_first(first, &mut slice)).await;
+        slice.into_iter().rev().for_each(|request| waiting.push_front(request));
     }
 
-    /// The length of a pipeline's first piece, if pieces are faster than one transaction. Across masters,
-    /// that would lock and log each key that is only read. Pieces take more round trips instead.
-    fn faster_in_pieces(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
+    /// The length of a pipeline's first slice, if slices are faster than one transaction. Across masters,
+    /// that would lock and log each key that is only read. Slices take more round trips instead.
+    fn faster_in_slices(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
         let front = self.front;
         if self.is_unordered
             || waiting.is_empty()
@@ -86,7 +86,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         {
             return None;
         }
-        first_piece(first, waiting).filter(|_| !front.latencies.choose_transaction(waiting.len()))
+        first_slice(first, waiting).filter(|_| !front.latencies.choose_transaction(waiting.len()))
     }
 
     /// Runs a command that does not block, and those of `waiting` that join it.
