@@ -14,18 +14,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{ClusterId, Micros, TableId, Version};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use super::Transaction;
 use super::call::{require_transactions, run_commit, run_single, sleep};
-use super::keeper::{CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
+use super::keeper::{CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
 use super::shard::Shard;
 use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
 use crate::transaction::{Ending, Prepares};
 use crate::{Error, Operation, Outcome};
 
-/// The commits under one lock that run at a time. As many earlier ones may still have their records.
-pub(super) const COMMIT_PERMITS: u32 = 10;
 /// The permits that only the keeper takes.
 const KEEPER_PERMITS: usize = 6;
 
@@ -36,7 +34,7 @@ pub(super) struct LockView {
     pub(super) table: TableId,
     pub(super) key: Bytes,
     pub(super) state: watch::Receiver<LockState>,
-    pub(super) permits: Arc<Semaphore>,
+    pub(super) gate: Arc<CommitGate>,
     pub(super) queue: mpsc::UnboundedSender<Box<QueuedCommit>>,
 }
 
@@ -56,6 +54,11 @@ impl RequiredLock {
     /// Whether the keeper has neither renewed nor given up the lock since.
     pub(super) fn is_current(&self) -> bool {
         matches!(*self.lock.state.borrow(), LockState::Held(tenure) if tenure.version == self.version)
+    }
+
+    /// Whether a write of the keeper may be why a commit has failed.
+    fn is_renewed(&self) -> bool {
+        self.lock.gate.is_closed() || !self.is_current()
     }
 
     /// After a failed commit, fails if the lock's key is gone. If the key has a version that the keeper does
@@ -82,7 +85,7 @@ pub(super) fn try_permits(
     spare: usize,
     held: &mut Vec<OwnedSemaphorePermit>,
 ) -> bool {
-    for permits in locks.iter().map(|required| &required.lock.permits) {
+    for permits in locks.iter().map(|required| &required.lock.gate.permits) {
         if !held.iter().any(|permit| Arc::ptr_eq(permit.semaphore(), permits)) {
             match permits.clone().try_acquire_owned() {
                 Ok(permit) if permits.available_permits() >= spare => held.push(permit),
@@ -101,8 +104,8 @@ pub(super) async fn end_under(
     // Keys that have had a conflict are likely to have another, which would fail a whole group.
     let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
     loop {
-        let required = locks.iter().map(RequiredLock::new).collect::<Result<Vec<_>, _>>()?;
-        for RequiredLock { lock, version } in &required {
+        let required = locks.iter().map(RequiredLock::new).collect::<Result<Arc<[_]>, _>>()?;
+        for RequiredLock { lock, version } in required.iter() {
             transaction.attempt.require_version(lock.table, lock.key.clone(), *version);
         }
         let tried = match transaction.attempt.ending(clock::now()) {
@@ -113,13 +116,14 @@ pub(super) async fn end_under(
             Err(error) => CommitTry::Ended(Err(error)),
         };
         match tried {
+            CommitTry::Again { .. } if required.iter().any(RequiredLock::is_renewed) => {}
             CommitTry::Again { max_group: next } => max_group = next,
             CommitTry::Ended(Err(error @ (Error::Conflict | Error::TableNotFound))) => {
-                for lock in &required {
+                for lock in required.iter() {
                     Box::pin(lock.verify(&transaction.shard, transaction.attempt.deadline()))
                         .await?;
                 }
-                if required.iter().all(RequiredLock::is_current) {
+                if !required.iter().any(RequiredLock::is_renewed) {
                     return Err(error);
                 }
             }
@@ -131,7 +135,7 @@ pub(super) async fn end_under(
 async fn try_commit(
     transaction: &Transaction,
     prepares: Prepares,
-    locks: &[RequiredLock],
+    locks: &Arc<[RequiredLock]>,
     max_group: usize,
 ) -> Result<CommitTry, Error> {
     let shard = &transaction.shard;
@@ -150,14 +154,16 @@ async fn try_commit(
     let queued = QueuedCommit {
         client: transaction.shards.clone(),
         shard: shard.clone(),
-        prepares,
-        locks: locks.to_vec(),
+        // Freeing the plan on the keeper's thread would contend for this thread's allocator.
+        prepares: prepares.clone(),
+        locks: locks.clone(),
         deadline: transaction.attempt.deadline(),
         is_on_one_master,
         max_group,
         reply,
     };
-    let busiest = locks.iter().min_by_key(|required| required.lock.permits.available_permits());
+    let busiest =
+        locks.iter().min_by_key(|required| required.lock.gate.permits.available_permits());
     let queue = &busiest.expect("a lock has had no permit").lock.queue;
     queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
     replied.await.map_err(|_| MAYBE_APPLIED)

@@ -405,6 +405,14 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "client/src/waiting/tests.rs: faults may take a waiter's place away",
     ),
     (
+        ramkeep_client::mutants::UNLIST_THE_LIVING,
+        "client/src/waiting/tests.rs: few seeds have two members at a time",
+    ),
+    (
+        ramkeep_client::mutants::MERGE_OVERLAPPING,
+        "client/src/transaction/merging.rs: only the client's shell merges commits",
+    ),
+    (
         ramkeep_client::mutants::COMMIT_TRUSTS_GUARD,
         "checks/sim/tests/contention/required.rs: no workload requires a lock",
     ),

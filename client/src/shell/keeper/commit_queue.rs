@@ -37,7 +37,7 @@ pub(in crate::shell) struct QueuedCommit {
     pub(in crate::shell) client: Arc<Shards>,
     pub(in crate::shell) shard: Arc<Shard>,
     pub(in crate::shell) prepares: Prepares,
-    pub(in crate::shell) locks: Vec<RequiredLock>,
+    pub(in crate::shell) locks: Arc<[RequiredLock]>,
     pub(in crate::shell) deadline: Micros,
     /// Such commits stay among themselves, because together they still take only one phase.
     pub(in crate::shell) is_on_one_master: bool,
@@ -165,7 +165,8 @@ async fn commit_group(members: Vec<QueuedCommit>, prepares: Prepares) {
         (_, ..=SMALL_GROUP) => CommitTry::Again { max_group: 1 },
         _ => CommitTry::Again { max_group: SMALL_GROUP },
     };
-    for member in members {
-        drop(member.reply.send(tried.clone()));
+    let replies = Vec::from_iter(members.into_iter().map(|member| member.reply));
+    for reply in replies {
+        drop(reply.send(tried.clone()));
     }
 }

@@ -5,6 +5,7 @@
 //! 1. The locks of a shard are limited, so that their waits always leave capacity for renewals.
 
 mod alarm;
+mod commit_gate;
 mod commit_queue;
 mod host;
 mod listing;
@@ -15,10 +16,11 @@ use std::sync::Arc;
 use ramkeep_rpc::clock;
 use ramkeep_wire::limits::MAX_WAITS;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
 use self::alarm::AlarmClock;
+pub(super) use self::commit_gate::CommitGate;
 use self::commit_queue::CommitQueue;
 pub(super) use self::commit_queue::{CommitTry, LARGE_GROUP, QueuedCommit};
 use self::host::KeeperHost;
@@ -28,7 +30,7 @@ use self::request::{LockDuties, LockRequest};
 pub(super) use self::request::{LockState, ValueChange};
 use super::Table;
 use super::driver::drive_on_runtime;
-use super::required_lock::{COMMIT_PERMITS, LockView};
+use super::required_lock::LockView;
 use super::shard::Shard;
 use super::shards::{Shards, no_thread};
 use crate::error::Error;
@@ -144,20 +146,20 @@ impl LockKeeper {
         };
         let state = watch::Sender::new(LockState::Wanted);
         let interest = watch::Sender::new(());
-        let permits = Arc::new(Semaphore::new(COMMIT_PERMITS as usize));
+        let gate = Arc::new(CommitGate::new());
         let (commits, arrivals) = mpsc::unbounded_channel();
         let view = Arc::new(LockView {
             cluster: table.shard.identity.cluster(),
             table: table.id(),
             key: contender.key.clone(),
             state: state.subscribe(),
-            permits: permits.clone(),
+            gate: gate.clone(),
             queue: commits,
         });
         let (values, changes) = mpsc::unbounded_channel();
         let handle = LockHandle { view, values, _interest: interest.subscribe() };
-        let commits = CommitQueue::new(permits.clone(), arrivals);
-        let request = LockRequest { host, contender, waits, state, interest, permits };
+        let commits = CommitQueue::new(gate.permits.clone(), arrivals);
+        let request = LockRequest { host, contender, waits, state, interest, gate };
         let duties = LockDuties { queue, commits, changes, listing };
         let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), Box::new(duties)));
         Ok(handle)

@@ -9,17 +9,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, maybe_done, poll_immediate};
+use futures_util::future::join;
 use ramkeep_rpc::clock;
 use ramkeep_wire::Version;
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::coop::unconstrained;
+use tokio::sync::{mpsc, watch};
 
+use super::commit_gate::CommitGate;
 use super::commit_queue::CommitQueue;
 use super::host::{KeeperHost, unless};
 use super::listing::{KeeperReply, KeptListing};
 use crate::error::Error;
-use crate::shell::required_lock::COMMIT_PERMITS;
 use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
 
 /// Backoff of a waiter after an operation has failed in an outage.
@@ -73,8 +72,7 @@ pub(super) struct LockRequest {
     pub(super) state: watch::Sender<LockState>,
     /// Closes when the caller no longer wants the lock.
     pub(super) interest: watch::Sender<()>,
-    /// Those of the commits that require the lock.
-    pub(super) permits: Arc<Semaphore>,
+    pub(super) gate: Arc<CommitGate>,
 }
 
 impl LockRequest {
@@ -161,14 +159,6 @@ impl LockRequest {
         })
     }
 
-    /// Keeps further commits from starting. Their shared locks would overlap, and starve the `write`.
-    async fn before_commits<T>(&self, write: impl Future<Output = T>) -> T {
-        // Once it is in line, this request gets each permit that comes back, and keeps it until the end.
-        let mut all = pin!(maybe_done(unconstrained(self.permits.acquire_many(COMMIT_PERMITS))));
-        poll_immediate(&mut all).await;
-        write.await
-    }
-
     /// Returns the tenure that follows the change, or `None` if the lock is lost.
     async fn set_value(&self, tenure: Tenure, change: ValueChange) -> Option<Tenure> {
         if change.reply.is_closed() {
@@ -201,7 +191,7 @@ impl LockRequest {
                 None | Some(Some(None)) => break,
                 Some(change) => change.flatten(),
             };
-            let renewal = self.before_commits(async {
+            let renewal = self.gate.close_for(async {
                 Ok(match change {
                     Some(change) => Box::pin(self.set_value(tenure, *change)).await,
                     None => contender.renew(host, tenure).await,
@@ -212,7 +202,7 @@ impl LockRequest {
                 _ => return Ok(false),
             }
         }
-        let release = self.before_commits(contender.release(host, tenure));
+        let release = self.gate.close_for(contender.release(host, tenure));
         host.with_grace_period(host.now() + host.operation_timeout(), release, |error| {
             self.finish(Err(error));
         })
