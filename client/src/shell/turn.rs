@@ -1,4 +1,20 @@
 //! A caller's turn: a lone call polls the sockets for itself, and all others sleep.
+//!
+//! Waking a thread can take as long as a whole read. A program that makes one call after another would
+//! pay that for each, if the driver did its IO. But concurrent calls need the driver, which batches them.
+//! So each call chooses, in each poll of its future:
+//!
+//! ```text
+//!  Sending --alone--> Polling <--each 250 us--> Yielding
+//!     |                  |
+//!     | other calls      | other calls, or no answer within the window
+//!     +----> Asleep <----+
+//! ```
+//!
+//! Say that a lone read is answered after 30 us. Its first turn sends, polls for 4 us, and returns
+//! `Pending`, so that futures which are joined with it can begin. If none does, it polls for 20 us in
+//! each later turn, and takes its own answer in the third. If one does, both sleep until the driver
+//! wakes them.
 
 use std::ptr;
 use std::task::{Context, Poll, Waker};

@@ -1,5 +1,23 @@
 //! Replication: keeps k replicas of every segment, and tracks the durable position.
 //!
+//! A write may be acknowledged once every backup of the head has it in memory. Then any one replica
+//! suffices for a recovery. The hard part is that backups come and go: one that was replaced may return
+//! with a short replica, and a recovery must not take that for the end of the log. So each set of backups
+//! has an *epoch*, and the coordinators record it before the master relies on it.
+//!
+//! Say that the head has 1,000 bytes, and its backups are B and C:
+//!
+//! ```text
+//!  event                                 B       C     D       epoch   durable up to
+//!  B and C acknowledge                   1,000   800           1         800
+//!  C crashes; D gets the head from 0     1,000   800     400   2         800
+//!  B and D have all, under epoch 2       1,000   800   1,000   2         800
+//!  the coordinators record epoch 2       1,000   800   1,000   2       1,000
+//! ```
+//!
+//! From the last line on, a recovery ignores C's replica. `steps.rs` decides what to send, `acks.rs` takes
+//! the answers, and `ReplicatedSegment::advance` moves the durable position.
+//!
 //! # Invariants
 //! 1. Nothing is durable in a head until every one of its k backups holds it under the head's
 //!    replication epoch, and that epoch, unless it is the first, is recorded at the coordinator.
@@ -270,6 +288,8 @@ impl Replication {
         if let Some(moved) = self.pump_steady(now, log, send) {
             return moved;
         }
+        // A backup frees all that its list lacks, so the list must come before any replica on a
+        // connection.
         self.send_segment_lists(log, send);
         for head in log.open_heads().into_iter().flatten() {
             if let Entry::Vacant(vacant) = self.segments.entry(head) {
@@ -277,6 +297,8 @@ impl Replication {
                 self.active.insert(head);
             }
         }
+        // If this process has stalled, answers may lie unread, and their backups must not count as
+        // slow.
         self.detect_local_pause(now);
         self.replace_slow(now);
         self.damaged.free(&self.segments, &self.backups, send);
@@ -295,6 +317,8 @@ impl Replication {
         }
         self.poll_disks(now, log, send);
         self.record_shortage(now);
+        // A replica that was left behind may be the last good one, until its segment has all copies
+        // again.
         let whole = |id: &SegmentId| {
             !self.active.contains(id) && !self.lacking.contains(*id) && !self.syncing.keeps(*id)
         };
@@ -425,6 +449,8 @@ impl Replication {
             return false;
         };
         let mut moved = false;
+        // While the disks are too far behind, acknowledging more would break the bound on what a
+        // power failure loses.
         let is_held = self.syncing.is_late && !segment.closed_on_all(replicas);
         if !segment.closed_everywhere && !is_held {
             moved = segment.advance(replicas, log.active_end(id), |length| {

@@ -1,5 +1,20 @@
 //! Begins the moves that drain servers and even out the masters: by bytes first, then by load.
 //!
+//! The leader knows how full each master is, but only from heartbeats, and not which hashes hold the
+//! bytes. So it chooses the masters and an amount, and asks the source to *offer* fitting ranges.
+//!
+//! Say that three masters with equal memory hold 90, 60 and 30 MiB, so that each one's share is 60:
+//!
+//! ```text
+//!  plan                  wants about 30 MiB from 1 to 3, and orders an offer
+//!  offered               master 1 names its ranges; the leader proposes the move
+//!  decided               the coordinators have agreed, and the move runs
+//!  move_closed           masters 1 and 3 are awaited
+//!  record_fresh_report   both have reported their new sizes, so `plan` may go on
+//! ```
+//!
+//! Without that last wait, the next plan would still see 90 and 30 MiB, and move the same amount again.
+//!
 //! # Invariants
 //! 1. The leader begins moves in *rounds*, in which no two share a master. It plans a round only with
 //!    reports from after the last one.
@@ -170,6 +185,8 @@ impl Planner {
         if self.awaits_any(&fills) {
             return;
         }
+        // Such a standby cannot copy what it has adopted, so that data lacks a copy until it has
+        // room.
         if let Some(from) = view.standbys.overfull() {
             return self.relieve(view, from, &fills, effects);
         }
@@ -195,6 +212,7 @@ impl Planner {
 
     fn may_begin(&self, view: &LeaderView<'_>) -> bool {
         let is_backing_off = |Failure { until, .. }: &Failure| {
+            // A new server may be just what the failed move has lacked, so it ends the backoff.
             view.now < until.0 && view.state.list_version() == until.1
         };
         self.lagging.is_none() && !self.failure.as_ref().is_some_and(is_backing_off)

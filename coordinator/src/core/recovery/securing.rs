@@ -1,6 +1,6 @@
-//! Gives the decided end of a log to all its live backups, and waits for their disks. Until then, none of
-//! several partitions is served: with another end, a later one could lack its half of a commit
-//! (SAFETY 118).
+//! Copies the chosen end of a log to every live backup, and waits for their disks, before any of several
+//! partitions serves. Otherwise the only replica with that end could be lost, and a later partition would
+//! replay to an earlier end. A commit with keys in both would then be half applied (SAFETY 118).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,21 @@
 //! The write path: the one place where log, index and account change, together.
 //!
+//! Nothing in the log is changed in place, because readers take no lock and backups only get appends.
+//! So an overwrite appends a new entry, and then points the index at it. The old entry stays until its
+//! segment is cleaned, and a recovery may replay it. The log must therefore also record that it is dead.
+//!
+//! Say that call 7 of a client overwrites `x`, whose version 4 lies in segment 1:
+//!
+//! ```text
+//!  segment 1   ... | x, version 4 | ...
+//!  head        ... | completion of call 7 | x, version 5, replaces one in segment 1 |
+//!  index       x --------------------------^
+//! ```
+//!
+//! The *completion* lets a resent call 7 get its result without running again, also after a crash. The
+//! field `replaces` saves a separate tombstone. A removal appends a tombstone instead of an object.
+//! The *account* sums up the live bytes, and decides whether a new object fits in memory.
+//!
 //! # Invariants
 //! 1. An object or tombstone is in the log before the index reflects it.
 //! 2. A removal raises the safe version above the removed version.
@@ -124,6 +140,7 @@ impl Writer {
         }
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
+                // A transaction has voted on this version, and may have committed already.
                 if self.transactions.records.is_locked(owned.location())
                     && !mutants::LOCKED_KEY_EXPIRES.is_planted()
                 {
@@ -174,6 +191,7 @@ impl Writer {
             group[first] = completion;
         }
         let takes = u64::from(!new.is_reserved) * room::charged_len(key_len, len);
+        // Only the append can refuse. It comes first, so that a refusal leaves nothing to undo.
         let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
@@ -381,6 +399,8 @@ impl Writer {
         old: &CurrentObject,
     ) -> Result<LogPosition, RefusedOp> {
         let appended = self.append_tombstone(call, owned, old)?;
+        // The index forgets the key. If it returns, it starts at the safe version, so no version
+        // repeats.
         self.log.raise_safe_version(old.version.next());
         // Clients do not read records, so no miss needs to wait for this removal.
         if !owned.table().is_shadow() {
@@ -479,6 +499,7 @@ impl Writer {
         takes: u64,
         gives: u64,
     ) -> Result<Appended, RefusedOp> {
+        // Only growth needs free memory, so a full master still takes overwrites and removals.
         if takes > gives && takes - gives > self.room(takes) {
             return Err(self.no_memory());
         }

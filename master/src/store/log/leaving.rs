@@ -1,5 +1,22 @@
 //! The log's side of cleaning: survivors join the log, and their source segments leave it.
 //!
+//! Copying a segment's live entries does not free it yet. A recovery replays the segments that the last
+//! digest on the backups names, so at every moment these must hold all live entries.
+//!
+//! Say that segments 1 and 65 each have 40 % live entries, and 129 is the head:
+//!
+//! ```text
+//!  step                                        a recovery replays   function
+//!  the live entries go into survivor 66        1 65 129             open_survivor, emptied
+//!  66 is sealed, and sent to backups           1 65 129             add_survivor
+//!  all its backups have 66, also on disk       1 65 129             survivor_closed
+//!  the head gets the digest "66 129"           either               commit
+//!  that digest is durable: memory is freed     66 129               free_omitted
+//! ```
+//!
+//! Replication frees the replicas of 1 and 65 still later, when the digest is on the backups' disks
+//! (`replication/syncing.rs`). A power failure could otherwise bring back the earlier digest.
+//!
 //! # Invariants
 //! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
 //!    stays on its side of every takeover (SAFETY 31, 32).
@@ -99,6 +116,8 @@ impl CleaningState {
             let is_synced = !self.unsynced.contains(&source.id);
             source.is_empty && is_synced && (source.within < Some(first) || early)
         };
+        // None may overtake: the cleaner has dropped the tombstones for objects of earlier sources,
+        // so those objects would come back if their segment stayed longer.
         self.sources.iter().take_while(is_ready).count()
     }
 
@@ -166,6 +185,8 @@ impl Log {
             let _ = self.roll(0, segments);
             return None;
         }
+        // Without room for the next digest, no source could leave, and the log would stay full for
+        // good.
         if free <= spare {
             return None;
         }
@@ -443,6 +464,8 @@ impl Log {
             self.leaving.source_numbers.remove(&source.id);
             self.slots.remove(&source.id);
             self.usage.left(closed.slot.slot());
+            // Readers may still be inside the segment. Its slot is reused only after their guards
+            // have ended.
             self.memory.free(closed.slot);
             self.leaving.gone.push(source.id);
             self.leaving.steps.gone += 1;

@@ -1,5 +1,25 @@
 //! The log: every byte this master owns, in write order.
 //!
+//! After a crash, only the copies on backups are left, and they are scattered over many servers. A
+//! recovery must tell from them alone which segments the log had, and which was the last. So each head
+//! lists all segments in a *digest*, and gets an *active mark* once its predecessor is closed.
+//!
+//! ```text
+//!  segment 1, closed   | header | digest: 1    | safe version | active | objects ...           |
+//!  segment 65, head    | header | digest: 1 65 | safe version | objects | active | objects ...
+//! ```
+//!
+//! Say that a write of 300 bytes finds 100 bytes left in head 1:
+//!
+//! 1. [`Log::roll`] seals segment 1 and opens head 65. The ids between are for the cleaner. The write
+//!    goes into 65 at once, and only its reply waits.
+//! 2. Replication opens 65 on its backups, and then closes 1 on its own. In that order, some head is
+//!    open on backups at every moment. So a recovery that finds none knows that the end is missing.
+//! 3. [`Log::predecessor_closed`] appends the active mark. When backups have that, the reply leaves.
+//!
+//! A recovery that finds both heads open, and no mark in 65, can end the log in 1: no client was told
+//! of anything in 65.
+//!
 //! # Invariants
 //! 1. Exactly one segment takes appends: the head. It begins with its header, a digest that names
 //!    every segment of the log, and the safe version. The cleaner appends further digests that omit
@@ -375,6 +395,8 @@ impl Log {
     #[must_use]
     #[inline]
     pub(super) fn room(&self) -> usize {
+        // Writers must not fill the head before the mark is in it, or none of their replies could
+        // leave.
         let kept = if self.head.active_end.is_none() { ACTIVE_LEN } else { 0 };
         self.head.left().saturating_sub(kept)
     }
@@ -482,12 +504,15 @@ impl Log {
         if len > self.new_head_capacity(segments) {
             return Err(AppendError::DigestTooLong);
         }
+        // With three open heads, a recovery could not tell a stale replica from the end of the log.
         if self.previous.is_some() {
             return Err(AppendError::Rolling);
         }
         if segments > budget.min(self.max_segments()) {
             return Err(AppendError::Full);
         }
+        // This is the last step that can fail. A sealed head takes no appends, so sealing comes
+        // after it.
         let appender = self.memory.claim().ok_or(AppendError::Full)?;
         self.head.seal(&self.config, &self.memory);
         let id = SegmentId(self.head.id.0 + SURVIVOR_IDS + 1);
@@ -524,6 +549,8 @@ impl Log {
         let entries = [
             header,
             NewEntry::Digest(&items),
+            // The cleaner drops tombstones. Without this, a removed key could reuse a version after
+            // a crash.
             NewEntry::SafeVersion(self.safe_version.max(self.recorded_version)),
         ];
         self.append_own(&entries);
@@ -544,6 +571,7 @@ impl Log {
             certificate: head.sealed.expect("sealed before the next head's digest is written"),
         });
         let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
+        // The head still grows, so its length and its certificate come from its replicas.
         let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
         let all = closed.chain(previous.filter(|_| !forgotten)).chain([own]);
         all.chain(self.adopted.iter().copied()).collect()

@@ -1,5 +1,22 @@
 //! Replies on their way out: sent at once with a [`Durable`], or held until there is one.
 //!
+//! A write is in the index before backups have it. If a client learned of it then and the master crashed,
+//! the client would have seen a value that no recovery finds. Blocking the worker until the backups answer
+//! would stall all its connections. So the operation ends at once, and only its encoded reply waits, for
+//! the log position that it reveals.
+//!
+//! Say that the log is durable up to byte 900, and one batch has these operations:
+//!
+//! ```text
+//!  operation   its entry ends at   reply
+//!  write a     1,000               held until 1,100, in one run with the next
+//!  write b     1,100               held until 1,100
+//!  read c        400               sent at once; the client matches replies by their ids
+//!  read a      1,000               held, behind the run
+//! ```
+//!
+//! When the backups have acknowledged byte 1,100, [`HeldReplies::release`] sends all three.
+//!
 //! # Invariants
 //! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease.
 //! 2. Held replies go out in the order in which they were held.
@@ -215,6 +232,8 @@ impl HeldReplies {
         let len = item.encoded_len();
         item.write(&mut self.bytes);
         self.count += 1;
+        // The writes of a batch mostly reach the backups in one message, so one queue entry serves
+        // them all.
         if std::mem::replace(&mut self.is_running, appended)
             && appended
             && let Some(run) = self.replies.back_mut()
@@ -266,6 +285,8 @@ impl HeldReplies {
     ) {
         while let Some(first) = self.replies.front() {
             let bytes = &self.bytes[self.sent..self.sent + first.len];
+            // Without the lease, another master may have newer values. A replicated write needs
+            // none: backups acknowledge nothing once they have fenced this master.
             if first.claim != HeldReplyKind::Replicated && lease != MasterLease::Held {
                 if lease == MasterLease::Lost || first.claim == HeldReplyKind::Unreplicated {
                     break;

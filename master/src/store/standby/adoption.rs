@@ -1,6 +1,22 @@
 //! The segments that this master has adopted from a crashed one, from the takeover until its own log
 //! has all their live objects.
 //!
+//! Replaying a log takes time in proportion to its size. But a standby has a replica of each segment in
+//! its backup's RAM, and has indexed them while their master lived. So it can serve from those replicas
+//! at once, and copy them later.
+//!
+//! Say that a master crashes with 1,000 segments, of which its standby has indexed 998:
+//!
+//! ```text
+//!  state                      what happens                                    until
+//!  active, replay running     2 segments are replayed; a digest names 998     the leader gives it the tablets
+//!  active, served             reads use the replicas; a thread copies them    a digest omits the 998
+//!  ended                      the crashed master's replicas still exist       the coordinators record the end
+//! ```
+//!
+//! Clients wait only for the first line. If the standby crashes during the second, its own digest names
+//! the 998 segments, so its recovery replays both logs as one.
+//!
 //! # Invariants
 //! 1. A key of an adopted tablet has the object of the master's own index, or else that of the
 //!    adopted segments. An adopted object is copied into the log before anything changes it
@@ -354,6 +370,7 @@ pub(in crate::store) fn repair(
     if unverified.verify(&key).is_err() {
         return false;
     }
+    // The lock was released, so a later adoption may have another segment in that slot.
     let mut writer = store.writer();
     if let Some(adoption) =
         writer.adoptions_mut().active.as_mut().filter(|adoption| adoption.replay == replay)

@@ -1,8 +1,11 @@
 //! Lets transactions that add no data as a whole commit on a full master, or above a quota.
 //!
+//! A client may declare that its transaction frees memory, although the key on this master grows. The
+//! master cannot verify that, because the other keys may lie elsewhere. So it allows a fixed excess.
+//!
 //! # Invariants
-//! 1. Growth that is admitted on a client's claim is a debt, which only removed data repays. So a
-//!    false claim gains a fixed amount, once (SAFETY 80).
+//! 1. Such growth adds to the *debt*, and only removed data lowers that. So a client that lies gains a
+//!    fixed amount, once (SAFETY 80).
 //! 2. Records take at most [`lock_margin`] beyond the capacity, and the debt half of that.
 //!    Both fit into the memory that the capacity leaves free, so the cleaner can go on.
 

@@ -1,6 +1,22 @@
 //! The state that all workers share outside the core's lock: the master, its connections to
 //! backups, and the connections that hold replies.
 //!
+//! A write arrives on any worker, but its acknowledgements arrive on worker 0. So the connection that
+//! holds its reply must be woken from another thread, and the wake must not be lost:
+//!
+//! ```text
+//!  worker 1, with the client                   worker 0, with the backups
+//!  appends up to byte 1,000; send_writes
+//!  sees durable = 900, and holds the reply
+//!                                              handle_received, for both backups
+//!                                              pump: durable = 1,000; nobody to wake
+//!  hold: registers its wake
+//!  checks again, sees 1,000, and replies
+//! ```
+//!
+//! Without the second check, that reply would wait for the next write. If `hold` comes first instead,
+//! `pump` finds the registration.
+//!
 //! # Invariants
 //! 1. A registered connection is woken once when more is durable, or when the master lease is
 //!    renewed or given up. A connection that checks both after registering misses no change.

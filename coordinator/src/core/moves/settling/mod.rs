@@ -1,7 +1,7 @@
 //! Makes balancing converge, whatever the sizes of objects.
 //!
 //! A source estimates a range by its width. Large objects defeat that: a move then takes too much,
-//! or nothing. So the slack widens until the moves that are possible fit into it.
+//! or nothing. The balancer then raises its tolerance, the *slack*, so that it does not oscillate.
 //!
 //! # Invariants
 //! 1. While the slack and the data stay the same, no master gives and then takes, and only

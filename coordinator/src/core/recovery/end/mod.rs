@@ -1,5 +1,23 @@
 //! Finds where a crashed master's log ends, from the replicas that backups list (SAFETY 11 to 16).
 //!
+//! The coordinators are not told of each new head, and the master cannot be asked. Backups hold replicas
+//! of different ages, some of them left behind long ago. Ending the log too early loses acknowledged
+//! writes. Ending it late is harmless, because a write without a reply may or may not have happened.
+//!
+//! Say that the coordinators have recorded epoch 2 for segment 65, and the backups list these replicas:
+//!
+//! ```text
+//!  backup   segment   state    epoch   bytes   verdict
+//!  B        1         closed           2 MiB   needed, because the digest in 65 names it
+//!  C        65        open     1         800   ignored: C was replaced, and has missed writes
+//!  B        65        open     2       1,200   counts
+//!  D        65        open     2       1,500   counts, and is the longest: the end
+//!  D        129       open     1         200   no active mark, so nothing in it was acknowledged
+//! ```
+//!
+//! [`EndFinder::step`] does no IO. It names the next replica whose bytes it needs, and the caller asks
+//! again after reading that, until the end is found or something is missing.
+//!
 //! # Invariants
 //! 1. An open replica counts as evidence if it is a head, has at least the recorded epoch, is not
 //!    below the floor, and was written since its machine booted. A later head holds acknowledged
@@ -224,6 +242,7 @@ impl CrashedLog {
         is_certified_head(replica)
             && !replica.closed
             && self.has_current_epoch(replica)
+            // After a reboot, the disk may have less than the backup had acknowledged from its RAM.
             && !held.is_from_before_boot()
     }
 
@@ -270,6 +289,8 @@ impl EndFinder {
         inventory: &[HeldReplica],
         gone: &CrashedBackups,
     ) -> FinderStep {
+        // An earlier decision stands while it can: partitions with different ends could split a
+        // transaction.
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, inventory, gone));
         let step = match still.unwrap_or_else(|| self.choose(dead, inventory, gone)) {
