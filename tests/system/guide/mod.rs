@@ -1,18 +1,21 @@
-//! Runs the examples of `README.md` and `docs/client.md`, and parses the drills of
+//! Runs the examples of `README.md`, the tutorial and `docs/client.md`, and parses the drills of
 //! `docs/guarantees.md` and `docs/testing.md`.
 
-// These two are laid out as the pages show them.
+// These are laid out as the pages show them.
 #[rustfmt::skip]
 mod program;
 #[rustfmt::skip]
+mod shop;
+#[rustfmt::skip]
 mod snippets;
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, CommandOutput, ramkeep, run};
+use crate::harness::{Cluster, CommandOutput, await_that, ramkeep, run, spawn};
 use crate::manual::page;
 
 const README: &str = include_str!("../../../README.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 const CLIENT: &str = include_str!("../../../docs/client.md");
 const GUARANTEES: &str = include_str!("../../../docs/guarantees.md");
 const TESTING: &str = include_str!("../../../docs/testing.md");
@@ -32,6 +35,7 @@ fn every_rust_block_is_a_part_of_these_tests() {
     };
     for (page, file, source) in [
         (README, "program.rs", include_str!("program.rs")),
+        (TUTORIAL, "shop.rs", include_str!("shop.rs")),
         (CLIENT, "snippets.rs", include_str!("snippets.rs")),
     ] {
         for block in blocks(page, "rust") {
@@ -41,11 +45,19 @@ fn every_rust_block_is_a_part_of_these_tests() {
     }
 }
 
+const IS_CHILD: &str = "IS_CHILD_OF_THE_TEST";
+
 /// The blocks find their cluster in the environment. A test cannot safely set its own variables, so
-/// this test starts itself again with them.
+/// it starts itself again with them.
+fn this_test_against(coordinators: &str) -> Command {
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
+    child.env_clear().env(IS_CHILD, "1").env("RAMKEEP_COORDINATORS", coordinators);
+    child
+}
+
 #[test]
 fn the_rust_blocks_run_against_a_cluster() {
-    const IS_CHILD: &str = "IS_CHILD_OF_THE_TEST";
     if std::env::var_os(IS_CHILD).is_some() {
         program::run().unwrap();
         return snippets::run().unwrap();
@@ -56,12 +68,8 @@ fn the_rust_blocks_run_against_a_cluster() {
         let made = ramkeep().args(arguments).current_dir(&directory).output();
         assert!(made.as_ref().unwrap().status.success(), "{made:?}");
     }
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", std::thread::current().name().unwrap()]);
-    child.arg("--nocapture").current_dir(&directory);
-    child.env_clear().env(IS_CHILD, "1");
-    child.env("RAMKEEP_COORDINATORS", cluster.coordinators().join(","));
-    let done = CommandOutput(child.output().unwrap());
+    let mut child = this_test_against(&cluster.coordinators().join(","));
+    let done = CommandOutput(child.current_dir(&directory).output().unwrap());
     assert_eq!(done.code(), 0, "{done:?}");
     let table = cluster.blocking_client().table("flights").unwrap();
     assert_eq!(table.read("LH400").unwrap().unwrap().value, "landed");
@@ -78,19 +86,45 @@ fn untimed_words(output: &str) -> Vec<&str> {
     words
 }
 
-#[test]
-fn the_console_block_of_the_readme_prints_what_it_shows() {
-    let cluster = Cluster::start_with(256 << 20, &[]);
-    let text = format!("\n{}", blocks(README, "console").concat());
-    let steps: Vec<_> = text.split("\n$ ").skip(1).collect();
-    assert!(steps.len() > 3, "{steps:?}");
-    for step in steps {
+/// Runs a console block. Each command must print what the block shows, where `...` stands for any success.
+fn follow(cluster: &Cluster, block: &str) {
+    for step in block.strip_prefix("$ ").unwrap().split("\n$ ") {
         let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
+        if line == "kill -9 PID" {
+            cluster.of_role("server")[0].kill();
+            continue;
+        }
         let arguments = line.strip_prefix("ramkeep ").unwrap().split(' ');
         let done = cluster.run(&arguments.collect::<Vec<_>>());
-        let printed = done.stdout() + &done.stderr();
-        assert_eq!(untimed_words(&printed), untimed_words(shown), "{line}");
+        if shown.trim() == "..." {
+            assert_eq!(done.code(), 0, "{line}: {done:?}");
+        } else {
+            let printed = done.stdout() + &done.stderr();
+            assert_eq!(untimed_words(&printed), untimed_words(shown), "{line}");
+        }
     }
+}
+
+#[test]
+fn the_console_blocks_of_the_readme_print_what_they_show() {
+    let cluster = Cluster::start_with(256 << 20, &[]);
+    blocks(README, "console").iter().for_each(|block| follow(&cluster, block));
+}
+
+#[test]
+fn the_program_of_the_tutorial_runs_through_a_crash() {
+    if std::env::var_os(IS_CHILD).is_some() {
+        return shop::run().unwrap();
+    }
+    let [stock, kill, close] = blocks(TUTORIAL, "console").try_into().unwrap();
+    let cluster = Cluster::start_with(256 << 20, &[]);
+    follow(&cluster, stock);
+    let program = spawn(this_test_against(&cluster.coordinators).stdout(Stdio::piped()));
+    await_that("the program sells", || cluster.run(&["get", "shop", "sold"]).code() == 0);
+    follow(&cluster, kill);
+    follow(&cluster, close);
+    let done = CommandOutput(program.wait_with_output().unwrap());
+    assert!(done.stdout().contains("add up to 1000000\n"), "{done:?}");
 }
 
 /// The commands of a page that begin with `ramkeep drill`, without the program's name.
