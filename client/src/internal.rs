@@ -13,6 +13,6 @@ pub use crate::transaction::{
 };
 pub use crate::usage::UsageOfMasters;
 pub use crate::waiting::{
-    Contender, GroupKeys, KeyFollower, Listing, LockHost, LockQueue, MemberView, Tenure,
-    WaitingHost,
+    Contender, GroupKeys, KeyFollower, Listing, LockHost, LockQueue, MemberView, RosterChange,
+    Tenure, WaitingHost,
 };

@@ -18,7 +18,7 @@ pub use self::lock::{Contender, Tenure};
 pub use self::members::{Member, MemberView};
 pub use self::queue::LockQueue;
 pub(crate) use self::roster::ROSTER_ENTRY_LEN;
-pub use self::roster::{GroupKeys, Listing};
+pub use self::roster::{GroupKeys, Listing, RosterChange};
 pub use self::watch::KeyFollower;
 use crate::{AnyOperation, Error, Operation, Outcome};
 

@@ -13,6 +13,7 @@
 //!    entry whose key is absent, and nobody removes another's entry otherwise (SAFETY 135).
 //! 2. The roster expires unless a member renews it, so a dead group leaves nothing behind.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,6 +65,44 @@ impl RosterEntry {
     }
 }
 
+/// Changes of a roster, by the ids of members.
+#[derive(Debug, Default)]
+pub struct RosterChange {
+    announced: Vec<u64>,
+    removed: BTreeSet<u64>,
+}
+
+impl RosterChange {
+    /// Adds a later change.
+    pub fn merge(&mut self, later: Self) {
+        self.announced.extend(later.announced);
+        self.removed.extend(later.removed);
+    }
+
+    /// Changes the roster, which wakes its watchers.
+    ///
+    /// # Errors
+    /// Those of a transaction.
+    pub async fn apply(&self, host: &impl LockHost, keys: &GroupKeys) -> Result<(), Error> {
+        if self.announced.is_empty() && self.removed.is_empty() {
+            return Ok(());
+        }
+        host.edit(&keys.roster(), ROSTER_TTL, |roster| self.applied_to(roster)).await
+    }
+
+    fn applied_to(&self, roster: &[u8]) -> Vec<u8> {
+        let mut unlisted = BTreeSet::from_iter(&self.announced);
+        let mut entries = Vec::from_iter(RosterEntry::decode_all(roster));
+        for entry in entries.iter_mut().filter(|entry| unlisted.remove(&entry.id)) {
+            entry.revision = entry.revision.wrapping_add(1);
+        }
+        let new = self.announced.iter().filter(|id| unlisted.remove(id));
+        entries.extend(new.map(|&id| RosterEntry { id, revision: 0 }));
+        entries.retain(|entry| !self.removed.contains(&entry.id));
+        Vec::from_iter(entries.into_iter().map(RosterEntry::encode)).into_flattened()
+    }
+}
+
 /// One member's part in the roster.
 #[derive(Debug)]
 pub struct Listing {
@@ -74,66 +113,41 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Adds the member's entry, or raises its revision. Either wakes the watchers.
-    ///
-    /// # Errors
-    /// Those of a transaction.
-    pub async fn announce(&self, host: &impl LockHost) -> Result<(), Error> {
-        let announcing =
-            self.edit(host, |entries| match entries.iter_mut().find(|entry| entry.id == self.id) {
-                Some(own) => own.revision = own.revision.wrapping_add(1),
-                None => entries.push(RosterEntry { id: self.id, revision: 0 }),
-            });
-        announcing.await
+    /// The change that adds the member's entry, or raises its revision.
+    #[must_use]
+    pub fn announcement(&self) -> RosterChange {
+        RosterChange { announced: vec![self.id], ..RosterChange::default() }
     }
 
-    /// Removes the member's entry.
-    ///
-    /// # Errors
-    /// Those of a transaction. Other members remove the entry later.
-    pub async fn withdraw(&self, host: &impl LockHost) -> Result<(), Error> {
-        self.edit(host, |entries| entries.retain(|entry| entry.id != self.id)).await
+    /// The change that removes the member's entry.
+    #[must_use]
+    pub fn withdrawal(&self) -> RosterChange {
+        RosterChange { removed: [self.id].into(), ..RosterChange::default() }
     }
 
-    /// Removes some dead entries, and renews the roster. Restores the member's own entry, which a power
-    /// failure or a person may have removed.
+    /// Finds the change that removes some dead entries, or renews the roster. It also restores the member's
+    /// own entry, which a power failure or a person may have removed.
     ///
     /// # Errors
     /// Those of operations.
-    pub async fn check(&self, host: &impl LockHost) -> Result<(), Error> {
+    pub async fn check(&self, host: &impl LockHost) -> Result<RosterChange, Error> {
         let Some(roster) = read(host, &self.keys.roster()).await? else {
-            return self.announce(host).await;
+            return Ok(self.announcement());
         };
         let ids = Vec::from_iter(RosterEntry::decode_all(&roster.value).map(|entry| entry.id));
         if !ids.contains(&self.id) || roster.ttl < Some(ROSTER_TTL / 2) {
-            return self.announce(host).await;
+            return Ok(self.announcement());
         }
         let (before, after) = ids.split_at((self.id ^ host.now().0) as usize % ids.len());
-        let mut dead = Vec::new();
+        let mut change = RosterChange::default();
         for &id in after.iter().chain(before).filter(|id| **id != self.id).take(PROBES) {
             if read(host, &self.keys.member(id)).await?.is_none()
                 || mutants::UNLIST_THE_LIVING.is_planted()
             {
-                dead.push(id);
+                change.removed.insert(id);
             }
         }
-        if dead.is_empty() {
-            return Ok(());
-        }
-        self.edit(host, |entries| entries.retain(|entry| !dead.contains(&entry.id))).await
-    }
-
-    async fn edit(
-        &self,
-        host: &impl LockHost,
-        change: impl Fn(&mut Vec<RosterEntry>),
-    ) -> Result<(), Error> {
-        let change_bytes = |bytes: &[u8]| {
-            let mut entries = Vec::from_iter(RosterEntry::decode_all(bytes));
-            change(&mut entries);
-            Vec::from_iter(entries.into_iter().map(RosterEntry::encode)).into_flattened()
-        };
-        host.edit(&self.keys.roster(), ROSTER_TTL, change_bytes).await
+        Ok(change)
     }
 }
 

@@ -147,7 +147,7 @@ fn a_queue_lasts_while_its_waiter_lives_and_expires_after_its_death() {
 fn member(table: &VirtualTable, id: u64, seconds: u32) -> Listing {
     let listing = Listing { keys: GroupKeys("group".into()), id };
     table.put(&listing.keys.member(id), Vec::new(), seconds * SECOND);
-    finish(listing.announce(table));
+    finish(listing.announcement().apply(table, &listing.keys));
     listing
 }
 
@@ -165,11 +165,11 @@ fn a_check_removes_only_dead_members_and_restores_its_own() {
     let [own, ..] = [(3, 9_000), (1, 1), (2, 9)].map(|(id, seconds)| member(&table, id, seconds));
     let listed = || refresh(&table, &own.keys, &mut MemberView::default());
     table.pass(2 * SECOND);
-    finish(own.check(&table));
+    finish(finish(own.check(&table)).apply(&table, &own.keys));
     assert_eq!(listed(), [3, 2]);
     table.put(&own.keys.roster(), Vec::new(), Duration::ZERO);
     for _ in 0..8 {
-        finish(own.check(&table));
+        finish(finish(own.check(&table)).apply(&table, &own.keys));
         table.pass(1_000 * SECOND);
         assert_eq!(listed(), [3]);
     }
@@ -189,9 +189,9 @@ fn a_watcher_reads_a_member_only_after_an_announcement_and_at_its_deadline() {
     assert_eq!(after(0), (vec![1, 2], true, 2));
     assert_eq!(after(1), (vec![], false, 2));
     assert_eq!(after(1), (vec![1], true, 1));
-    finish(second.announce(&table));
+    finish(second.announcement().apply(&table, &second.keys));
     assert_eq!(after(1), (vec![2], false, 1));
-    finish(second.withdraw(&table));
+    finish(second.withdrawal().apply(&table, &second.keys));
     assert_eq!(after(0), (vec![], true, 0));
 }
 

@@ -9,6 +9,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::{Micros, TableId};
 
 use super::alarm::AlarmClock;
+use super::listing::RosterEditors;
 use crate::shell::call::run_single;
 use crate::shell::shard::Shard;
 use crate::shell::shards::Shards;
@@ -20,13 +21,12 @@ use crate::{AnyOperation, Error, Outcome};
 const GRACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The caller's table, and the keeper's shard for one lock.
+#[derive(Clone)]
 pub(super) struct KeeperHost {
     pub(super) table: Table,
     pub(super) own: Arc<Shards>,
     pub(super) alarm: Arc<AlarmClock>,
-    /// Lets the members of one client change rosters one at a time. A thousand rivals for one key would
-    /// fill the connections that renewals need.
-    pub(super) roster_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) rosters: Arc<RosterEditors>,
 }
 
 /// Waits for `work`, unless `stop` ends first.

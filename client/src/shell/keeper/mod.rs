@@ -62,7 +62,7 @@ pub(super) struct LockKeeper {
     /// Each lock has one further reference to its shard.
     shards: Vec<Arc<Shards>>,
     alarm: Arc<AlarmClock>,
-    roster_turn: Arc<tokio::sync::Mutex<()>>,
+    rosters: Arc<listing::RosterEditors>,
     tasks: mpsc::UnboundedSender<KeeperTask>,
     /// Closes when the thread ends.
     pub(super) running: watch::Sender<()>,
@@ -86,7 +86,7 @@ impl LockKeeper {
         let alarm = Arc::new(AlarmClock::new(clock::now));
         let keeper = Self {
             shards: Vec::new(),
-            roster_turn: Arc::default(),
+            rosters: Arc::default(),
             alarm: alarm.clone(),
             tasks,
             running,
@@ -142,7 +142,7 @@ impl LockKeeper {
             table: table.clone(),
             own,
             alarm: keeper.alarm.clone(),
-            roster_turn: keeper.roster_turn.clone(),
+            rosters: keeper.rosters.clone(),
         };
         let state = watch::Sender::new(LockState::Wanted);
         let interest = watch::Sender::new(());
@@ -177,7 +177,7 @@ mod tests {
         let client = Shards::new(1, &Identity::new(None), &[], PollMode::Never).unwrap();
         let mut keeper = LockKeeper {
             shards: Vec::new(),
-            roster_turn: Arc::default(),
+            rosters: Arc::default(),
             alarm: Arc::new(AlarmClock::new(clock::now)),
             tasks: mpsc::unbounded_channel().0,
             running: watch::Sender::new(()),

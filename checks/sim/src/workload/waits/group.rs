@@ -37,8 +37,8 @@ impl WaitingClient {
         let listing = Listing { keys: GroupKeys("group".into()), id: self.tick() };
         let contender = Contender::new(listing.keys.member(listing.id), Bytes::new(), MEMBER_TTL);
         let tenure = contender.take(&table).await.ok()??;
-        listing.announce(&table).await.ok()?;
-        listing.check(&table).await.ok()?;
+        listing.announcement().apply(&table, &listing.keys).await.ok()?;
+        listing.check(&table).await.ok()?.apply(&table, &listing.keys).await.ok()?;
         self.sleep_up_to(100_000).await;
         let was_listed = is_listed(&table, &listing).await?;
         // The renewal proves that the member has lived all along.
@@ -48,7 +48,7 @@ impl WaitingClient {
         }
         if self.below(3) > 0 {
             contender.release(&table, tenure).await.ok()?;
-            listing.withdraw(&table).await.ok()?;
+            listing.withdrawal().apply(&table, &listing.keys).await.ok()?;
         }
         Some(())
     }
