@@ -7,9 +7,15 @@ use ramkeep_client::limits::MAX_VALUE;
 use ramkeep_client::{Error, GroupWatch, Leader, LeaderWatch};
 use ramkeep_testkit::Cluster;
 
-use crate::transactions::open;
+use crate::transactions::{LONG_DEADLINE, open};
 
 const HOUR: Duration = Duration::from_hours(1);
+
+/// Reads lists up to the one with these values. A watch may give any state on the way.
+async fn await_values(watch: &mut GroupWatch, expected: &str) {
+    let listed = async { while values(watch).await != expected {} };
+    tokio::time::timeout(LONG_DEADLINE, listed).await.expect(expected);
+}
 
 async fn values(watch: &mut GroupWatch) -> String {
     let members = watch.next().await.unwrap().unwrap();
@@ -37,7 +43,7 @@ async fn a_watch_sees_joins_values_and_leaves_through_a_crash() -> Result<(), Er
     assert_eq!(table.scan().next().await, None);
 
     let crowd = try_join_all((0..100).map(|_| group.join("x", HOUR))).await?;
-    assert_eq!(values(&mut watch).await.len(), 100);
+    await_values(&mut watch, &"x".repeat(100)).await;
     client.drop_table("t").await?;
     crowd[0].lost().await;
     assert_eq!(crowd[0].set_value("y").await, Err(Error::LockLost));
@@ -50,10 +56,8 @@ async fn a_member_that_nobody_renews_disappears_without_any_write() -> Result<()
     let cluster = Cluster::start().await?;
     let (_, table) = open(&cluster).await;
     table.write(b"g\0roster", [0; 16]).await?;
-    let _living = {
-        table.write_for(b"g\0member\0\0\0\0\0\0\0\0", "dead", Duration::from_secs(5)).await?;
-        table.group("g").join("+", HOUR).await?
-    };
+    table.write_for(b"g\0member\0\0\0\0\0\0\0\0", "dead", Duration::from_secs(5)).await?;
+    let _living = table.group("g").join("+", HOUR).await?;
     let mut watch = table.group("g").watch();
     assert_eq!([values(&mut watch).await, values(&mut watch).await], ["dead+", "+"]);
     Ok(())

@@ -135,7 +135,8 @@ impl Contender {
     /// Renews a tenure with a new value. `None` if the lock is lost. The answer can come after the end.
     ///
     /// # Errors
-    /// Those of a write that has changed nothing. The tenure then goes on.
+    /// Those of a write. The tenure goes on, unless the write may have been applied: without the key's
+    /// version, the holder cannot renew it.
     pub async fn set_value<H: LockHost>(
         &self,
         host: &H,
@@ -149,11 +150,8 @@ impl Contender {
             object: NewObject { value: NewValue::Bytes(value), ttl: Some(self.ttl) },
             reject: Reject::unless_version(tenure.version),
         };
-        match version_of(host.run(put.into(), tenure.ends + H::DEADLINE_GRACE).await) {
-            // Without the key's version, the holder cannot renew it.
-            Err(Error::Timeout { maybe_applied: true }) => Ok(None),
-            version => Ok(version?.map(|version| self.tenure(tenure.token, version, sent))),
-        }
+        let version = version_of(host.run(put.into(), tenure.ends + H::DEADLINE_GRACE).await)?;
+        Ok(version.map(|version| self.tenure(tenure.token, version, sent)))
     }
 
     /// Frees the lock. Returns false if it was lost, and then leaves the next holder alone.

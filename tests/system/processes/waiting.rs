@@ -186,3 +186,23 @@ fn a_watch_reports_an_outage_before_its_wait_would_end_and_then_the_unchanged_st
     drop(cluster);
     watches.iter_mut().for_each(await_error);
 }
+
+#[test]
+fn a_new_value_during_an_outage_is_uncertain_and_the_group_is_listed_again_after_it() {
+    let (cluster, table) = with_table("3");
+    let group = table.with_deadline(Duration::from_secs(5)).group("g");
+    let member = group.join("old", Duration::from_secs(4)).unwrap();
+    let mut watch = group.watch();
+    assert_eq!(watch.next().unwrap().unwrap().len(), 1);
+    let all = [cluster.of_role("coordinator"), cluster.of_role("server")].concat();
+    all.iter().for_each(|process| suspend(process.pid));
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(watch.next().unwrap().unwrap_err().is_safe_to_repeat()));
+        assert_eq!(member.set_value("new"), Err(Error::Timeout { maybe_applied: true }));
+    });
+    assert_eq!(member.set_value("late"), Err(Error::LockLost));
+    all.iter().rev().for_each(|process| send(process.pid, Signal::CONT));
+    assert!(
+        std::iter::from_fn(|| watch.next_within(WAIT_TIMEOUT)).any(|list| list == Ok(Vec::new()))
+    );
+}

@@ -77,13 +77,17 @@ pub(super) struct LockRequest {
 
 impl LockRequest {
     pub(super) async fn run(self, duties: LockDuties) {
-        let LockDuties { mut queue, commits, changes, listing } = duties;
+        let LockDuties { mut queue, commits, mut changes, listing } = duties;
         let taken = self.acquire(&mut queue).await;
         let holding = pin!(async {
             self.finish(match taken {
-                Ok(Some(tenure)) => self.hold(tenure, changes).await,
+                Ok(Some(tenure)) => self.hold(tenure, &mut changes).await,
                 failed => failed.map(|_| false),
             });
+            changes.close();
+            while let Some(unsent) = changes.recv().await {
+                drop(unsent.reply.send(Err(Error::LockLost)));
+            }
         });
         match listing {
             Some(listing) => Box::pin(listing.keep_during(&self.host, holding)).await,
@@ -164,19 +168,24 @@ impl LockRequest {
         if change.reply.is_closed() {
             return Some(tenure);
         }
-        let set = self.contender.set_value(&self.host, tenure, &change.value).await.transpose()?;
+        let set = self.contender.set_value(&self.host, tenure, &change.value).await;
+        let set = set.and_then(|renewed| renewed.ok_or(Error::LockLost));
         drop(change.reply.send(set.clone().map(drop)));
-        if set.is_err() {
-            self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;
+        match set {
+            Ok(renewed) => Some(renewed),
+            Err(Error::LockLost | Error::Timeout { maybe_applied: true }) => None,
+            Err(_) => {
+                self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;
+                Some(tenure)
+            }
         }
-        Some(set.unwrap_or(tenure))
     }
 
     /// Renews the lock for as long as it is wanted, and releases it. Returns whether it was held until then.
     async fn hold(
         &self,
         mut tenure: Tenure,
-        mut changes: mpsc::UnboundedReceiver<Box<ValueChange>>,
+        changes: &mut mpsc::UnboundedReceiver<Box<ValueChange>>,
     ) -> Result<bool, Error> {
         let Self { host, contender, interest, .. } = self;
         loop {

@@ -72,7 +72,6 @@ impl Group {
             Err(Error::TooLarge) => {
                 Err(Error::LimitReached(format!("a group has at most {MAX_GROUP_MEMBERS} members")))
             }
-            Err(Error::LockLost) => Err(Error::Timeout { maybe_applied: false }),
             Err(error) => Err(error),
         }
     }
@@ -121,10 +120,8 @@ impl Membership {
     /// Not cancel safe: dropping the future is like such a timeout.
     pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
         self.guard.set_value(value).await?;
-        match self.announce().await {
-            Err(error) if error.is_safe_to_repeat() => Err(Error::Timeout { maybe_applied: true }),
-            announced => announced,
-        }
+        // The value is stored, so no error may say that nothing was changed.
+        self.announce().await.map_err(|_| Error::Timeout { maybe_applied: true })
     }
 
     /// Whether this program is still a member, as far as it knows. Once false, it stays false.

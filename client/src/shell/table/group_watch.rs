@@ -11,7 +11,7 @@ use ramkeep_rpc::clock;
 use super::{Group, KeyWatch, Table};
 use crate::shell::call::sleep;
 use crate::waiting::MemberView;
-use crate::{Error, Member};
+use crate::{Error, Member, Object};
 
 /// The longest timer, which an empty group has.
 const MAX_SLEEP: Duration = Duration::from_hours(1);
@@ -28,11 +28,34 @@ pub struct GroupWatch {
     lists: BoxStream<'static, MemberList>,
 }
 
+/// The watch of a roster, and its state until that is used.
+struct RosterWatch {
+    watch: KeyWatch,
+    /// False at first, and during an outage.
+    is_in_touch: bool,
+    news: Option<Option<Object>>,
+}
+
+impl RosterWatch {
+    async fn receive(&mut self) -> Result<(), Error> {
+        // A key's watch ends only after an error, which has ended this one too, unless it lacked a thread.
+        let no_thread = || Err(Error::Config("the watch could not start".to_owned()));
+        let state = self.watch.next().await.unwrap_or_else(no_thread);
+        self.is_in_touch = state.is_ok();
+        self.news = Some(state?);
+        Ok(())
+    }
+
+    async fn receive_until_error(&mut self) -> Result<(), Error> {
+        loop {
+            self.receive().await?;
+        }
+    }
+}
+
 struct GroupFollower {
     group: Group,
-    roster: KeyWatch,
-    /// False at first, and while the roster's watch is out of touch.
-    has_roster: bool,
+    roster: RosterWatch,
     /// Whether the last item was a list. If not, the next list is news even without a change.
     has_reported: bool,
     view: MemberView,
@@ -43,7 +66,12 @@ impl GroupFollower {
         let has_reported = std::mem::take(&mut self.has_reported);
         loop {
             self.wait_for_news().await?;
-            self.group.read_due(&mut self.view).await?;
+            if let Some(roster) = self.roster.news.take() {
+                self.view.handle_roster(roster.as_ref());
+            }
+            // An outage may have begun long before these reads, and only the roster's watch knows when.
+            let reads = self.group.read_due(&mut self.view);
+            select(pin!(reads), pin!(self.roster.receive_until_error())).await.factor_first().0?;
             if self.view.take_has_changed() || !has_reported {
                 self.has_reported = true;
                 return Ok(self.view.members());
@@ -53,23 +81,18 @@ impl GroupFollower {
 
     /// Waits until the roster changes, or a member's key would expire.
     async fn wait_for_news(&mut self) -> Result<(), Error> {
-        let state = if self.has_roster {
-            // On the client's own shard, a pending timer would keep lone calls from polling.
-            let waits = self.group.table.shards.for_waits()?;
-            let time = self.view.next_read().since(clock::now()).min(MAX_SLEEP);
-            match select(pin!(self.roster.next()), pin!(sleep(&waits.all[0], time))).await {
-                Either::Left((state, _)) => state,
-                Either::Right(_) => return Ok(()),
-            }
-        } else {
-            self.roster.next().await
-        };
-        // The roster's watch ends only after an error, which has ended this one too, unless it lacked a thread.
-        let state =
-            state.unwrap_or_else(|| Err(Error::Config("the watch could not start".to_owned())));
-        self.has_roster = state.is_ok();
-        self.view.handle_roster(state?.as_ref());
-        Ok(())
+        if !self.roster.is_in_touch {
+            return self.roster.receive().await;
+        } else if self.roster.news.is_some() {
+            return Ok(());
+        }
+        // On the client's own shard, a pending timer would keep lone calls from polling.
+        let waits = self.group.table.shards.for_waits()?;
+        let time = self.view.next_read().since(clock::now()).min(MAX_SLEEP);
+        match select(pin!(self.roster.receive()), pin!(sleep(&waits.all[0], time))).await {
+            Either::Left((received, _)) => received,
+            Either::Right(_) => Ok(()),
+        }
     }
 }
 
@@ -77,8 +100,11 @@ impl GroupWatch {
     pub(super) fn new(group: &Group) -> Self {
         let follower = GroupFollower {
             group: group.clone(),
-            roster: group.table.watch(group.keys.roster()),
-            has_roster: false,
+            roster: RosterWatch {
+                watch: group.table.watch(group.keys.roster()),
+                is_in_touch: false,
+                news: None,
+            },
             has_reported: false,
             view: MemberView::default(),
         };

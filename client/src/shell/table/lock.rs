@@ -174,6 +174,7 @@ impl LockGuard {
     }
 
     /// Changes the value of the lock's key, such as a leader's address. The lock and its token stay.
+    /// Transactions that require the lock wait meanwhile.
     ///
     /// # Errors
     /// As [`Table::write`], and [`Error::LockLost`]. A value that is refused does not cost the lock.
@@ -184,7 +185,11 @@ impl LockGuard {
         self.table.shard.check_process()?;
         let value = [self.value_prefix.as_bytes(), value.as_ref()].concat();
         let (reply, replied) = oneshot::channel();
-        drop(self.handle.values.send(Box::new(ValueChange { value, reply })));
+        if !self.is_held()
+            || self.handle.values.send(Box::new(ValueChange { value, reply })).is_err()
+        {
+            return Err(Error::LockLost);
+        }
         self.await_keeper(replied).await
     }
 
@@ -193,11 +198,8 @@ impl LockGuard {
         &self,
         replied: oneshot::Receiver<Result<(), Error>>,
     ) -> Result<(), Error> {
-        let replied = unless(self.lost(), replied);
-        let ended = unless(sleep(&self.table.shard, self.table.deadline), replied)
-            .await
-            .ok_or(MAYBE_APPLIED)?;
-        ended.and_then(Result::ok).unwrap_or(Err(Error::LockLost))
+        let ended = unless(sleep(&self.table.shard, self.table.deadline), replied).await;
+        ended.and_then(Result::ok).unwrap_or(Err(MAYBE_APPLIED))
     }
 
     /// Frees the lock. Returns false if it was lost before.
