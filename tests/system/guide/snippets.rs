@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) fn run() -> Result<(), Error> {
     with_a_runtime()?;
 
-    let flights = BlockingClient::from_env()?.table("flights")?;
+    let flights = BlockingClient::from_env()?.open_table("flights")?;
     flights.write("LH400", "landed")?;
     Ok(())
 }
