@@ -185,6 +185,11 @@ fn a_draining_backup_stands_in_for_a_full_disk() {
 }
 
 #[test]
+fn replicas_on_a_failed_disk_are_freed_after_its_repair_and_a_restart() {
+    run_clean(Options::of(3473).with_drawn_switches());
+}
+
+#[test]
 fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
     let options = Options {
         network: true,

@@ -12,6 +12,7 @@ use crate::history::{Invocation, Observed, RecordedOp, TableKey};
 use crate::node::SimNode;
 use crate::schedule::DriverStep;
 use crate::workload::ClientStep;
+use crate::world::Death;
 use crate::{faults, inspect};
 
 /// How long after the faults unfinished workloads and a liar may go on.
@@ -28,6 +29,7 @@ impl Run {
     pub(super) fn check_health(&mut self, now: Micros) -> bool {
         // Kills and restarts may still have been pending when the faults stopped.
         faults::end(&mut self.world);
+        self.restart_after_disk_repairs();
         faults::record_recovered(&mut self.world);
         self.check_group_works(now);
         self.give_up_losses(now);
@@ -63,6 +65,24 @@ impl Run {
         }
         self.world.schedule(now + POLL, DriverStep::Health);
         false
+    }
+
+    /// A process never trusts a failed disk again. So it stays on probation, where no master frees its
+    /// replicas, until the operator who has repaired the disk restarts it.
+    fn restart_after_disk_repairs(&mut self) {
+        let world = &mut self.world;
+        let Some(state) = inspect::recorded(world) else { return };
+        let now = world.events.now();
+        for machine in Vec::from_iter(world.server_machines()) {
+            if let Some(process) = world.machines[machine].process
+                && world.machines[machine].frame_disk.is_some_and(|disk| disk.trouble.is_none())
+                && world.server(machine).is_some_and(|it| state.probation().contains(&it.server()))
+                && world.backup(machine).is_some_and(|mut it| it.disk_report(now).error.is_some())
+            {
+                world.kill(process, Death::Kill);
+                world.start(machine);
+            }
+        }
     }
 
     /// Every tablet must be served although a backup lies. Then, or when that has taken too long,
