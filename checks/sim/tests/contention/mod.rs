@@ -170,7 +170,7 @@ impl Crowd {
                 Poll::Ready(Ok(())) => self.commits += 1,
                 Poll::Ready(Err(error)) => {
                     assert_eq!(error, Error::Timeout { maybe_applied: false });
-                    assert!(error.to_string().contains("conflicts"), "{error}");
+                    assert!(error.to_string().contains("transactions hold the keys"), "{error}");
                     self.timeouts += 1;
                 }
             }
