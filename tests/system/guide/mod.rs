@@ -108,7 +108,12 @@ fn follow(cluster: &Cluster, block: &str) {
 #[test]
 fn the_console_blocks_of_the_readme_print_what_they_show() {
     let cluster = Cluster::start_with(256 << 20, &[]);
-    blocks(README, "console").iter().for_each(|block| follow(&cluster, block));
+    let all = blocks(README, "console");
+    let steps = all.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with("$ "));
+    assert!(steps.count() > 3, "{all:?}");
+    for block in all {
+        follow(&cluster, block);
+    }
 }
 
 #[test]
