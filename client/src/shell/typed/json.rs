@@ -32,6 +32,14 @@ pub(super) fn decode<T: DeserializeOwned>(
     parse(object).map_err(|cause| error_at(table, key, &cause))
 }
 
+fn decode_found<T: DeserializeOwned>(
+    table: &str,
+    key: &[u8],
+    found: Option<Object>,
+) -> Result<Option<T>, Error> {
+    found.map(|object| decode(table, key, &object)).transpose()
+}
+
 fn parse<T: DeserializeOwned>(object: &Object) -> serde_json::Result<T> {
     match object.counter() {
         Some(number) => serde_json::from_value(number.into()),
@@ -62,7 +70,7 @@ impl Table {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
         let found = self.read(key.as_ref()).await?;
-        found.map(|object| decode(self.name(), key.as_ref(), &object)).transpose()
+        decode_found(self.name(), key.as_ref(), found)
     }
 
     /// Writes a value as JSON, without a time to live. [`Table::typed`] offers more.
@@ -97,7 +105,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
         let found = self.read(table, key.as_ref()).await?;
-        found.map(|object| decode(table.name(), key.as_ref(), &object)).transpose()
+        decode_found(table.name(), key.as_ref(), found)
     }
 
     /// Writes a value as JSON, without a time to live. [`Table::typed`] offers more.
@@ -121,7 +129,7 @@ impl BlockingTable {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
         let found = self.read(key.as_ref())?;
-        found.map(|object| decode(self.name(), key.as_ref(), &object)).transpose()
+        decode_found(self.name(), key.as_ref(), found)
     }
 
     /// Waits for [`Table::write_json`].
@@ -143,7 +151,7 @@ impl BlockingTransaction {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, Error> {
         let found = self.read(table, key.as_ref())?;
-        found.map(|object| decode(table.name(), key.as_ref(), &object)).transpose()
+        decode_found(table.name(), key.as_ref(), found)
     }
 
     /// As [`Transaction::write_json`].
