@@ -2,18 +2,15 @@
 //! many keys.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 use fastrand::Rng;
 use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::{Connection, ReplyExt};
-use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, print_head, redis, short};
+use ramkeep_benches::{BenchResult, print_head, redis};
 
-const SERVERS: usize = 4;
+const SERVERS: usize = 3;
 const MEMORY: usize = 64 << 20;
 const VALUE: [u8; 1_000] = [b'.'; 1_000];
 /// The keys of the Zipf load, and its exponent.
@@ -22,12 +19,6 @@ const SKEW: f64 = 0.99;
 /// Reads that warm the cache. As many are then counted.
 const READS: usize = 400_000;
 const AT_ONCE: usize = 200;
-/// The rounds of writes to the full cache, and the keys of each.
-const ROUNDS: u32 = 5;
-const ROUND_KEYS: usize = 60_000;
-
-/// The first key that no fill has written.
-static NEXT_KEY: AtomicUsize = AtomicUsize::new(KEYS);
 
 /// A connection to a cache. Any error of a command ends the benchmark.
 struct CacheClient(Connection);
@@ -43,15 +34,13 @@ impl CacheClient {
         self.0.call(&[b"SET", format!("{key:08}").as_bytes(), &VALUE]).await?.bytes().map(drop)
     }
 
-    /// Writes this many new keys that nobody reads. Returns the keys per second.
-    async fn fill(&self, count: usize) -> BenchResult<f64> {
-        let first = NEXT_KEY.fetch_add(count, Ordering::Relaxed);
-        let began = Instant::now();
-        for some in Vec::from_iter(first..first + count).chunks(AT_ONCE) {
+    /// Writes this many keys that nobody reads.
+    async fn fill(&self, count: usize) -> BenchResult<()> {
+        for some in Vec::from_iter(KEYS..KEYS + count).chunks(AT_ONCE) {
             try_join_all(some.iter().map(|key| self.set(*key))).await?;
             self.0.ask("WAIT 2 0").await?.bytes()?;
         }
-        Ok(count as f64 / began.elapsed().as_secs_f64())
+        Ok(())
     }
 
     async fn keys(&self) -> BenchResult<usize> {
@@ -96,8 +85,6 @@ pub(crate) async fn run() -> BenchResult<()> {
     let cluster = BenchCluster::start_unchanged(None, &flags)?;
     let ours = CacheClient::open(cluster.front()?).await?;
     ours.fill(SERVERS * MEMORY / VALUE.len()).await?;
-    let (_front, announced) = cluster.start_beside("resp --unordered-pipelines")?;
-    let unordered = CacheClient::open(announced.address.parse()?).await?;
 
     let (address, _process) = redis::start(2)?;
     let theirs = CacheClient::open(address).await?;
@@ -107,14 +94,9 @@ pub(crate) async fn run() -> BenchResult<()> {
     let limit = format!("CONFIG SET maxmemory {}", used.ok_or("INFO has no used_memory")?);
     theirs.0.ask(&limit).await?.bytes()?;
 
-    let caches = [&ours, &unordered, &theirs];
-    let rounds = in_turns(ROUNDS, &caches, async |cache| cache.fill(ROUND_KEYS).await).await?;
-    let rates = [0, 1, 2].map(|cache| rounds[cache].median(|rate| *rate));
-    print_head(&["a full cache", "Ramkeep", "unordered", "redis", "ratio", "unordered"]);
-    let ratios = [0, 1].map(|cache| format!("{:.2}", rates[cache] / rates[2]));
-    println!("| SETs a second | {} | {} |", rates.map(short).join(" | "), ratios.join(" | "));
+    print_head(&["a full cache", "Ramkeep", "redis"]);
     let hits = [ours.hits(&load).await?, theirs.hits(&load).await?];
-    println!("| hits, % | {:.1} | | {:.1} | | |", hits[0], hits[1]);
-    println!("| keys kept | {} | | {} | | |", ours.keys().await?, theirs.keys().await?);
+    println!("| hits, % | {:.1} | {:.1} |", hits[0], hits[1]);
+    println!("| keys kept | {} | {} |", ours.keys().await?, theirs.keys().await?);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The front for Redis clients: its speed beside redis, the cost of large collections, and what it keeps
+//! The front for Redis clients: the cost of large collections, and what it keeps
 //! through kills of servers beside Valkey with Sentinel.
 #![forbid(unsafe_code)]
 
@@ -9,7 +9,6 @@ mod kills;
 mod large;
 mod locks;
 mod ramkeep;
-mod speed;
 mod store;
 mod valkey;
 mod waits;
@@ -22,11 +21,7 @@ use ramkeep_benches::{BenchResult, end};
 /// Measures the front for Redis clients.
 #[derive(Debug, Parser)]
 enum FrontPart {
-    /// Rates and CPU time beside redis with two replicas. Needs redis-server on PATH
-    Speed(speed::SpeedArgs),
-    /// The time of a small change to each type of value, from 100 bytes to 16 MiB
-    Sizes(collections::SizeArgs),
-    /// Rates on one large hash or sorted set, beside redis. Needs redis-server and redis-benchmark on PATH
+    /// Rates on one counter, hash or sorted set, beside redis. Needs redis-server and redis-benchmark on PATH
     Collections(collections::DiskArgs),
     /// The largest commands, and the waits of other keys meanwhile. Needs redis-server on PATH
     Large,
@@ -54,8 +49,6 @@ fn main() -> ExitCode {
 fn run(part: &FrontPart) -> BenchResult<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match part {
-        FrontPart::Speed(args) => runtime.block_on(speed::beside_redis(args)),
-        FrontPart::Sizes(args) => runtime.block_on(collections::of_sizes(args)),
         FrontPart::Collections(args) => runtime.block_on(collections::beside_redis(args)),
         FrontPart::Large => runtime.block_on(large::run()),
         FrontPart::Eviction => runtime.block_on(eviction::run()),

@@ -114,7 +114,7 @@ pub(crate) async fn run() -> BenchResult<()> {
 }
 
 pub(crate) async fn bullmq() -> BenchResult<()> {
-    let cluster = BenchCluster::start_unchanged(None, "--resp")?;
+    let cluster = BenchCluster::start_unchanged(None, "--resp --servers 3 --transport tcp")?;
     let (primary, _processes) = redis::start(2)?;
     print_head(&["concurrency", "Ramkeep, jobs/s", "redis", "ratio"]);
     for concurrency in ["1", "10", "100"] {

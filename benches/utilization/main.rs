@@ -1,5 +1,5 @@
 //! Overwrite throughput at several utilizations. Each utilization has a cluster of its own, and the
-//! clusters take turns. Clients, master and backups share the processors.
+//! clusters take turns. Clients and servers share the processors.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -10,6 +10,7 @@ use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::rounds::in_turns_blocking;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 
+const SERVERS: u32 = 3;
 /// The index grows in steps, so the number of objects is found in several loads. Each reaches this
 /// share of the wanted utilization.
 const LOADS: [f64; 2] = [0.8, 1.0];
@@ -26,14 +27,8 @@ struct UtilizationArgs {
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', default_values_t = [40, 85],
         value_parser = value_parser!(u8).range(10..=95))]
     full: Vec<u8>,
-    /// Memory of each master
-    #[arg(long, default_value = "256MiB")]
-    memory: String,
-    /// Copies on backups
-    #[arg(long, default_value_t = 2)]
-    replicas: u8,
     /// Bytes of each value
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 1000)]
     value_size: u64,
     /// write chooses keys evenly, write-hot by a zipfian law
     #[arg(long, default_value = "write", value_parser = ["write", "write-hot"])]
@@ -61,11 +56,11 @@ struct Overwrites {
     p99_us: f64,
     /// Bytes that the cleaner copied for each byte written.
     copied: f64,
-    /// The share of the time in which the master told writers to wait for the cleaner.
+    /// The share of the time in which a master told writers to wait for the cleaner.
     waited: f64,
 }
 
-/// A cluster with one master, filled and aged.
+/// A cluster of three servers, filled and aged.
 struct AgedCluster {
     cluster: BenchCluster,
     /// The flags of `ramkeep bench` that overwrite its objects.
@@ -106,12 +101,8 @@ fn compare(args: &UtilizationArgs) -> BenchResult<()> {
 
 impl AgedCluster {
     fn start(args: &UtilizationArgs, program: Option<&str>, percent: u8) -> BenchResult<Self> {
-        let replicas = args.replicas;
-        let memory = &args.memory;
         let value = args.value_size;
-        let flags = format!(
-            "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {memory}"
-        );
+        let flags = format!("--servers {SERVERS} --transport tcp");
         let cluster = BenchCluster::start_from(program, &flags)?;
         let wanted = f64::from(percent) / 100.0;
         sleep(HEARTBEATS);
@@ -123,7 +114,7 @@ impl AgedCluster {
             cluster.fill(keys, value)?;
         }
         let load = format!(
-            "--workload {} --keys {keys} --value-size {value} --clients {} --depth {}",
+            "--transport tcp --workload {} --keys {keys} --value-size {value} --clients {} --depth {}",
             args.workload, args.clients, args.depth
         );
         cluster.age(&load, LAPS)?;
@@ -146,12 +137,12 @@ impl AgedCluster {
             per_second: figure("/throughput_per_s").ok_or("the report has no throughput")?,
             p99_us: figure("/latency_us/write/p99").ok_or("the report has no latency")?,
             copied: (after[0] - before[0]) / (after[1] - before[1]),
-            waited: (after[2] - before[2]) / 1e3 / f64::from(seconds),
+            waited: (after[2] - before[2]) / 1e3 / f64::from(seconds * SERVERS),
         })
     }
 }
 
-/// Live objects and index as a share of the master's memory.
+/// Live objects and index as a share of the masters' memory.
 fn utilization(cluster: &BenchCluster) -> BenchResult<f64> {
     let [live, index, limit] = cluster.memory(["live", "index", "limit"])?;
     Ok((live + index) / limit)
