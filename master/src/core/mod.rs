@@ -37,7 +37,7 @@ use ramkeep_wire::{
 
 pub use crate::locks::take_has_parked;
 pub use config::MasterConfig;
-pub use priority::ClientPriority;
+pub use priority::{ClientPriority, Pause};
 pub use scrub::ScrubRequest;
 pub use scrub_pace::CHUNK;
 
@@ -386,6 +386,7 @@ impl Master {
         writer.update_write_rate(now);
         writer.moves_mut().handle_tick(now, heartbeat * SHED_HEARTBEATS);
         let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
+        self.priority.set_writes_light(writer.are_writes_light());
         drop(writer);
         self.priority.set_maintenance_urgent(is_urgent || control.replication.is_recovering());
         control.replication.paces_survivors = self.priority.defers_maintenance(now);

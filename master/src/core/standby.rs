@@ -171,6 +171,12 @@ impl Master {
         self.following.has_work() || self.store.tablets().is_adopting()
     }
 
+    /// The most segments of another master that this standby has not indexed, with the open ones.
+    #[must_use]
+    pub fn standby_lag(&self) -> usize {
+        self.following.lag()
+    }
+
     /// Does a step of a standby's work: indexes replicas, or copies adopted objects. Call it from a
     /// background thread.
     pub fn stand_by(&self, now: Micros) -> StandbyStep {

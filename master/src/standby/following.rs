@@ -47,6 +47,10 @@ struct Followed {
 }
 
 impl Followed {
+    fn unindexed_segments(&self) -> usize {
+        self.log.segments.len().saturating_sub(self.indexed)
+    }
+
     fn readiness(&self, store: &Store) -> Option<Readiness> {
         let listed = self.log.segments.len();
         // Below half, a scattered recovery would be faster than replaying the remainder here.
@@ -152,7 +156,7 @@ impl Following {
         followed.has_update = true;
         followed.has_work = true;
         FollowProgress {
-            behind: followed.log.segments.len().saturating_sub(followed.indexed) as u32,
+            behind: followed.unindexed_segments() as u32,
             readiness: followed.readiness(store),
             damaged: followed.damaged.take(),
         }
@@ -169,6 +173,11 @@ impl Following {
     /// Whether a follower has work.
     pub(crate) fn has_work(&self) -> bool {
         self.masters.lock().values().any(|followed| followed.has_work)
+    }
+
+    /// The most segments that a takeover would have to index first.
+    pub(crate) fn lag(&self) -> usize {
+        self.masters.lock().values().map(Followed::unindexed_segments).max().unwrap_or(0)
     }
 
     /// The masters that this server could take over from.

@@ -10,6 +10,9 @@ const QUIET_AFTER: Duration = Duration::from_secs(10);
 /// Writes are *fast* from 10 MiB a second on. Work that pauses between slices keeps up with less.
 const FAST_BYTES: u64 = 1 << 20;
 const FAST_PERIOD: Duration = Duration::from_millis(100);
+/// Writes are *light* below 512 KiB a second, which work with long pauses keeps up with.
+const LIGHT_BYTES: u64 = 128 << 10;
+const LIGHT_PERIOD: Duration = Duration::from_millis(250);
 
 /// The start of a period over which the growth of a count is measured.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +44,8 @@ pub(in crate::store) struct WriteRate {
     is_writing: bool,
     burst: PeriodStart,
     is_fast: bool,
+    trickle: PeriodStart,
+    is_light: bool,
     /// Counts filled segments, the cleaner's too.
     short: PeriodStart,
     /// The segments that were filled in the last short period.
@@ -58,12 +63,19 @@ impl WriteRate {
         self.is_writing = self.activity.record(now.since(Micros(0)), written, segment_size);
     }
 
-    /// Updates the fast state from the total bytes that clients have `written` until `now`.
+    /// Updates the fast and light states from the total bytes that clients have `written` until `now`.
     pub(super) fn record_client_writes(&mut self, now: Micros, written: u64) {
         let present = PeriodStart { time: now, count: written };
         if let Some(is_busy) = self.burst.renew(present, FAST_BYTES, FAST_PERIOD) {
             self.is_fast = is_busy;
         }
+        if let Some(is_busy) = self.trickle.renew(present, LIGHT_BYTES, LIGHT_PERIOD) {
+            self.is_light = !is_busy;
+        }
+    }
+
+    pub(crate) fn is_light(&self) -> bool {
+        self.is_light
     }
 
     pub(super) fn is_fast(&self) -> bool {

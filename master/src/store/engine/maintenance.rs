@@ -211,6 +211,12 @@ impl Writer {
             || self.pace.is_urgent(&self.log, &self.account, self.client_segment_limit())
     }
 
+    /// Whether background work keeps up with the writers even if its pauses are long.
+    #[must_use]
+    pub fn are_writes_light(&self) -> bool {
+        self.pace.write_rate.is_light()
+    }
+
     /// Bytes that the caller should clean for the writes since the last call. The debt grows from
     /// zero as free segments fall below half of the target. So writers slow down before they stall,
     /// but not while the cleaner's thread keeps up. A writer that stalled owes the maximum. With

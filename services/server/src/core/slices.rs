@@ -5,12 +5,18 @@
 
 use std::time::Duration;
 
+use ramkeep_master::core::Pause;
 use ramkeep_wire::Micros;
 
 /// The time for which bulk work runs while clients send requests.
 pub const SLICE: Duration = Duration::from_micros(100);
 /// The pause after a slice. Other threads and processes need the core too, so a yield is not enough.
-const PAUSE: Duration = Duration::from_micros(500);
+const SHORT_PAUSE: Duration = Duration::from_micros(500);
+/// A long pause takes this many times as long as its slice, whose last step may have overrun it. The
+/// slice also makes work for backups, a standby or the target of a move, which its time does not show.
+const LONG_PAUSE_FACTOR: u32 = 20;
+/// A slice that has lost its core must not stop the work for long.
+const MAX_PAUSE: Duration = Duration::from_millis(5);
 
 /// The slices of one scan, transfer or background thread.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,16 +27,19 @@ pub struct SlicePace {
 
 impl SlicePace {
     /// Records a step that has taken `spent` until `now`. Returns the end of the pause, if one begins.
-    pub fn charge(&mut self, now: Micros, spent: Duration, gives_way: bool) -> Option<Micros> {
+    pub fn charge(&mut self, now: Micros, spent: Duration, pause: Pause) -> Option<Micros> {
         self.spent += spent;
         if self.spent < SLICE {
             return None;
         }
-        self.spent = Duration::ZERO;
-        if gives_way {
-            self.paused_until = now + PAUSE;
-        }
-        gives_way.then_some(self.paused_until)
+        let slice = std::mem::take(&mut self.spent);
+        let length = match pause {
+            Pause::None => return None,
+            Pause::Short => SHORT_PAUSE,
+            Pause::Long => (slice * LONG_PAUSE_FACTOR).min(MAX_PAUSE),
+        };
+        self.paused_until = now + length;
+        Some(self.paused_until)
     }
 
     /// Whether the next step must wait.
@@ -47,11 +56,13 @@ fn work_pauses_after_each_whole_slice_and_only_while_it_gives_way() {
     let mut pace = SlicePace::default();
     let mut now = Micros(0);
     for _ in 0..3 {
-        assert_eq!(pace.charge(now, SLICE * 9, false), None);
-        assert_eq!(pace.charge(now, SLICE / 2, true), None);
+        assert_eq!(pace.charge(now, SLICE * 9, Pause::None), None);
+        assert_eq!(pace.charge(now, SLICE / 2, Pause::Short), None);
         assert!(!pace.is_paused(now));
-        assert_eq!(pace.charge(now, SLICE / 2, true), Some(now + PAUSE));
+        assert_eq!(pace.charge(now, SLICE / 2, Pause::Short), Some(now + SHORT_PAUSE));
         assert!(pace.is_paused(now));
-        now = now + PAUSE;
+        now = now + SHORT_PAUSE;
     }
+    assert_eq!(pace.charge(now, SLICE, Pause::Long), Some(now + SLICE * LONG_PAUSE_FACTOR));
+    assert_eq!(pace.charge(now, SLICE * 1000, Pause::Long), Some(now + MAX_PAUSE));
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use ramkeep_master::core::Pause;
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
 
@@ -52,17 +53,17 @@ pub(super) fn clean(
                 let has_clients = master.priority().has_had_requests(now, PACK_INTERVAL);
                 packs_at = now + if has_clients { SLOW_PACK_INTERVAL } else { PACK_INTERVAL };
             }
-            let gives_way = master.priority().defers_maintenance(now);
+            let pause = master.priority().maintenance_pause(now);
             let cleaned = master.clean(None);
-            steps = match gives_way && cleaned == Cleaned::Worked {
+            steps = match pause != Pause::None && cleaned == Cleaned::Worked {
                 true => (steps + 1) % STEPS_PER_EXPIRY,
                 false => 0,
             };
             match cleaned {
-                Cleaned::Worked => pace.end_step(now, gives_way),
+                Cleaned::Worked => pace.end_step(now, pause),
                 Cleaned::Sealed => plane.unsent().wake(),
                 Cleaned::Idle | Cleaned::Waits if now >= expires_at => {
-                    pace.end_step(now, gives_way);
+                    pace.end_step(now, pause);
                 }
                 Cleaned::Waits => {
                     threads.enter();

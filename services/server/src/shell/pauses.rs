@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_master::core::Pause;
 use ramkeep_rpc::{Wake, WorkerHandle, clock};
 use ramkeep_wire::Micros;
 
@@ -18,7 +19,7 @@ const MIN_TIME_SLICE: Duration = Duration::from_micros(40);
 /// The connections whose bulk work is paused.
 #[derive(Debug, Default)]
 pub(super) struct PausedConnections {
-    /// All pauses are equally long, so the first ends first.
+    /// Ordered by the ends of the pauses.
     queue: Mutex<VecDeque<(Micros, Wake)>>,
     timer: Wake,
 }
@@ -34,7 +35,10 @@ impl PausedConnections {
 
     /// Raises `wake` no earlier than at `until`.
     pub(super) fn add(&self, until: Micros, wake: &Wake) {
-        self.queue.lock().push_back((until, wake.clone()));
+        let mut queue = self.queue.lock();
+        let at = queue.partition_point(|(other, _)| *other <= until);
+        queue.insert(at, (until, wake.clone()));
+        drop(queue);
         self.timer.wake();
     }
 
@@ -58,11 +62,11 @@ pub(super) struct ThreadPace {
 impl ThreadPace {
     /// Call after each step, without any lock. A thread that does not give way only yields, and keeps
     /// half of a core that others want all the time.
-    pub(super) fn end_step(&mut self, began: Micros, gives_way: bool) {
+    pub(super) fn end_step(&mut self, began: Micros, pause: Pause) {
         let now = clock::now();
-        if let Some(until) = self.slices.charge(now, now.since(began), gives_way) {
+        if let Some(until) = self.slices.charge(now, now.since(began), pause) {
             thread::sleep(until.since(now));
-        } else if !gives_way && now >= self.yields_at {
+        } else if pause == Pause::None && now >= self.yields_at {
             thread::yield_now();
             let after = clock::now();
             self.yields_at = after + MIN_TIME_SLICE.max(after.since(now));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_master::core::take_has_parked;
+use ramkeep_master::core::{Pause, take_has_parked};
 use ramkeep_master::store::WallClock;
 use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
@@ -66,12 +66,12 @@ impl BulkTurns {
     fn end_turn(&mut self, cause: StallCause, began: Micros, bytes: usize) {
         let now = clock::now();
         self.shell.stalls.record(cause, now.since(began));
-        let gives_way = self.shell.plane().is_some_and(|plane| match cause {
-            StallCause::Scan => plane.master().priority().expects_requests(now),
-            _ => plane.master().priority().defers_maintenance(now),
+        let pause = self.shell.plane().map_or(Pause::None, |plane| match cause {
+            StallCause::Scan => plane.master().priority().scan_pause(now),
+            _ => plane.master().priority().maintenance_pause(now),
         });
         let spent = now.since(began) + Duration::from_micros(bytes as u64 / SENT_PER_MICRO);
-        if let Some(until) = self.pace.charge(now, spent, gives_way) {
+        if let Some(until) = self.pace.charge(now, spent, pause) {
             self.shell.paused.add(until, &self.wake);
         }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use ramkeep_master::core::Pause;
 use ramkeep_master::store::StandbyStep;
 use ramkeep_rpc::{Link, clock};
 
@@ -12,7 +13,9 @@ use super::pauses::ThreadPace;
 use super::threads::{Background, MAX_IDLE_SLEEP, ParkedThreads};
 use crate::core::{DataPlane, SLICE};
 
-/// After this much indexing without a rest, the thread is behind its masters, and stops giving way.
+/// With more segments to index, the thread is behind its masters. Two of them may still be open.
+const MAX_LAG: usize = 3;
+/// A thread that is behind makes short pauses, and none after this time. Its lag prolongs an outage.
 const MAX_DEFERRAL: Duration = Duration::from_secs(1);
 /// Minimum sleep after a time slice of copying. Each copy is also work for a worker and k backups,
 /// and the keys are served meanwhile.
@@ -35,19 +38,25 @@ pub(super) fn stand_by(
     let work = move |is_stopped: &AtomicBool| {
         waiters.enter();
         let mut pace = ThreadPace::default();
-        let mut rested_at = clock::now();
+        let mut caught_up_at = clock::now();
         while !is_stopped.load(Ordering::Relaxed)
             && let Some(plane) = weak.upgrade()
         {
             let began = clock::now();
-            let gives_way = plane.master().priority().defers_maintenance(began)
-                && began < rested_at + MAX_DEFERRAL;
+            let mut pause = plane.master().priority().maintenance_pause(began);
+            if plane.master().standby_lag() <= MAX_LAG {
+                caught_up_at = began;
+            } else if began >= caught_up_at + MAX_DEFERRAL {
+                pause = Pause::None;
+            } else if pause == Pause::Long {
+                pause = Pause::Short;
+            }
             let left = left_to_copy(&plane);
             let step = run_time_slice(&plane);
             let copied = left.saturating_sub(left_to_copy(&plane));
             drop(plane);
             match step {
-                StandbyStep::Followed if gives_way => pace.end_step(began, true),
+                StandbyStep::Followed if pause != Pause::None => pace.end_step(began, pause),
                 StandbyStep::Followed | StandbyStep::Absorbed { is_urgent: true } => {
                     thread::yield_now();
                 }
@@ -58,7 +67,7 @@ pub(super) fn stand_by(
                 StandbyStep::Waits => thread::sleep(POLL_INTERVAL),
                 StandbyStep::Idle => {
                     thread::park_timeout(MAX_IDLE_SLEEP);
-                    rested_at = clock::now();
+                    caught_up_at = clock::now();
                 }
             }
         }
