@@ -1,152 +1,73 @@
-//! Transactions with two copies: the time of a commit beside that of a write, and transfers a second
-//! beside redis with `WATCH`, `MULTI` and `WAIT 2`.
-#![forbid(unsafe_code)]
+//! Transactions on separate keys, with and without a lock that all of them require.
 
-mod crowds;
-mod deadlines;
-mod required_lock;
-mod transfers;
-
-use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, value_parser};
-use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, end, median, print_head, redis, short};
-use ramkeep_client::{Client, Table};
+use ramkeep_benches::{BenchResult, print_head, short};
+use ramkeep_client::{Client, Error, LockGuard, Table};
+use tokio::task::JoinSet;
 
-use crate::transfers::Bank;
+/// Short, so that each round has renewals.
+const LOCK_TTL: Duration = Duration::from_secs(2);
 
-/// Operations of each kind in a round of latencies.
-const TIMED: usize = 4_000;
-/// Before each of them, so that the decisions of the commit before it are out of the way.
-const IDLE_DELAY: Duration = Duration::from_micros(200);
-const VALUE: [u8; 100] = [b'.'; 100];
-
-/// Measures commits and transfers. Needs redis-server on PATH.
-#[derive(Debug, Parser)]
-struct TransactionArgs {
-    /// How all of Ramkeep's processes talk: tcp, as redis does, or shm
-    #[arg(long, default_value = "tcp")]
-    transport: String,
-    /// Servers
-    #[arg(long, default_value_t = 3)]
-    servers: u32,
-    /// Rounds, in which the stores take turns; the tables show medians over them
-    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Milliseconds of each turn of transfers
-    #[arg(long, default_value_t = 1_000)]
-    millis: u64,
-    /// Measure only hot keys under a long and a short deadline, which needs no redis
-    #[arg(long)]
-    only_deadlines: bool,
-    /// Measure only transactions that all require one lock
-    #[arg(long)]
-    only_lock: bool,
-    /// Measure only 30 and 3,000 contenders for a lock and for a key, on one client and on this many
-    #[arg(long, value_name = "CLIENTS", value_parser = value_parser!(u16).range(1..))]
-    only_crowds: Option<u16>,
-}
-
-fn main() -> ExitCode {
-    end("transactions", run(&TransactionArgs::parse()))
-}
-
-#[tokio::main(flavor = "current_thread")]
-async fn run(args: &TransactionArgs) -> BenchResult<()> {
-    let TransactionArgs { transport, servers, .. } = args;
-    let flags = format!("--servers {servers} --transport {transport}");
-    let cluster = BenchCluster::start_unchanged(None, &flags)?;
-    let builder = Client::builder().coordinators(&cluster.up.coordinators);
-    let builder = builder.transport(transport.parse()?);
-    let turn = Duration::from_millis(args.millis);
-    if let Some(clients) = args.only_crowds {
-        return crowds::compare(&builder, clients.into(), turn * args.rounds).await;
-    }
-    let client = builder.connect().await?;
-    let table = client.create_table("accounts").await?;
-    if args.only_lock {
-        return required_lock::compare(&client, &table, args.rounds, turn).await;
-    }
-    deadlines::compare(&client, &table, args.rounds, turn).await?;
-    if args.only_deadlines {
-        return Ok(());
-    }
-    latencies(&client, &table, args.rounds).await?;
-    let (address, _processes) = redis::start(2)?;
-    client.keep_together("together", true).await?;
-    let together = Bank::Ramkeep(client.clone(), client.create_table("together").await?);
-    let banks = [together, Bank::Ramkeep(client, table), Bank::Redis(address)];
-    print_head(&[
-        "transfers a second",
-        "one master",
-        "spread",
-        "redis",
-        "ratio",
-        "spread",
-        "fewest of a task over the mean",
-    ]);
-    for (accounts, tasks) in [(100_000, 1), (100_000, 50), (100_000, 500), (2, 50)] {
-        let measure = async |bank: &Bank| bank.measure(accounts, tasks, turn).await;
-        let rounds = in_turns(args.rounds, &banks, measure).await?;
-        let rates = [0, 1, 2].map(|bank| rounds[bank].median(|round| round.rate));
-        let ratios = [0, 1].map(|bank| format!("{:.2}", rates[bank] / rates[2])).join(" | ");
-        let fairness = [0, 1, 2]
-            .map(|bank| format!("{:.2}", rounds[bank].median(|round| round.fairness)))
-            .join(", ");
-        println!(
-            "| {accounts} accounts, {tasks} tasks | {} | {ratios} | {fairness} |",
-            rates.map(short).join(" | ")
-        );
-    }
-    Ok(())
-}
-
-/// Pairs of keys whose masters differ.
-async fn pairs(client: &Client, table: &Table) -> BenchResult<Vec<[String; 2]>> {
-    let map = client.tablet_map().await?;
-    let hasher = client.key_hasher();
-    let tablets = &map.iter().find(|mapped| mapped.table == table.id()).ok_or("no table")?.tablets;
-    let owner = |key: &String| {
-        let hash = hasher.hash(table.id(), key.as_bytes());
-        tablets.iter().find(|tablet| hash <= tablet.last).map(|tablet| tablet.owner)
-    };
-    let all = (0..).map(|number| [0, 1].map(|at| format!("pair{:016}", 2 * number + at)));
-    Ok(all.filter(|[key, other]| owner(key) != owner(other)).take(TIMED).collect())
-}
-
-async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<()> {
-    let pairs = pairs(client, table).await?;
-    print_head(&["median, us", "one write", "commit of two keys", "ratio"]);
-    for (title, rest) in
-        [("after an idle time", IDLE_DELAY), ("one after the other", Duration::ZERO)]
-    {
-        let all = in_turns(rounds, &[false, true], async |&commits| {
-            let mut times = Vec::new();
-            for pair in &pairs {
-                let rested = Instant::now() + rest;
-                while Instant::now() < rested {
-                    table.read("rest").await?;
-                }
-                let began = Instant::now();
-                if commits {
-                    let mut transaction = client.transaction();
-                    pair.iter().for_each(|key| transaction.write(table, key, VALUE));
-                    transaction.commit().await?;
-                } else {
-                    table.write(&pair[0], VALUE).await?;
-                }
-                times.push(began.elapsed().as_secs_f64() * 1e6);
+/// The commits a second of tasks that each increment their own `keys`.
+async fn measure(
+    client: &Client,
+    table: &Table,
+    guard: Option<&Arc<LockGuard>>,
+    tasks: u32,
+    keys: u32,
+    time: Duration,
+) -> BenchResult<f64> {
+    let began = Instant::now();
+    let mut running = JoinSet::new();
+    for task in 0..tasks {
+        let client = client.clone();
+        let table = table.clone();
+        let guard = guard.cloned();
+        running.spawn(async move {
+            let mut commits = 0.0;
+            while began.elapsed() < time {
+                let increments = client.transact(async |tx| {
+                    guard.iter().for_each(|guard| tx.require_lock(guard));
+                    for key in task * keys..(task + 1) * keys {
+                        tx.increment(&table, key.to_le_bytes(), 1).await?;
+                    }
+                    Ok::<_, Error>(())
+                });
+                increments.await?;
+                commits += 1.0;
             }
-            Ok(median(times))
+            Ok(commits)
+        });
+    }
+    let commits: Result<f64, Error> = running.join_all().await.into_iter().sum();
+    Ok(commits? / began.elapsed().as_secs_f64())
+}
+
+/// Prints the commits a second of both kinds.
+pub(crate) async fn compare(
+    client: &Client,
+    table: &Table,
+    rounds: u32,
+    time: Duration,
+) -> BenchResult<()> {
+    let guard = Arc::new(client.create_table("locks").await?.lock("leader", LOCK_TTL).await?);
+    print_head(&["tasks", "keys", "without the lock", "with it", "ratio", "conflicts"]);
+    for (tasks, keys) in [(1_000, 1), (2_000, 1), (1_000, 2), (2_000, 2)] {
+        let before = client.counters().conflicts;
+        let all = in_turns(rounds, &[None, Some(&guard)], async |guard| {
+            measure(client, table, *guard, tasks, keys, time).await
         })
         .await?;
-        let write = all[0].median(|time| *time);
-        let commit = all[1].median(|time| *time);
-        println!("| {title} | {write:.1} | {commit:.1} | {:.2} |", commit / write);
+        let rates = [0, 1].map(|kind| all[kind].median(|rate| *rate));
+        let conflicts = client.counters().conflicts - before;
+        println!(
+            "| {tasks} | {keys} | {} | {:.2} | {conflicts} |",
+            rates.map(short).join(" | "),
+            rates[1] / rates[0]
+        );
     }
-    println!();
     Ok(())
 }
