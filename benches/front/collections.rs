@@ -6,7 +6,7 @@ use std::process::Command;
 
 use clap::Args;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::directory::as_word;
+use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
 
@@ -44,7 +44,7 @@ fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
 
 pub(crate) async fn beside_redis(args: &DiskArgs) -> BenchResult<()> {
     let (primary, _processes) = redis::start(2)?;
-    let folder = tempfile::tempdir_in(&args.data)?;
+    let folder = on_disk(&args.data)?;
     let flags = format!("--servers 3 --transport tcp --data {}/data", as_word(folder.path())?);
     let cluster = BenchCluster::start_unchanged(None, &flags)?;
     let (_first, default) = cluster.start_beside("resp --transport tcp")?;

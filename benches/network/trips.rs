@@ -4,8 +4,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use ramkeep_benches::resp::{Connection, Reply, ReplyExt};
-use ramkeep_benches::rounds::repeat;
+use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, quantile};
 use ramkeep_client::{Client, Table};
 use ramkeep_command_runtime::network::LinkShape;
@@ -58,17 +57,6 @@ const ROWS: [(&str, TimedCall, TimedCall); 10] = [
     ("a pipeline of INCR and EXPIRE", SET, TimedCall::Redis(&["INCR $", "EXPIRE $ 600"])),
 ];
 
-/// The round trips of one round.
-#[derive(Debug, Default)]
-struct TripCounts {
-    /// For each row, those of a call on a key at rest.
-    single: Vec<f64>,
-    /// For each row, those of a call that follows another on the same key.
-    repeated: Vec<f64>,
-    /// For each list, those of the slower of two fronts that push to it.
-    contended: Vec<f64>,
-}
-
 /// A native client, and a Redis client beside its front.
 struct TripCaller {
     client: Client,
@@ -77,22 +65,8 @@ struct TripCaller {
 }
 
 /// Measures, and prints the table.
-pub(crate) async fn print(region: &mut EmulatedRegion, rounds: u32) -> BenchResult<()> {
-    let rounds = repeat(rounds, async || round(region).await).await?;
-    print_head(&["call", "round trips", "repeated on one key"]);
-    for (at, (name, ..)) in ROWS.iter().enumerate() {
-        let single = rounds.median(|counts| counts.single[at]);
-        let repeated = rounds.median(|counts| counts.repeated[at]);
-        println!("| {name} | {single:.1} | {repeated:.1} |");
-    }
-    for (at, (list, _)) in LISTS.iter().enumerate() {
-        let contended = rounds.median(|counts| counts.contended[at]);
-        println!("| LPUSH on a {list} list, from the slower of two fronts | | {contended:.1} |");
-    }
-    Ok(())
-}
-
-async fn round(region: &mut EmulatedRegion) -> BenchResult<TripCounts> {
+pub(crate) async fn print() -> BenchResult<()> {
+    let mut region = EmulatedRegion::make()?;
     let cluster = region.start(DISTANT, 2).await?;
     let round_trip = tcp::round_trip(&region.network)?;
     let trips = |time: Duration| time.div_duration_f64(round_trip);
@@ -101,35 +75,40 @@ async fn round(region: &mut EmulatedRegion) -> BenchResult<TripCounts> {
     let mut callers = Vec::new();
     for front in &cluster.fronts {
         let front = Connection::over(TcpStream::connect(front.address())?)?;
-        let caller = TripCaller { client: client.clone(), table: table.clone(), front };
+        let mut caller = TripCaller { client: client.clone(), table: table.clone(), front };
         let keys = Vec::from_iter((0..WARM_UP_KEYS).map(|number| format!("warm{number}")));
         caller.create(TimedCall::Write, &keys).await?;
         caller.create(SET, &keys).await?;
         callers.push(caller);
     }
-    let mut counts = TripCounts::default();
-    let caller = &callers[0];
-    for (row, (_, creation, call)) in ROWS.into_iter().enumerate() {
+    print_head(&["call", "round trips", "repeated on one key"]);
+    let caller = &mut callers[0];
+    for (row, (name, creation, call)) in ROWS.into_iter().enumerate() {
         let keys = Vec::from_iter((0..SINGLE_CALLS).map(|number| format!("key{row}.{number}")));
         caller.create(creation, &keys).await?;
-        counts.single.push(trips(caller.single(call, &keys).await?));
-        counts.repeated.push(trips(caller.repeated(call, &keys[0], REPEATED).await?));
+        let single = trips(caller.single(call, &keys).await?);
+        let repeated = trips(caller.repeated(call, &keys[0], REPEATED).await?);
+        println!("| {name} | {single:.1} | {repeated:.1} |");
     }
     for (list, elements) in LISTS {
-        caller.front.ask(&format!("LPUSH {list}{}", " 0".repeat(elements))).await?.bytes()?;
-        let pushing = callers.iter().map(|caller| caller.repeated(LPUSH, list, CONTENDED));
-        counts.contended.push(trips(quantile(try_join_all(pushing).await?, 1.0)));
+        callers[0].front.ask(&format!("LPUSH {list}{}", " 0".repeat(elements))).await?;
+        let pushing = callers.iter_mut().map(|caller| caller.repeated(LPUSH, list, CONTENDED));
+        let slower = trips(quantile(try_join_all(pushing).await?, 1.0));
+        println!("| LPUSH on a {list} list, from the slower of two fronts | | {slower:.1} |");
     }
-    Ok(counts)
+    Ok(())
 }
 
 impl TripCaller {
-    async fn create(&self, call: TimedCall, keys: &[String]) -> BenchResult<()> {
-        try_join_all(keys.iter().map(|key| self.call(call, key, 0))).await.map(drop)
+    async fn create(&mut self, call: TimedCall, keys: &[String]) -> BenchResult<()> {
+        for key in keys {
+            self.call(call, key, 0).await?;
+        }
+        Ok(())
     }
 
     /// The median time of one call on each key.
-    async fn single(&self, call: TimedCall, keys: &[String]) -> BenchResult<Duration> {
+    async fn single(&mut self, call: TimedCall, keys: &[String]) -> BenchResult<Duration> {
         let mut times = Vec::new();
         for key in keys {
             sleep(IDLE_DELAY).await;
@@ -141,7 +120,12 @@ impl TripCaller {
     }
 
     /// The mean time of calls that follow each other without a pause.
-    async fn repeated(&self, call: TimedCall, key: &str, time: Duration) -> BenchResult<Duration> {
+    async fn repeated(
+        &mut self,
+        call: TimedCall,
+        key: &str,
+        time: Duration,
+    ) -> BenchResult<Duration> {
         let began = Instant::now();
         let mut calls = 0;
         while calls == 0 || began.elapsed() < time {
@@ -152,7 +136,7 @@ impl TripCaller {
     }
 
     /// The value is `number`, so that each call changes its key.
-    async fn call(&self, call: TimedCall, key: &str, number: u32) -> BenchResult<()> {
+    async fn call(&mut self, call: TimedCall, key: &str, number: u32) -> BenchResult<()> {
         let value = number.to_string();
         match call {
             TimedCall::Read => self.table.read(key).await.map(drop)?,
@@ -167,14 +151,7 @@ impl TripCaller {
             }
             TimedCall::Redis(commands) => {
                 let commands = commands.iter().map(|command| command.replace('$', key));
-                let commands = Vec::from_iter(commands.map(|command| command.replace('#', &value)));
-                for reply in
-                    try_join_all(commands.iter().map(|command| self.front.ask(command))).await?
-                {
-                    if let Reply::Error(why) = reply {
-                        return Err(format!("the front refuses {commands:?}: {why}").into());
-                    }
-                }
+                self.front.pipeline(commands.map(|command| command.replace('#', &value))).await?;
             }
         }
         Ok(())

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_cluster::{Announcement, Binary, ProcessRole, Up};
-use ramkeep_wire::coordinator::Request;
 use serde_json::Value;
 
 use crate::BenchResult;
@@ -38,12 +37,7 @@ impl BenchCluster {
     /// If there is no such program, or it ends before the cluster is ready.
     pub fn start_from(command: Option<&str>, flags: &str) -> BenchResult<Self> {
         let cluster = Self::start_unchanged(command, flags)?;
-        let credentials = credentials(&format!("{flags} {}", command.unwrap_or_default()));
-        let version = cluster.run(&format!("status {credentials}"))?["cluster_version"].as_u64();
-        // A release that shows no cluster version has no moves.
-        if version >= Some(Request::Moves.since().0.into()) {
-            cluster.run(&format!("balance off {credentials}"))?;
-        }
+        cluster.run("balance off")?;
         Ok(cluster)
     }
 
@@ -57,13 +51,6 @@ impl BenchCluster {
         let arguments = Vec::from_iter(Up::ARGUMENTS.into_iter().chain([flags]).chain(words));
         let process = spawn(&program, &arguments.join(" "))?;
         Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
-    }
-
-    /// The process ids of all `"coordinator"`, `"server"` or `"backup"` processes.
-    #[must_use]
-    pub fn pids(&self, role: &str) -> Vec<u32> {
-        let of_role = self.up.members.iter().filter(|member| member.role.name() == role);
-        of_role.map(|member| member.pid).collect()
     }
 
     /// Starts one more process for this cluster, on a free port.
@@ -139,20 +126,6 @@ impl BenchCluster {
     }
 }
 
-/// Those flags of `up` that a command needs too, to reach the cluster.
-fn credentials(flags: &str) -> String {
-    let mut words = flags.split_whitespace();
-    let mut kept = Vec::new();
-    while let Some(word) = words.next() {
-        match word.split('=').next() {
-            _ if word == "--key-file" => kept.extend([word].into_iter().chain(words.next())),
-            Some("--key-file" | "--encrypt" | "--insecure") => kept.push(word),
-            _ => {}
-        }
-    }
-    kept.join(" ")
-}
-
 /// What a `ramkeep` command prints as JSON. The report of an overloaded benchmark is a result too.
 ///
 /// # Errors
@@ -175,13 +148,4 @@ pub fn program() -> BenchResult<PathBuf> {
     own.or_else(|| find("ramkeep")).ok_or_else(|| {
         "there is no ramkeep beside this program: `cargo build --release` first".into()
     })
-}
-
-#[cfg(test)]
-#[test]
-fn a_command_gets_the_credentials_of_its_cluster_and_no_other_flag() {
-    let flags = "--servers 1 --encrypt --key-file a --memory 1GiB";
-    assert_eq!(credentials(flags), "--encrypt --key-file a");
-    assert_eq!(credentials("--key-file=a --prefault"), "--key-file=a");
-    assert_eq!(credentials("--servers 3"), "");
 }

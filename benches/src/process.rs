@@ -1,4 +1,4 @@
-//! Finds programs, starts them, and measures their memory.
+//! Finds programs and starts them.
 //!
 //! # Invariants
 //! 1. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
@@ -55,14 +55,6 @@ fn tethered(program: &Path) -> Command {
     };
     command.process_group(0);
     command
-}
-
-/// Bytes of a process that are in memory.
-pub fn resident(pid: u32) -> BenchResult<u64> {
-    let pages = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
-    let resident = pages.split_whitespace().nth(1);
-    let resident = resident.and_then(|pages| pages.parse::<u64>().ok());
-    Ok(resident.unwrap_or(0) * rustix::param::page_size() as u64)
 }
 
 #[cfg(test)]

@@ -8,19 +8,6 @@ pub fn print_head(columns: &[&str]) {
     println!("|{}", "---|".repeat(columns.len()));
 }
 
-/// The samples of each key, in the order in which keys first came.
-pub fn by_key<K: PartialEq, S>(samples: &[S], key: impl Fn(&S) -> K) -> Vec<(K, Vec<&S>)> {
-    let mut groups: Vec<(K, Vec<&S>)> = Vec::new();
-    for sample in samples {
-        let key = key(sample);
-        match groups.iter_mut().find(|(known, _)| *known == key) {
-            Some((_, group)) => group.push(sample),
-            None => groups.push((key, vec![sample])),
-        }
-    }
-    groups
-}
-
 /// The middle value; of an even number of values, the mean of the middle two. NaN if there is none.
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
@@ -59,11 +46,5 @@ mod tests {
     fn a_median_of_an_even_number_is_between_the_middle_two() {
         assert!((median([4.0, 1.0, 2.0, 9.0]) - 3.0).abs() < 1e-9);
         assert!(median([]).is_nan());
-    }
-
-    #[test]
-    fn samples_are_grouped_in_the_order_in_which_they_came() {
-        let groups = by_key(&[3, 1, 5, 2], |n| n % 2);
-        assert_eq!(groups, [(1, vec![&3, &1, &5]), (0, vec![&2])]);
     }
 }

@@ -18,16 +18,6 @@ impl<S> Series<S> {
     pub fn median(&self, figure: impl Fn(&S) -> f64) -> f64 {
         median(self.0.iter().map(figure))
     }
-
-    /// The lowest value of a figure. NaN without a round.
-    pub fn least(&self, figure: impl Fn(&S) -> f64) -> f64 {
-        self.0.iter().map(figure).fold(f64::NAN, f64::min)
-    }
-
-    /// The highest value of a figure. NaN without a round.
-    pub fn most(&self, figure: impl Fn(&S) -> f64) -> f64 {
-        self.0.iter().map(figure).fold(f64::NAN, f64::max)
-    }
 }
 
 /// Measures each subject in each round, and returns a series for each subject. The first failure
@@ -56,22 +46,6 @@ pub fn in_turns_blocking<T, S>(
     all.now_or_never().expect("a blocking measurement never yields")
 }
 
-/// Measures a single subject in each round.
-pub async fn repeat<S>(
-    rounds: u32,
-    mut measure: impl AsyncFnMut() -> BenchResult<S>,
-) -> BenchResult<Series<S>> {
-    Ok(in_turns(rounds, &[()], async |()| measure().await).await?.remove(0))
-}
-
-/// Does what [`repeat`] does, for a program without an async runtime.
-pub fn repeat_blocking<S>(
-    rounds: u32,
-    mut measure: impl FnMut() -> BenchResult<S>,
-) -> BenchResult<Series<S>> {
-    Ok(in_turns_blocking(rounds, &[()], |()| measure())?.remove(0))
-}
-
 #[cfg(test)]
 #[test]
 fn subjects_take_turns_and_each_has_its_own_series() {
@@ -82,7 +56,5 @@ fn subjects_take_turns_and_each_has_its_own_series() {
     };
     let all = in_turns_blocking(3, &[0.0, 100.0], measure).unwrap();
     assert_eq!(all[0].0, [1.0, 3.0, 5.0]);
-    assert_eq!(all[1].least(|value| *value), 102.0);
     assert_eq!(all[1].median(|value| *value), 104.0);
-    assert_eq!(all[1].most(|value| *value), 106.0);
 }

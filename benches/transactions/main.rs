@@ -1,15 +1,24 @@
 //! Transactions on separate keys, with and without a lock that all of them require.
+#![forbid(unsafe_code)]
 
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, print_head, short};
+use ramkeep_benches::{BenchResult, end, print_head, short};
 use ramkeep_client::{Client, Error, LockGuard, Table};
 use tokio::task::JoinSet;
 
 /// Short, so that each round has renewals.
 const LOCK_TTL: Duration = Duration::from_secs(2);
+const ROUNDS: u32 = 3;
+const TURN: Duration = Duration::from_secs(1);
+
+fn main() -> ExitCode {
+    end("transactions", compare())
+}
 
 /// The commits a second of tasks that each increment their own `keys`.
 async fn measure(
@@ -18,7 +27,6 @@ async fn measure(
     guard: Option<&Arc<LockGuard>>,
     tasks: u32,
     keys: u32,
-    time: Duration,
 ) -> BenchResult<f64> {
     let began = Instant::now();
     let mut running = JoinSet::new();
@@ -28,7 +36,7 @@ async fn measure(
         let guard = guard.cloned();
         running.spawn(async move {
             let mut commits = 0.0;
-            while began.elapsed() < time {
+            while began.elapsed() < TURN {
                 let increments = client.transact(async |tx| {
                     guard.iter().for_each(|guard| tx.require_lock(guard));
                     for key in task * keys..(task + 1) * keys {
@@ -47,18 +55,18 @@ async fn measure(
 }
 
 /// Prints the commits a second of both kinds.
-pub(crate) async fn compare(
-    client: &Client,
-    table: &Table,
-    rounds: u32,
-    time: Duration,
-) -> BenchResult<()> {
+#[tokio::main(flavor = "current_thread")]
+async fn compare() -> BenchResult<()> {
+    let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
+    let builder = Client::builder().coordinators(&cluster.up.coordinators);
+    let client = builder.transport("tcp".parse()?).connect().await?;
+    let table = client.create_table("accounts").await?;
     let guard = Arc::new(client.create_table("locks").await?.lock("leader", LOCK_TTL).await?);
     print_head(&["tasks", "keys", "without the lock", "with it", "ratio", "conflicts"]);
     for (tasks, keys) in [(1_000, 1), (2_000, 1), (1_000, 2), (2_000, 2)] {
         let before = client.counters().conflicts;
-        let all = in_turns(rounds, &[None, Some(&guard)], async |guard| {
-            measure(client, table, *guard, tasks, keys, time).await
+        let all = in_turns(ROUNDS, &[None, Some(&guard)], async |guard| {
+            measure(&client, &table, *guard, tasks, keys).await
         })
         .await?;
         let rates = [0, 1].map(|kind| all[kind].median(|rate| *rate));

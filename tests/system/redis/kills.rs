@@ -1,4 +1,4 @@
-//! Commands run once while servers die. `benches/front` does the same at length.
+//! Commands run once while servers die.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
