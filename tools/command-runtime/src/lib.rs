@@ -7,6 +7,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 pub mod authority;
+pub mod chart;
 pub mod cluster;
 mod columns;
 pub mod connect;

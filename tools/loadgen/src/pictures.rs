@@ -1,8 +1,7 @@
 //! The pictures of results: latency over time, against throughput, and by percentile.
 
-use ramkeep_command_runtime::svg::{LEFT, RIGHT, Scale, ticks};
+use ramkeep_command_runtime::chart::{Axis, Chart, ChartSeries, Shape, count_label, time_label};
 
-use crate::chart::{ChartAxis, ChartLine, ChartPanel, draw, enclosing_decades};
 use crate::latencies::LatencyHistogram;
 use crate::measured::INTERVALS;
 use crate::mix::BenchOp;
@@ -13,6 +12,12 @@ use crate::series::RunSeries;
 const PERCENTILES: [&str; 5] = ["0", "90", "99", "99.9", "99.99"];
 /// The points of a line between two of these labels.
 const POINTS_PER_LABEL: usize = 10;
+
+/// The lines of one kind of operation. Their latencies are in microseconds.
+struct ChartPanel {
+    name: &'static str,
+    lines: Vec<ChartSeries>,
+}
 
 /// The picture of a result that was just measured.
 pub(crate) fn of_series(series: &RunSeries) -> String {
@@ -40,32 +45,46 @@ fn over_time(series: &RunSeries) -> String {
             let middle = (f64::from(interval) + 0.5) / f64::from(INTERVALS);
             (middle * run.seconds, latencies.micros_at(quantile))
         });
-        ChartLine { name: name.to_owned(), colour, is_dashed: false, points: points.collect() }
+        ChartSeries { name: name.to_owned(), colour, shape: Shape::Line, points: points.collect() }
     };
     let lines = vec![line(3, "max", 1.0), line(1, "p99", 0.99), line(0, "p50", 0.5)];
-    let axis = ChartAxis {
-        name: "seconds, at the time when an operation was due",
-        scale: Scale::linear(0.0, run.seconds, LEFT, RIGHT),
-        ticks: ticks(0.0, run.seconds, 10),
-    };
+    let axis = Axis::linear(0.0, run.seconds, 10, time_label);
     let title = format!("{name}: workload {} at {:.0}/s", run.workload, run.throughput());
-    draw(&title, &axis, &[ChartPanel { name: "all operations", lines }], &series.conditions())
+    let panels = [ChartPanel { name: "all operations", lines }];
+    draw("the time at which they were due", &axis, &panels, &series.conditions()).finish(&title)
 }
 
 fn against_throughput(all: &[RunSeries]) -> String {
     let panels = panels(all, |colour, series, kind| {
-        let line = |name: &str, quantile, is_dashed| {
+        let line = |name: &str, quantile, shape| {
             let point = |run| Some((run, latencies(run, kind)?.micros_at(quantile)));
             let points = series.steps.iter().filter_map(point);
             let points = points.map(|(run, micros)| (kept_rate(run), micros)).collect();
-            ChartLine { name: format!("{} {name}", series.name), colour, is_dashed, points }
+            ChartSeries { name: format!("{} {name}", series.name), colour, shape, points }
         };
-        vec![line("p99", 0.99, false), line("p50", 0.5, true)]
+        vec![line("p99", 0.99, Shape::Line), line("p50", 0.5, Shape::DashedLine)]
     });
-    let ticks = enclosing_decades(&panels, |point| point.0);
-    let scale = Scale::log(ticks[0].0, ticks[ticks.len() - 1].0, LEFT, RIGHT);
-    let axis = ChartAxis { name: "operations done per second", scale, ticks };
-    draw("Latency against throughput", &axis, &panels, &conditions(all))
+    let axis = Axis::logarithmic(points(&panels).map(|point| point.0), count_label);
+    draw("operations done per second", &axis, &panels, &conditions(all))
+        .finish("Latency against throughput")
+}
+
+/// All panels share one scale of latency, so that they can be compared.
+fn draw(axis_name: &str, axis: &Axis, panels: &[ChartPanel], notes: &[String]) -> Chart {
+    let micros = points(panels).map(|point| point.1);
+    let latency = Axis::logarithmic(micros, |micros| time_label(micros / 1e6));
+    let mut chart = Chart::default();
+    for panel in panels {
+        chart.heading(&format!("{}: latency by {axis_name}", panel.name));
+        chart.legend(&panel.lines);
+        chart.panel(axis, &latency, &panel.lines);
+    }
+    notes.iter().for_each(|note| chart.note(note));
+    chart
+}
+
+fn points(panels: &[ChartPanel]) -> impl Iterator<Item = &(f64, f64)> {
+    panels.iter().flat_map(|panel| &panel.lines).flat_map(|line| &line.points)
 }
 
 fn conditions(all: &[RunSeries]) -> Vec<String> {
@@ -89,20 +108,17 @@ fn by_percentile(all: &[RunSeries]) -> String {
                 .then(|| (nines, latencies.micros_at(1.0 - 1.0 / one_in)))
         });
         let name = series.name.clone();
-        vec![ChartLine { name, colour, is_dashed: false, points: points.collect() }]
+        vec![ChartSeries { name, colour, shape: Shape::Line, points: points.collect() }]
     });
-    let axis = ChartAxis {
-        name: "percentile",
-        scale: Scale::linear(0.0, last_label as f64, LEFT, RIGHT),
-        ticks: (0..).map(f64::from).zip(PERCENTILES.map(str::to_owned)).collect(),
-    };
-    draw("Latency by percentile", &axis, &panels, &conditions(all))
+    let label = |nines: f64| PERCENTILES[nines as usize].to_owned();
+    let axis = Axis::linear(0.0, last_label as f64, last_label as u32, label);
+    draw("percentile", &axis, &panels, &conditions(all)).finish("Latency by percentile")
 }
 
 /// A panel for each kind of operation that has occurred. `lines` gets a series with its colour.
 fn panels(
     all: &[RunSeries],
-    lines: impl Fn(usize, &RunSeries, &str) -> Vec<ChartLine>,
+    lines: impl Fn(usize, &RunSeries, &str) -> Vec<ChartSeries>,
 ) -> Vec<ChartPanel> {
     let panel = |name| {
         let lines = all.iter().enumerate().flat_map(|(colour, series)| lines(colour, series, name));

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::counts::ms;
 use super::down::Down;
 use super::healing::{lacking, newest_list};
-use super::picture::Part;
+use super::picture::{COPYING, Part};
 use super::report::{Facts, facts};
 use super::steps::RecoverySteps;
 use super::testbed::Testbed;
@@ -210,7 +210,7 @@ impl Testbed {
         let parts = worst.into_iter().flat_map(|crash| &crash.parts);
         parts.for_each(|part| self.timeline.part(part.clone()));
         if let Some(copied) = copied {
-            self.timeline.part(Part { name: "copying, no outage", from: served, to: copied });
+            self.timeline.part(Part { name: COPYING, from: served, to: copied });
         }
         let over = crashes.iter().map(|crash| crash.killed + crash.unavailable);
         let over = over.max().unwrap_or(served).max(served);

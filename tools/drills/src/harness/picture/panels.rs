@@ -1,220 +1,108 @@
-//! The panels: throughput, latency, and the bytes of each server.
+//! The panels of one interval of a drill: throughput, latency, and the bytes of each server.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 use std::time::Instant;
 
-use ramkeep_command_runtime::svg::{LEFT, RIGHT, Scale, decades, ticks};
+use ramkeep_command_runtime::chart::{Axis, Chart, ChartSeries, Shape, count_label, time_label};
 
-use super::axes::{LOWER, LOWEST, TimeAxis, UPPER};
-use super::scene::LiveBytes;
-use super::windows::{Window, Windows};
+use super::scene::{LiveBytes, Mark, Part, Scene};
+use super::windows::{Window, Windows, windows};
 
-/// A linear axis exceeds the maximum by this factor, to leave room for the legend.
-const HEAD_ROOM: f64 = 1.2;
-/// Pixels that a character takes.
-const CHARACTER: f64 = 6.6;
-/// Colours of servers, by class.
-const SERVER_COLOURS: usize = 8;
-/// Pixels that the name of a server needs within its band.
-const NAME_WIDTH: f64 = 56.0;
-const NAME_HEIGHT: f64 = 10.0;
 const MIB: f64 = (1 << 20) as f64;
 
-/// Operations a second. With `has_killed`, a second line shows those on the keys of killed servers.
-pub(super) fn throughput(svg: &mut String, frame: &TimeAxis, windows: &Windows, has_killed: bool) {
-    let (top, bottom) = UPPER;
-    let max = windows.all.iter().map(|window| window.all).fold(1.0, f64::max) * HEAD_ROOM;
-    let scale = Scale::linear(0.0, max, bottom, top);
-    grid(svg, &scale, ticks(0.0, max, 4), top, bottom);
-    axis_title(svg, "operations / s", top, bottom);
-    let line = |of: fn(&Window) -> f64| {
-        let points = windows.all.iter();
-        points.map(move |window| Some((frame.x(window.at), scale.pixel(of(window)))))
-    };
-    path(svg, "a", line(|window| window.all));
-    let ms = windows.width.as_millis();
-    let all = format!("all keys, per {ms} ms");
-    let mut names = vec![("a", all.as_str())];
-    if has_killed {
-        path(svg, "b", line(|window| window.affected));
-        names.push(("b", "keys of killed servers"));
-    }
-    keys(svg, top, &names);
+pub(super) struct Panels<'a> {
+    scene: &'a Scene<'a>,
+    shown: Range<Instant>,
+    zero: Instant,
+    windows: Windows,
 }
 
-/// Draws the latency in milliseconds, on a logarithmic scale.
-pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
-    let (top, bottom) = LOWER;
-    let known = || windows.all.iter().filter_map(|window| window.latency);
-    let min = known().map(|[p50, ..]| p50).fold(1.0, f64::min);
-    let max = known().map(|[.., max]| max).fold(1.0, f64::max);
-    let ticks = decades(min, max);
-    let ends = (ticks.first().map_or(0.1, |tick| tick.0), ticks.last().map_or(1.0, |tick| tick.0));
-    let scale = Scale::log(ends.0, ends.1, bottom, top);
-    grid(svg, &scale, ticks, top, bottom);
-    axis_title(svg, "latency, ms", top, bottom);
-    for (class, quantile) in [("a", 0), ("c", 1), ("b", 2)] {
-        let points = windows.all.iter();
-        let points = points.map(|window| {
-            let latency = window.latency?;
-            Some((frame.x(window.at), scale.pixel(*latency.get(quantile)?)))
-        });
-        path(svg, class, points);
+impl<'a> Panels<'a> {
+    pub(super) fn new(scene: &'a Scene<'a>, shown: Range<Instant>) -> Self {
+        let zero = scene.marks.iter().map(|mark| mark.at).min().unwrap_or(shown.start);
+        Self { scene, zero, windows: windows(scene, shown.start, shown.end), shown }
     }
-    keys(svg, top, &[("a", "p50"), ("c", "p99"), ("b", "max")]);
-}
 
-/// The live bytes of the masters as stacked bands, the lowest id at the bottom. Lines would cover
-/// each other as soon as the masters are even.
-pub(super) fn bytes(
-    svg: &mut String,
-    frame: &TimeAxis,
-    all: &[LiveBytes],
-    shown: RangeInclusive<Instant>,
-) {
-    let (top, bottom) = LOWEST;
-    let all = Vec::from_iter(all.iter().filter(|sample| shown.contains(&sample.at)));
-    let mib_below = |sample: &LiveBytes, id: u64| {
-        let lower = sample.masters.iter().filter(|(other, _)| *other < id);
-        lower.map(|(_, bytes)| *bytes as f64 / MIB).sum::<f64>()
-    };
-    let totals = all.iter().map(|sample| mib_below(sample, u64::MAX));
-    let max = totals.fold(1.0, f64::max) * HEAD_ROOM;
-    let scale = Scale::linear(0.0, max, bottom, top);
-    grid(svg, &scale, ticks(0.0, max, 5), top, bottom);
-    axis_title(svg, "live MiB by server", top, bottom);
-    let masters = all.iter().flat_map(|sample| &sample.masters);
-    let ids: BTreeSet<u64> = masters.map(|(id, _)| *id).collect();
-    let mut names = String::new();
-    for (number, id) in ids.into_iter().enumerate() {
-        let band = Vec::from_iter(all.iter().map(|sample| BandSlice {
-            x: frame.x(sample.at),
-            top: scale.pixel(mib_below(sample, id + 1)),
-            bottom: scale.pixel(mib_below(sample, id)),
-        }));
-        let upper = band.iter().map(|slice| (slice.x, slice.top));
-        let lower = band.iter().rev().map(|slice| (slice.x, slice.bottom));
-        let points = corners(&Vec::from_iter(upper.chain(lower)));
-        let colour = number % SERVER_COLOURS;
-        let _ = writeln!(svg, "<polygon class=\"s{colour}\" points=\"{points}\"/>");
-        if let Some((x, y)) = label_position(&band) {
-            let _ = writeln!(
-                names,
-                "<text class=\"middle on-band\" x=\"{x:.1}\" y=\"{y:.1}\">server {id}</text>"
-            );
+    /// Draws the operations a second, under these marks and over these parts.
+    pub(super) fn throughput(
+        &self,
+        chart: &mut Chart,
+        title: &str,
+        marks: &[Mark],
+        parts: &[Part],
+    ) {
+        let width = time_label(self.windows.width.as_secs_f64());
+        chart.heading(&format!("{title}: operations a second, in steps of {width}"));
+        let mut lines = vec![self.line("all keys", 0, |window| window.all)];
+        if self.scene.has_killed() {
+            lines.push(self.line("keys of killed servers", 1, |window| window.affected));
         }
-    }
-    svg.push_str(&names);
-    let note = "data that is moving counts at both servers";
-    let x = RIGHT - CHARACTER * note.len() as f64;
-    let base = top + 16.0;
-    backdrop(svg, x, top);
-    let _ = writeln!(svg, "<text class=\"soft\" x=\"{x:.1}\" y=\"{base}\">{note}</text>");
-}
-
-/// A server's band at one moment, in pixels.
-struct BandSlice {
-    x: f64,
-    top: f64,
-    bottom: f64,
-}
-
-/// The text of a polygon's points, without those that lie within a level stretch.
-fn corners(points: &[(f64, f64)]) -> String {
-    let level = |at: usize| points.get(at).map(|(_, y)| (y * 10.0).round() as i64);
-    let is_corner =
-        |at: &usize| *at == 0 || level(at - 1) != level(*at) || level(at + 1) != level(*at);
-    let kept = (0..points.len()).filter(is_corner).map(|at| points[at]);
-    Vec::from_iter(kept.map(|(x, y)| format!("{x:.1},{y:.1}"))).join(" ")
-}
-
-/// The middle of the base line where a name has most room in its band. `None` if it fits nowhere.
-fn label_position(band: &[BandSlice]) -> Option<(f64, f64)> {
-    let room_from = |first: usize| {
-        let left = band[first].x;
-        let count = band[first..].iter().position(|slice| slice.x >= left + NAME_WIDTH)?;
-        let under = &band[first..=first + count];
-        let top = under.iter().map(|slice| slice.top).fold(f64::MIN, f64::max);
-        let bottom = under.iter().map(|slice| slice.bottom).fold(f64::MAX, f64::min);
-        Some((left, top, bottom - top))
-    };
-    let places = (0..band.len()).filter_map(room_from);
-    let (left, top, height) = places.max_by(|position, other| position.2.total_cmp(&other.2))?;
-    (height >= NAME_HEIGHT)
-        .then_some((left + NAME_WIDTH / 2.0, top + (height + NAME_HEIGHT) / 2.0 - 1.0))
-}
-
-fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, top: f64, bottom: f64) {
-    for (value, text) in ticks {
-        let y = scale.pixel(value);
-        let at = LEFT - 7.0;
-        let base = y + 4.0;
-        let _ = writeln!(
-            svg,
-            "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>\
-             <text class=\"end\" x=\"{at}\" y=\"{base:.1}\">{text}</text>"
-        );
-    }
-    let _ =
-        writeln!(svg, "<path class=\"axis\" d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\"/>");
-}
-
-fn axis_title(svg: &mut String, text: &str, top: f64, bottom: f64) {
-    let y = (top + bottom) / 2.0;
-    let _ = writeln!(
-        svg,
-        "<text class=\"middle soft\" transform=\"translate(15 {y}) rotate(-90)\">{text}</text>"
-    );
-}
-
-/// Draws a line with gaps at missing points. An isolated point becomes a dot.
-fn path(svg: &mut String, class: &str, points: impl Iterator<Item = Option<(f64, f64)>>) {
-    let mut data = String::new();
-    let mut pen = 'M';
-    for point in points {
-        let Some((x, y)) = point else {
-            pen = 'M';
-            continue;
+        chart.legend(&lines);
+        let event = |mark: &Mark| {
+            let at = self.seconds(mark.at);
+            (at, format!("{}, {}", mark.name, time_label(at)))
         };
-        let _ = write!(data, "{pen}{x:.1} {y:.1}");
-        if pen == 'M' {
-            data.push_str("h.1");
-        }
-        pen = 'L';
+        chart.events(&self.time_axis(), &Vec::from_iter(marks.iter().map(event)));
+        // The first two colours are those of the lines.
+        let stripes = Vec::from_iter((2..).zip(parts).map(|(colour, part)| ChartSeries {
+            name: format!("{}: {}", part.name, time_label(part.length().as_secs_f64())),
+            colour,
+            shape: Shape::Stripe,
+            points: vec![(self.seconds(part.from), 0.0), (self.seconds(part.to), 0.0)],
+        }));
+        let most = self.windows.all.iter().map(|window| window.all).fold(1.0, f64::max);
+        let rates = Axis::linear(0.0, most, 5, count_label);
+        chart.panel(&self.time_axis(), &rates, &[&stripes[..], &lines].concat());
+        chart.legend(&stripes);
     }
-    let _ = writeln!(svg, "<path class=\"line {class}\" d=\"{data}\"/>");
-}
 
-/// Draws a translucent background for text, from `left` to the right end of a panel.
-fn backdrop(svg: &mut String, left: f64, top: f64) {
-    let x = left - 4.0;
-    let y = top + 3.0;
-    let width = RIGHT - left + 4.0;
-    let _ = writeln!(
-        svg,
-        "<rect class=\"page\" opacity=\".8\" x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" \
-         height=\"18\"/>"
-    );
-}
+    pub(super) fn latency(&self, chart: &mut Chart) {
+        chart.heading("Latency");
+        let lines =
+            Vec::from_iter(["p50", "p99", "max"].into_iter().enumerate().map(|(at, name)| {
+                self.line(name, at, |window| window.latency.map_or(f64::NAN, |ms| ms[at] / 1e3))
+            }));
+        chart.legend(&lines);
+        let latencies = lines.iter().flat_map(|line| &line.points).map(|point| point.1);
+        chart.panel(&self.time_axis(), &Axis::logarithmic(latencies, time_label), &lines);
+    }
 
-/// The names of the lines, above their panel on the right.
-fn keys(svg: &mut String, top: f64, names: &[(&str, &str)]) {
-    let width = |name: &str| 34.0 + CHARACTER * name.chars().count() as f64;
-    let all: f64 = names.iter().map(|(_, name)| width(name)).sum();
-    backdrop(svg, RIGHT - all, top);
-    let mut x = RIGHT;
-    for (class, name) in names.iter().rev() {
-        x -= width(name);
-        let y = top + 12.0;
-        let to = x + 20.0;
-        let text = x + 25.0;
-        let base = top + 16.0;
-        let _ = writeln!(
-            svg,
-            "<path class=\"line {class}\" d=\"M{x:.1} {y}H{to:.1}\"/>\
-             <text x=\"{text:.1}\" y=\"{base}\">{name}</text>"
-        );
+    /// The live bytes of the masters as stacked bands, the lowest id at the bottom. Lines would cover
+    /// each other as soon as the masters are even.
+    pub(super) fn bytes(&self, chart: &mut Chart) {
+        chart.heading("Live MiB by server; data that is moving counts at both servers");
+        let samples = self.scene.bytes.iter().filter(|sample| self.shown.contains(&sample.at));
+        let edge_below = |id: u64| {
+            samples.clone().map(move |sample: &LiveBytes| {
+                let lower = sample.masters.iter().filter(|(other, _)| *other < id);
+                (self.seconds(sample.at), lower.map(|(_, bytes)| *bytes as f64 / MIB).sum::<f64>())
+            })
+        };
+        let masters = samples.clone().flat_map(|sample| &sample.masters);
+        let ids: BTreeSet<u64> = masters.map(|(id, _)| *id).collect();
+        let bands = Vec::from_iter(ids.into_iter().enumerate().map(|(colour, id)| ChartSeries {
+            name: format!("server {id}"),
+            colour,
+            shape: Shape::Area,
+            points: edge_below(id + 1).chain(edge_below(id).rev()).collect(),
+        }));
+        chart.legend(&bands);
+        let most = edge_below(u64::MAX).map(|point| point.1).fold(1.0, f64::max);
+        chart.panel(&self.time_axis(), &Axis::linear(0.0, most, 5, count_label), &bands);
+    }
+
+    fn line(&self, name: &str, colour: usize, value: impl Fn(&Window) -> f64) -> ChartSeries {
+        let points = self.windows.all.iter().map(|window| (self.seconds(window.at), value(window)));
+        ChartSeries { name: name.to_owned(), colour, shape: Shape::Line, points: points.collect() }
+    }
+
+    fn time_axis(&self) -> Axis {
+        Axis::linear(self.seconds(self.shown.start), self.seconds(self.shown.end), 10, time_label)
+    }
+
+    /// Negative before the first mark.
+    fn seconds(&self, at: Instant) -> f64 {
+        at.duration_since(self.zero).as_secs_f64() - self.zero.duration_since(at).as_secs_f64()
     }
 }

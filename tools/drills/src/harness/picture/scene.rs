@@ -1,6 +1,6 @@
 //! The events, intervals and samples that a picture shows.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::harness::samples::LatencySample;
 
@@ -17,6 +17,12 @@ pub(crate) struct Part {
     pub(crate) name: &'static str,
     pub(crate) from: Instant,
     pub(crate) to: Instant,
+}
+
+impl Part {
+    pub(super) fn length(&self) -> Duration {
+        self.to.duration_since(self.from)
+    }
 }
 
 /// The live bytes of the masters that were up at one moment.
@@ -39,4 +45,10 @@ pub(crate) struct Scene<'a> {
     pub(crate) affected: &'a [bool],
     /// Samples of live bytes, ordered by time. If there are none, their panel is omitted.
     pub(crate) bytes: &'a [LiveBytes],
+}
+
+impl Scene<'_> {
+    pub(super) fn has_killed(&self) -> bool {
+        self.affected.contains(&true)
+    }
 }

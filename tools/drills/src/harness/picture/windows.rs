@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use super::scene::Scene;
 use crate::harness::samples::percentile;
 
-/// Longest span that is drawn in the narrow windows.
-const NARROW_UP_TO: Duration = Duration::from_secs(12);
-const NARROW: Duration = Duration::from_millis(50);
+/// The width of a window is a multiple of this. A narrower one would have too few operations.
+const WIDTH_STEP: Duration = Duration::from_millis(10);
 /// Maximum number of windows. Longer pictures get wider windows.
-const MAX_WINDOWS: u32 = 400;
+const MAX_WINDOWS: u32 = 200;
 
 /// Figures of the operations that ended in one window.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,11 +31,11 @@ pub(super) struct Windows {
 /// The scene's samples from `from` to `to`.
 pub(super) fn windows(scene: &Scene<'_>, from: Instant, to: Instant) -> Windows {
     let span = to.duration_since(from);
-    let mut width = if span <= NARROW_UP_TO { NARROW } else { 2 * NARROW };
-    width = width.max(span / MAX_WINDOWS);
+    let width =
+        WIDTH_STEP * (span / MAX_WINDOWS).div_duration_f64(WIDTH_STEP).ceil().max(1.0) as u32;
     // Drop a partial last window: its throughput would look too low.
     let count = (span.as_secs_f64() / width.as_secs_f64() + 1e-6).floor() as u32;
-    let mut samples = scene.samples.iter().peekable();
+    let mut samples = scene.samples.iter().skip_while(|sample| sample.at < from).peekable();
     let mut all = Vec::new();
     for number in 0..count {
         let end = from + width * (number + 1);
@@ -86,9 +85,9 @@ mod tests {
             affected: &[false, true],
             bytes: &[],
         };
-        let windows = windows(&scene, from, from + Duration::from_millis(150)).all;
+        let windows = windows(&scene, from, from + Duration::from_secs(10)).all;
         let counts: Vec<_> = windows.iter().map(|window| (window.all, window.affected)).collect();
-        assert_eq!(counts, [(60.0, 40.0), (0.0, 0.0), (20.0, 0.0)]);
+        assert_eq!(counts[..3], [(60.0, 40.0), (0.0, 0.0), (20.0, 0.0)]);
         assert_eq!(windows[0].latency, Some([20.0, 49.0, 49.0]));
         assert_eq!(windows[1].latency, None);
     }
