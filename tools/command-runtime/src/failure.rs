@@ -118,7 +118,8 @@ impl Failure {
 
     /// The coordinator's answer is of the wrong kind for the request.
     pub fn unexpected(answer: &Answer) -> Self {
-        Self::new(format!("unexpected answer of the coordinator: {answer:?}"))
+        tracing::debug!(?answer, "an answer does not fit its request");
+        Self::new("the coordinator's answer does not fit the request; `--trace debug` shows it")
     }
 
     /// Puts context before the message.

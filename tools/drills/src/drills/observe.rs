@@ -21,6 +21,7 @@ use crate::harness::down::Down;
 use crate::harness::outages::ObservedOutage;
 use crate::harness::picture::{self, Mark, Part, Scene};
 use crate::harness::report::{Report, facts};
+use crate::harness::text::listed;
 use crate::harness::timeline::Timeline;
 use crate::harness::workload::{
     ClusterAccess, DataSet, KeyGroup, VerifiedWorkload, WorkloadState, read_back,
@@ -88,7 +89,7 @@ impl ObserveArgs {
         let began = Instant::now();
         let timeline = Timeline::new(output);
         let servers = Vec::from_iter(shared.groups.iter().map(|group| group.owner.0));
-        let observing = format!("observing table {table} on servers {servers:?}");
+        let observing = format!("observing table {table} on servers {}", listed(&servers));
         output
             .progress("observing", &format!("{observing} for {} s: cause the fault", self.seconds));
         tokio::select! {
@@ -125,7 +126,8 @@ impl ObserveArgs {
             let length = outage.length();
             let servers = Vec::from_iter(&outage.first_owners);
             timeline.print(format_args!(
-                "outage of {length:.1?} at {at:.1?}, on keys that servers {servers:?} had at the start"
+                "outage of {length:.1?} at {at:.1?}, on keys that servers {} had at the start",
+                listed(&servers)
             ));
             each.push(json!({ "at_ms": ms(at), "unavailable_ms": ms(length), "servers": servers }));
         }
@@ -159,7 +161,10 @@ async fn watch(shared: &WorkloadState, timeline: Timeline) {
             _ if stalled == were_stalled => {}
             true => timeline.print("writes succeed again"),
             false => {
-                timeline.print(format_args!("writes stall on the keys of servers {stalled:?}"));
+                timeline.print(format_args!(
+                    "writes stall on the keys of servers {}",
+                    listed(&stalled)
+                ));
             }
         }
         were_stalled = stalled;

@@ -12,6 +12,7 @@ use crate::harness::flags::CommonFlags;
 use crate::harness::metadata::Metadata;
 use crate::harness::report::{Report, facts};
 use crate::harness::testbed::{Round, Testbed};
+use crate::harness::text::listed;
 use crate::harness::workload::ClusterAccess;
 
 /// Tables made before the disk is lost.
@@ -101,7 +102,8 @@ async fn lose_disk(testbed: &mut Testbed, wiped: u32, others: &[u32]) -> Result<
     timeline.record(
         Instant::now(),
         format_args!(
-            "disk of {wiped} emptied: it is alone with {alone:?}, one vote short of a leader"
+            "disk of {wiped} emptied: it is alone with {}, one vote short of a leader",
+            listed(alone)
         ),
     );
     let led = cluster.leader_within(MINORITY_DURATION, None).await?;

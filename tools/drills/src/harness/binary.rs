@@ -31,6 +31,15 @@ pub(crate) enum CommandEnd {
     Failed { kind: String, message: String },
 }
 
+impl Display for CommandEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Printed(lines) => write!(f, "it printed {}", super::text::listed(lines)),
+            Self::Failed { kind, message } => write!(f, "it failed with {kind}: {message}"),
+        }
+    }
+}
+
 impl DrillBinary {
     /// The binary that runs the drill.
     pub(crate) const OWN: Self = Self(None);

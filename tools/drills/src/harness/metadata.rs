@@ -240,7 +240,7 @@ impl RawCommands {
     async fn open(&mut self, nonce: [u8; 16]) -> Result<ClientLease, String> {
         match self.ask(&Request::OpenClientLease { nonce }).await? {
             Answer::ClientLease { lease, .. } => Ok(lease),
-            other => Err(format!("unexpected answer to OpenClientLease: {other:?}")),
+            other => Err(Failure::unexpected(&other).to_string()),
         }
     }
 
@@ -274,7 +274,7 @@ impl RawCommands {
         let once = self.once().await?;
         match self.issue(Request::CreateTable { name, once }).await? {
             Answer::Table(table) => Ok(table.table),
-            other => Err(format!("unexpected answer to CreateTable: {other:?}")),
+            other => Err(Failure::unexpected(&other).to_string()),
         }
     }
 
@@ -284,7 +284,7 @@ impl RawCommands {
         match self.issue(Request::DropTable { name, once }).await? {
             Answer::Dropped => Ok(true),
             Answer::Refused(Refused::NoSuchTable) => Ok(false),
-            other => Err(format!("unexpected answer to DropTable: {other:?}")),
+            other => Err(Failure::unexpected(&other).to_string()),
         }
     }
 
@@ -295,7 +295,7 @@ impl RawCommands {
             (Ok(first), Ok(again)) => {
                 expected.answered();
                 if first != again {
-                    expected.record_duplicate(format_args!("one lease is {first:?} and {again:?}"));
+                    expected.record_duplicate(format_args!("one nonce has opened two leases"));
                 }
                 let _ = self.ask(&Request::CloseClientLease { lease: first }).await;
             }

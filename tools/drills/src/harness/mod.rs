@@ -26,6 +26,7 @@ pub(crate) mod stale_client;
 pub(crate) mod standbys;
 pub(crate) mod steps;
 pub(crate) mod testbed;
+pub(crate) mod text;
 pub(crate) mod timeline;
 pub(crate) mod values;
 pub(crate) mod workload;

@@ -38,6 +38,17 @@ pub(crate) enum ReadValue {
     Foreign,
 }
 
+impl std::fmt::Display for ReadValue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Written(sequence) => write!(f, "the value of write {sequence}"),
+            Self::Absent => f.write_str("no object"),
+            Self::Sum(sum) => write!(f, "the sum {sum}"),
+            Self::Foreign => f.write_str("a value that was never written"),
+        }
+    }
+}
+
 /// The result of checking a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadVerdict {

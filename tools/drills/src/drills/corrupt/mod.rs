@@ -28,6 +28,7 @@ use crate::harness::flags::{CommonFlags, Rounds};
 use crate::harness::healing::lacking;
 use crate::harness::report::{Report, facts};
 use crate::harness::testbed::{DrillSetup, Round, Testbed};
+use crate::harness::text::listed;
 use crate::harness::values::pick;
 use crate::harness::workload::DataSet;
 use frames::{FrameFile, FramedReplica, SavedFrame};
@@ -146,7 +147,7 @@ impl CorruptArgs {
         }
         let count = damaged.len();
         let by = backups(&damaged);
-        let text = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
+        let text = format!("{count} replicas of server {dead} damaged, on backups {}", listed(&by));
         testbed.timeline.print(text);
         if self.copies == CopiesToDamage::Healed {
             self.until_healed(&testbed, &damaged).await?;

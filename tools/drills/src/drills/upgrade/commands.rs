@@ -115,7 +115,7 @@ impl OldCommands {
             (Ok(()), OldCommand::Refused) => counts.answered(began.elapsed()),
             (Ok(()), _) => counts.written(began.elapsed()),
             (Err(finding), _) => {
-                counts.find(finding, format_args!("the old `{line}`: {end:?}"));
+                counts.find(finding, format_args!("the old `{line}`: {end}"));
                 self.in_doubt.push(key);
             }
         }

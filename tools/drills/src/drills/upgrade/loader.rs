@@ -17,6 +17,7 @@ use tokio::process::{Child, ChildStdin};
 
 use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{Counts, Finding};
+use crate::harness::text::listed;
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
 const TABLE: &str = "old load";
@@ -75,7 +76,7 @@ impl OldLoader {
         match CommandEnd::of(&self.process.wait_with_output().await?) {
             CommandEnd::Printed(lines)
                 if lines.iter().any(|line| line["rows"] == self.fed * BATCH) => {}
-            end => counts.find(Finding::Failed, format_args!("the old `load`: {end:?}")),
+            end => counts.find(Finding::Failed, format_args!("the old `load`: {end}")),
         }
         Ok(())
     }
@@ -125,7 +126,8 @@ impl OldLoader {
                 Some(batch) if batch < self.fed => Finding::Stale,
                 _ => Finding::Wrong,
             };
-            let what = format!("row {row} is {object:?} in batch {}", self.fed);
+            let value = listed(object.iter().map(|object| object.value.escape_ascii()));
+            let what = format!("row {row} is {value} in batch {}", self.fed);
             return Err((finding, what));
         }
         Ok(missing)

@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{count_finding, ms};
 use crate::harness::report::{Report, facts};
+use crate::harness::text::listed;
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
 const TABLE: &str = "new operations";
@@ -100,7 +101,7 @@ impl VersionChecks {
                 CommandEnd::Failed { message, .. } if message.contains("is upgraded") => {
                     self.finishes_refused += 1;
                 }
-                end => self.find(format_args!("`finish` beside an old process: {end:?}")),
+                end => self.find(format_args!("`finish` beside an old process: {end}")),
             }
         }
         let status = status(&self.access).await?;
@@ -112,7 +113,8 @@ impl VersionChecks {
         match self.increment().await {
             Ok(sum) if is_known && sum == self.sum => {}
             Err(Error::NeedsUpgrade { .. }) if !is_known => self.operations_refused += 1,
-            other => self.find(format_args!("a new operation before `finish`: {other:?}")),
+            Ok(sum) => self.find(format_args!("an increment before `finish` returns {sum}")),
+            Err(error) => self.find(format_args!("an increment before `finish`: {error}")),
         }
         Ok(())
     }
@@ -153,7 +155,9 @@ impl VersionChecks {
             .is_some_and(|object| object.counter() == Some(self.sum) && object.ttl.is_some());
         if counted != Ok(self.sum) || !is_right {
             let sum = self.sum;
-            self.find(format_args!("increment {sum}: {counted:?}, and then {found:?}"));
+            let counted = counted.map_or_else(|error| error.to_string(), |sum| sum.to_string());
+            let found = listed(found.filter(|one| one.ttl.is_some()).and_then(|one| one.counter()));
+            self.find(format_args!("increment {sum}: {counted}; the expiring counter is {found}"));
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ pub(super) fn verify(
         ReadVerdict::Wrong => Finding::Wrong,
     };
     let attempted = record.attempted();
-    let what = format_args!("{name}: {found:?}, not {floor} to {attempted}");
+    let what = format_args!("{name}: {found}, not {floor} to {attempted}");
     group.counts.find(finding, what);
 }
 

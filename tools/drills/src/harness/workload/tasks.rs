@@ -17,6 +17,7 @@ use crate::harness::background::Stop;
 use crate::harness::counts::Finding;
 use crate::harness::outages::MIN_OUTAGE;
 use crate::harness::record::{ReadValue, TrackedObject, removes};
+use crate::harness::text::listed;
 use crate::harness::values::{key, length, pick, value};
 
 /// A churning writer checks one in this many batches before it writes the batch.
@@ -234,14 +235,15 @@ impl WorkloadTask {
                 if now.exists && now.version <= known.version {
                     let now = now.version;
                     let known = known.version;
-                    let what = format_args!("{now:?} of {} after {known:?}", key(number));
+                    let what = format_args!("version {now} of {} after {known}", key(number));
                     counts.find(Finding::Wrong, what);
                 }
                 Some(now)
             }
             Err(Error::Rejected { version: found }) => {
                 let version = known.version;
-                let what = format_args!("{} is at {found:?}, not {version:?}", key(number));
+                let what =
+                    format_args!("{} is at version {}, not {version}", key(number), listed(found));
                 counts.find(Finding::Wrong, what);
                 None
             }
@@ -263,8 +265,12 @@ impl WorkloadTask {
     async fn remove(&self, number: u64, known: KnownKey, rule: Reject) -> Result<KnownKey, Error> {
         let removed = self.table(number).remove_with(key(number), rule).await?;
         if removed != known.exists.then_some(known.version) {
-            let what =
-                format_args!("{} removed at {removed:?}, not {:?}", key(number), known.version);
+            let what = format_args!(
+                "{} removed at version {}, not {}",
+                key(number),
+                listed(removed),
+                known.version
+            );
             self.group().counts.find(Finding::Wrong, what);
         }
         Ok(KnownKey { exists: false, ..known })
@@ -285,7 +291,11 @@ impl WorkloadTask {
                 counts.answered(self.took(began));
             }
             Ok(_) | Err(Error::Rejected { .. }) => {
-                let what = format_args!("{} was to be refused at {expected:?}", key(number));
+                let what = format_args!(
+                    "{} was to be refused at version {}",
+                    key(number),
+                    listed(expected)
+                );
                 counts.find(Finding::Wrong, what);
             }
             Err(error) => self.failed("a conditional write", began, &error),

@@ -72,7 +72,7 @@ impl HashAccounts {
             let words = match connection.call(&[command]).await?.remove(0) {
                 Reply::Array(words) => words,
                 Reply::Error(why) if why.contains(DAMAGED) => Vec::new(),
-                other => return Err(Failure::new(format_args!("HGETALL answers {other:?}"))),
+                other => return Err(unexpected(&other)),
             };
             let found = BTreeMap::from_iter(words.chunks(2).filter_map(balance_of_field));
             let balances = (0..FIELDS).map(|number| found.get(field(number).as_bytes()).copied());
@@ -106,12 +106,19 @@ fn balance_of_field(pair: &[Reply]) -> Option<(&[u8], i64)> {
     Some((field, str::from_utf8(value).ok()?.parse().ok()?))
 }
 
+fn unexpected(reply: &Reply) -> Failure {
+    match reply {
+        Reply::Error(why) => Failure::new(format_args!("the front answers: {why}")),
+        _ => Failure::new("a reply of the front has the wrong type"),
+    }
+}
+
 /// Fails if a reply is an error, or says that a `MULTI` has not run.
 fn succeeded(replies: &[Reply]) -> Result<(), Failure> {
     replies.iter().try_for_each(|reply| match reply {
         Reply::Status(_) | Reply::Integer(_) => Ok(()),
         Reply::Array(inner) => succeeded(inner),
-        other => Err(Failure::new(format_args!("the front answers {other:?}"))),
+        other => Err(unexpected(other)),
     })
 }
 
