@@ -46,8 +46,10 @@ use crate::locks::spin_then_lock;
 use crate::moves::Mover;
 use crate::mutants;
 use crate::recovery::RecoveryMaster;
-use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
-use crate::replication::{MIN_HEAD_WINDOW, Replication, ReplicationConfig, ReplicationOutput};
+use crate::replication::{
+    MIN_HEAD_WINDOW, RENEWALS_PER_LEASE, Replication, ReplicationConfig, ReplicationOutput,
+    SUSPECT_EIGHTHS,
+};
 use crate::standby::{Appointer, Following, Repair};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
@@ -257,7 +259,7 @@ impl Master {
     /// Whether lost replicas are being replaced. If so, call [`Master::pump`] every millisecond.
     #[must_use]
     pub fn is_healing(&self) -> bool {
-        self.control.lock().replication.is_healing()
+        self.control.lock().replication.map.is_healing()
     }
 
     /// Whether writes must be sent to backups.
@@ -276,10 +278,16 @@ impl Master {
         let lacks_lease = self.config.settings.replicas == 0 && now >= control.granted;
         let gate = if self.is_fenced() || lacks_lease {
             Gate::NotReady
-        } else if control.replication.too_few_backups(now) {
-            match control.replication.runs_short_of_frames() {
-                _ if control.replication.may_degrade_soon(now) => Gate::NotReady,
-                true if control.replication.frees_frames_soon() => Gate::NotReady,
+        } else if control.replication.shortage.too_few_backups(now, &control.replication.map) {
+            match control.replication.map.runs_short_of_frames() {
+                _ if control
+                    .replication
+                    .shortage
+                    .may_degrade_soon(now, &control.replication.map) =>
+                {
+                    Gate::NotReady
+                }
+                true if control.replication.map.frees_frames_soon() => Gate::NotReady,
                 true => Gate::NoFrames,
                 false => Gate::NotEnoughBackups,
             }
@@ -369,7 +377,7 @@ impl Master {
         let replication = &mut control.replication;
         control.failed_records.retain(|(due, segment, epoch, too_low)| {
             if *due <= now {
-                replication.epoch_refused(*segment, *epoch, *too_low);
+                replication.map.epoch_refused(*segment, *epoch, *too_low);
             }
             *due > now
         });
@@ -388,8 +396,8 @@ impl Master {
         let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
         self.priority.set_writes_light(writer.are_writes_light());
         drop(writer);
-        self.priority.set_maintenance_urgent(is_urgent || control.replication.is_recovering());
-        control.replication.paces_survivors = self.priority.defers_maintenance(now);
+        self.priority.set_maintenance_urgent(is_urgent || control.replication.map.is_recovering());
+        control.replication.pace.set_slices_survivors(self.priority.defers_maintenance(now));
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.sweeps.store(sweeps, Ordering::Relaxed);
         self.watch_move(now);
@@ -412,7 +420,7 @@ impl Master {
     fn update_lease_renewal(&self, now: Micros, control: &mut ControlPlane) {
         let settings = &self.config.settings;
         let length = Duration::from_micros(settings.lease_us.into());
-        let awaits_frames = control.replication.runs_short_of_frames();
+        let awaits_frames = control.replication.map.runs_short_of_frames();
         if self.lease.take_used() || awaits_frames || !self.is_quiescent() || settings.replicas == 0
         {
             control.busy = now;
@@ -420,7 +428,7 @@ impl Master {
         } else if now.since(control.busy) >= length * SUSPEND_AFTER_LEASES {
             self.lease.suspend();
         }
-        control.replication.renews = !self.is_lease_suspended();
+        control.replication.leases.set_suspended(self.is_lease_suspended());
     }
 
     /// Resumes lease renewal after a reader needed the lease. Call [`Master::pump`] afterwards.
@@ -447,7 +455,7 @@ impl Master {
     }
 
     fn publish_links(&self, control: &ControlPlane) {
-        let version = control.replication.links_version();
+        let version = control.replication.links.version();
         self.links_version.store(version, Ordering::Release);
     }
 
@@ -456,7 +464,7 @@ impl Master {
     #[must_use]
     pub fn backups(&self) -> Vec<(ServerId, Vec<String>)> {
         let control = self.control.lock();
-        let wanted = control.replication.wanted_links().into_iter();
+        let wanted = control.replication.links.wanted(&control.replication.map).into_iter();
         let entries = wanted.filter_map(|server| listed(&control.list, server));
         entries
             .filter(|entry| control.list.takes_replicas(entry))
@@ -492,13 +500,13 @@ impl Master {
     pub fn check_invariants(&self) {
         self.store.check_invariants();
         let control = self.control.lock();
-        control.replication.check_invariants(self.store.writer().log());
+        control.replication.map.check_invariants(self.store.writer().log());
     }
 
     /// The backups of a segment, for status and tests.
     #[must_use]
     pub fn backups_of(&self, segment: SegmentId) -> Vec<ServerId> {
-        self.control.lock().replication.backups_of(segment)
+        self.control.lock().replication.map.backups_of(segment)
     }
 }
 

@@ -20,7 +20,7 @@ impl Master {
         if let Some((current, Side::Target(target))) = &mut mover.current {
             // During a recovery, only a standby that lacks memory gives ranges away.
             target.is_drain = control.list.draining.contains(&current.from)
-                || control.replication.awaits_recovery();
+                || control.replication.map.awaits_recovery();
         }
         reply
     }
@@ -93,7 +93,7 @@ impl Master {
             return None;
         };
         // The frames of a crashed master come back only after the moves of its standby.
-        if replication.runs_short_of_frames() && !replication.awaits_recovery() {
+        if replication.map.runs_short_of_frames() && !replication.map.awaits_recovery() {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);

@@ -9,6 +9,7 @@ use ramkeep_wire::{LogPosition, ServerId, TableId};
 use super::{ControlPlane, Master, listed};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
+use crate::replication::count_copies;
 use crate::store::moves::{offer, offer_adopted, offer_hot, weigh};
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
 
@@ -70,10 +71,11 @@ impl Master {
                 OrderReply::Counted(self.store.operations().map(|counted| counted.2).sum())
             }
             OrderCommand::CountCopies => {
-                OrderReply::Copies(control.replication.count_copies(&control.list))
+                OrderReply::Copies(count_copies(&control.replication.map, &control.list))
             }
             OrderCommand::Merge(spans) => {
-                let (tablets, at) = self.store.merge(&spans, control.replication.oldest_leaving());
+                let (tablets, at) =
+                    self.store.merge(&spans, control.replication.syncing.oldest_leaving());
                 OrderReply::Merged { tablets, at }
             }
             OrderCommand::NextMove(after) => {
@@ -198,12 +200,12 @@ impl Master {
         }
         let can_shed = list.is_balancing && self.other_masters(list).next().is_some();
         self.store.writer().moves_mut().set_can_shed(can_shed);
-        self.keep_room_for_recovery(list, replication.min_replicas());
-        replication.recovering(list.servers.iter().any(waits_for_recovery));
+        self.keep_room_for_recovery(list, replication.map.target.minimum());
+        replication.map.set_recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| list.takes_replicas(entry));
         let others = backups.map(|entry| entry.server).filter(|id| *id != self.config.me);
-        replication.follow_backups(others, list);
+        replication.take_list(others, list);
         self.publish_links(control);
     }
 

@@ -28,14 +28,15 @@ impl Master {
         let replication = &mut control.replication;
         let outputs = &mut control.outputs;
         let mut collect = |output| outputs.push((output, Slot(0)));
-        let moved = match replication.has_disks() {
-            false => replication.pump(now, writer.log_mut(), &mut collect),
+        let moved = match replication.syncing.has_disks() {
+            false => replication.reconcile(now, writer.log_mut(), &mut collect),
             true => pump_with_disks(now, replication, writer.log_mut(), &mut collect),
         };
-        let is_short = replication.runs_short_of_frames();
+        let is_short = replication.map.runs_short_of_frames();
         writer.update_frame_budget(
             is_short,
-            replication.frees_frames_soon() || (is_short && replication.may_degrade_soon(now)),
+            replication.map.frees_frames_soon()
+                || (is_short && replication.shortage.may_degrade_soon(now, &replication.map)),
         );
         let guard = self.complete(writer, outputs);
         let until = match self.has_backups() {
@@ -149,11 +150,12 @@ fn pump_with_disks(
 ) -> bool {
     // From here on, what becomes durable does not count as synced.
     log.durability().enable_disk_sync();
-    let moved = replication.pump(now, log, send);
+    let moved = replication.reconcile(now, log, send);
     let Some(awaited) = log.durability().awaited_sync() else {
         return moved;
     };
-    let is_more_synced = log.durability().set_synced(replication.synced_position());
-    replication.request_sync(now, awaited, send);
+    let is_more_synced =
+        log.durability().set_synced(replication.syncing.position(&replication.map));
+    replication.syncing.request_sync(now, &mut replication.map, awaited, send);
     moved || is_more_synced
 }

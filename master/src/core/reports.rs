@@ -35,7 +35,9 @@ impl Master {
             .iter()
             .filter(|entry| list.takes_replicas(entry) && entry.server != self.config.me);
         // A master that knows a lower minimum must notice when that is raised.
-        if replicas > 1 && (others.count() <= replicas || replication.min_replicas() < replicas) {
+        if replicas > 1
+            && (others.count() <= replicas || replication.map.target.minimum() < replicas)
+        {
             minimum.is_in_flight = true;
             requests.push(Request::Redundancy);
         }
@@ -58,7 +60,7 @@ impl Master {
     ) {
         let mut control = self.control.lock();
         let contact = response.map(|_| sent);
-        control.replication.coordinator_answered(contact);
+        control.replication.slow.coordinator_answered(contact);
         if let Some(response) = response {
             control.ballot = control.ballot.max(response.ballot);
             if response.answer == Answer::Refused(Refused::Crashed) {
@@ -68,7 +70,7 @@ impl Master {
         let answer = response.map(|response| &response.answer);
         match (request, answer) {
             (Request::RecordEpoch { segment, epoch, .. }, Some(Answer::EpochRecorded)) => {
-                control.replication.epoch_recorded(*segment, *epoch);
+                control.replication.map.epoch_recorded(*segment, *epoch);
             }
             (Request::RecordEpoch { segment, epoch, .. }, refused) => {
                 let too_low = refused == Some(&Answer::Refused(Refused::Epoch));
@@ -76,7 +78,7 @@ impl Master {
             }
             (Request::Redundancy, Some(Answer::Redundancy(redundancy))) => {
                 control.minimum.is_in_flight = false;
-                control.replication.set_min_replicas(redundancy.min_replicas.into());
+                control.replication.map.target.set_minimum(redundancy.min_replicas.into());
                 self.keep_room_for_recovery(&control.list, redundancy.min_replicas.into());
             }
             (Request::Redundancy, _) => control.minimum = MinimumQuery::default(),

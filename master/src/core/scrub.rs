@@ -217,10 +217,14 @@ impl Master {
         if !control.scrub.pace.is_due(now) {
             return None;
         }
-        let replicas = control.replication.closed_replicas() as u32;
+        let replicas = control.replication.map.closed_replicas() as u32;
         let fast = REATTACHED_PACE * self.config.settings.segment_size.div_ceil(CHUNK) * replicas;
         let work = ScrubWork {
-            pass: if control.replication.has_unverified() { pass.min(fast) } else { pass },
+            pass: if control.replication.reattaching.has_unverified() {
+                pass.min(fast)
+            } else {
+                pass
+            },
             replicas,
             segment_size: self.config.settings.segment_size,
             is_reading: control.scrub.reading.is_some(),
@@ -237,11 +241,11 @@ impl Master {
             return None;
         }
         let control = &mut *self.control.lock();
-        if control.replication.is_recovering() {
+        if control.replication.map.is_recovering() {
             return None;
         }
         if let Some(reading) = &control.scrub.reading
-            && !control.replication.is_closed_on(reading.claim.segment, reading.from)
+            && !control.replication.map.is_closed_on(reading.claim.segment, reading.from)
         {
             control.scrub.reading = None;
         }
@@ -273,20 +277,20 @@ impl Master {
         // Round robin, because some corrupt segments may have no good replica.
         let wanted = match corrupt.is_empty() {
             true => None,
-            false => replication.next_closed(scrub.repair_cursor, |id| corrupt.contains(&id)),
+            false => replication.map.next_closed(scrub.repair_cursor, |id| corrupt.contains(&id)),
         };
         let (from, segment) = if let Some(wanted) = wanted {
             scrub.repair_cursor = wanted;
             wanted
-        } else if let Some(reattached) = replication.take_unverified() {
+        } else if let Some(reattached) = replication.reattaching.take_unverified(&replication.map) {
             reattached
         } else {
-            let next = replication.next_closed(scrub.cursor, |id| id <= scrub.newest);
+            let next = replication.map.next_closed(scrub.cursor, |id| id <= scrub.newest);
             scrub.cursor = match next.filter(|next| *next > scrub.cursor) {
                 Some(next) => next,
                 None => {
                     scrub.newest = self.store.writer().log().head();
-                    replication.next_closed(Default::default(), |_| true)?
+                    replication.map.next_closed(Default::default(), |_| true)?
                 }
             };
             scrub.cursor
@@ -327,7 +331,7 @@ impl Master {
         let control = &mut *self.control.lock();
         let segment = reading.claim.segment;
         let backup = reading.from;
-        if !control.replication.is_closed_on(segment, backup) {
+        if !control.replication.map.is_closed_on(segment, backup) {
             return false;
         }
         match verdict {

@@ -53,7 +53,7 @@ impl Master {
             tablets: self.store.tablets().iter().count(),
         };
         let next = control.appointer.poll(now, outline, &candidates, &control.list);
-        control.replication.set_standby(control.appointer.standby());
+        control.replication.map.backups.set_standby(control.appointer.standby());
         let (to, may_share) = next?;
         // Tablets and segments are consistent, because both change under the writer's lock.
         let ids = Vec::from_iter(log.listed_segments());
@@ -61,7 +61,7 @@ impl Master {
         let tablets = self.store.tablets().iter().map(lost).collect();
         drop(writer);
         control.appointer.listed = ids.len();
-        let name = |id| ListedSegment { id, is_ready: control.replication.is_ready_on(id, to) };
+        let name = |id| ListedSegment { id, is_ready: control.replication.map.is_ready_on(id, to) };
         let segments = ids.into_iter().map(name).collect();
         Some((to, Listing { may_share, segments, tablets, size: self.store.data_size() }))
     }
@@ -71,7 +71,7 @@ impl Master {
     fn standby_candidates(&self, control: &ControlPlane) -> Vec<ServerId> {
         let is_master = |entry: &ServerEntry| entry.roles.master && entry.state == ServerState::Up;
         let is_fit = |server| listed(&control.list, server).is_some_and(is_master);
-        let mut all = control.replication.farthest_backups(is_fit);
+        let mut all = control.replication.map.backups.farthest(is_fit);
         all.sort_unstable_by_key(|server| server.0.wrapping_sub(self.config.me.0));
         all
     }
@@ -80,13 +80,13 @@ impl Master {
     pub fn handle_follow_reply(&self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
         let control = &mut *self.control.lock();
         if let Some(FollowReply::Follows(progress)) = &reply {
-            control.replication.standby_follows(from);
+            control.replication.map.standby_follows(from);
             if let Some(segment) = progress.damaged {
                 control.replication.replica_damaged(segment, from);
             }
         }
         control.appointer.handle_reply(now, from, reply);
-        control.replication.set_standby(control.appointer.standby());
+        control.replication.map.backups.set_standby(control.appointer.standby());
     }
 
     /// The segments of another master's listing whose replicas this server's backup should lend.
@@ -139,7 +139,7 @@ impl Master {
     /// Whether backups keep the replicas of a crashed master.
     #[must_use]
     pub fn awaits_recovery(&self) -> bool {
-        self.control.lock().replication.awaits_recovery()
+        self.control.lock().replication.map.awaits_recovery()
     }
 
     /// Stops standing by for a live master.

@@ -1,6 +1,5 @@
 //! Handles the acknowledgements of backups.
 
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use ramkeep_wire::disk::DiskState;
@@ -8,9 +7,10 @@ use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::Replication;
-use super::members::log_replacement;
+use super::backups::{Health, log_replacement};
+use super::map::ReplicaMap;
 use super::paths::TrafficClass;
-use super::placement::Health;
+use super::segment::ReplicatedSegment;
 
 /// Backoff after a backup with a failed disk refuses a write. Each attempt costs a change of
 /// backups, for which readers wait.
@@ -19,28 +19,28 @@ const FAILED_DISK_BACKOFF: Duration = Duration::from_secs(5);
 impl Replication {
     /// Handles an acknowledgement from the current connection to `from`. The status `Fenced` counts
     /// as an ordinary refusal: only the coordinators can fence a master.
-    pub fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
+    pub(crate) fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         if ack.status == ReplicateStatus::Synced {
             return self.handle_notice(from, ack);
         }
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
-        if has_few && !self.runs_short_of_frames() {
-            self.had_frames_at = now;
+        if has_few {
+            self.shortage.handle_few_frames(now, &self.map);
         }
-        self.backups.set_few_frames(from, has_few);
+        self.map.backups.set_few_frames(from, has_few);
         self.apply_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);
-        if self.backups.set_disk(now, from, disk) {
+        if self.map.backups.set_disk(now, from, disk) {
             self.syncing.check_immediately();
             if disk == DiskState::Failed {
-                self.leave_failed_disk(now, from);
+                leave_failed_disk(now, &mut self.map, from);
             }
         }
     }
 
     /// Handles a sync notice. It is not a reply, so the messages in flight are unaffected.
     fn handle_notice(&mut self, from: ServerId, notice: &ReplicateAck) {
-        let segment = self.segments.get_mut(&notice.segment);
+        let segment = self.map.segments.get_mut(&notice.segment);
         let mut replicas = segment.into_iter().flat_map(|segment| &mut segment.replicas);
         if let Some(replica) = replicas.find(|replica| replica.backup == from) {
             replica.notified(notice);
@@ -48,10 +48,10 @@ impl Replication {
     }
 
     fn apply_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
-        if self.is_late(from, ack.segment) {
+        if self.map.backups.take_late_ack(from, ack.segment) {
             return;
         }
-        let Some(segment) = self.segments.get_mut(&ack.segment) else {
+        let Some(segment) = self.map.segments.get_mut(&ack.segment) else {
             return;
         };
         let possible = segment.is_plausible(ack);
@@ -62,27 +62,21 @@ impl Replication {
         };
         let sent = replica.in_flight.pop_front();
         if let Some(sent) = &sent {
-            self.paths.answered(now, from, sent, class);
-            if paced && !self.paths.is_distant(from) {
+            self.map.paths.answered(now, from, sent, class);
+            if paced && !self.map.paths.is_distant(from) {
                 self.pace.answered(now, sent.sent_at);
             }
         }
         if ack.status == ReplicateStatus::Done && possible {
             replica.acknowledged(now, ack);
-            if ack.flags & flags::UNSYNCED != 0 {
-                replica.has_disk = true;
-                self.syncing.has_disks = true;
-            }
-            if replica.synced.length == 0 && replica.is_unsynced() {
-                self.syncing.wake();
-            }
+            self.syncing.handle_ack(replica, ack);
             if let Some(sent) = sent {
                 self.leases.granted(now, from, sent.sent_at, ack.lease_us);
             }
             return;
         }
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
-            return self.abandon_replica(ack.segment, from);
+            return self.map.abandon_replica(ack.segment, from);
         }
         // A full backup refuses to open replicas again and again, and `status` shows that. A fence
         // ends this master.
@@ -99,9 +93,9 @@ impl Replication {
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
             // This backup holds nothing of the segment that a recovery could use.
-            segment.witnesses.retain(|witness| *witness != from);
+            segment.grantors.retain(|grantor| *grantor != from);
         }
-        let until = now + Duration::from_micros(self.config.retry_us);
+        let until = now + Duration::from_micros(self.map.config.retry_us);
         let has_failed = DiskState::from_flags(ack.flags) == DiskState::Failed;
         let health = match ack.status {
             ReplicateStatus::NoFrame => Health::Full { until },
@@ -111,21 +105,28 @@ impl Replication {
             // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };
-        self.prepare_stand_ins(from, health);
-        self.backups.set_if_connected(from, health);
-        self.abandon_replica(ack.segment, from);
+        self.links.prepare_stand_ins(&mut self.map, &mut self.spreading, from, health);
+        self.map.backups.set_if_connected(from, health);
+        self.map.abandon_replica(ack.segment, from);
     }
+}
 
-    /// Whether an acknowledgement belongs to an abandoned replica. Backups answer each message once
-    /// and in order, so counting the messages that were in flight is enough.
-    fn is_late(&mut self, from: ServerId, segment: SegmentId) -> bool {
-        let Entry::Occupied(mut left) = self.late_acks.entry((from, segment)) else {
-            return false;
-        };
-        *left.get_mut() -= 1;
-        if *left.get() == 0 {
-            left.remove();
-        }
-        true
+/// Moves the replicas of a backup whose disk has failed to others, as far as there are any.
+fn leave_failed_disk(now: Micros, map: &mut ReplicaMap, server: ServerId) {
+    let can_move = |segment: &ReplicatedSegment| {
+        segment.is_on(server) && has_spare_with_working_disk(now, map, segment)
+    };
+    let held = map.segments.iter().filter(|(_, segment)| can_move(segment));
+    let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
+    if !held.is_empty() {
+        log_replacement(server, "its disk has failed");
     }
+    for id in held {
+        map.abandon_replica(id, server);
+    }
+}
+
+fn has_spare_with_working_disk(now: Micros, map: &ReplicaMap, segment: &ReplicatedSegment) -> bool {
+    let is_failed = |backup| map.backups.disk(backup) == DiskState::Failed;
+    map.backups.has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
 }

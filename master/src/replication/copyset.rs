@@ -55,7 +55,7 @@ impl Copyset {
     }
 
     /// Chooses among `backups`. Returns whether the members have changed, or who shares a domain.
-    pub(super) fn follow(
+    pub(super) fn take_list(
         &mut self,
         backups: impl Iterator<Item = ServerId>,
         domains: &BTreeMap<ServerId, Domain>,
@@ -201,7 +201,7 @@ mod tests {
         let named = domains.iter().map(|number| Domain::Named(number.to_string()));
         let domains: BTreeMap<_, _> = (1..).map(ServerId).zip(named).collect();
         let mut copyset = Copyset::new(ServerId(me), replicas);
-        copyset.follow(domains.keys().copied().filter(|id| id.0 != me), &domains, &[]);
+        copyset.take_list(domains.keys().copied().filter(|id| id.0 != me), &domains, &[]);
         copyset
     }
 

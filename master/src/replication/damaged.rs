@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::output::ReplicationOutput;
-use super::placement::Backups;
+use super::ReplicationOutput;
+use super::backups::Backups;
 use super::segment::ReplicatedSegment;
 
 /// Damaged replicas.

@@ -16,7 +16,7 @@ use crate::mutants;
 
 /// The number of backups that a log needs.
 #[derive(Debug)]
-pub(super) struct BackupTarget {
+pub(crate) struct BackupTarget {
     replicas: usize,
     minimum: usize,
     /// The other backups that are neither declared crashed nor on probation.
@@ -61,7 +61,8 @@ impl BackupTarget {
         }
     }
 
-    pub(super) fn minimum(&self) -> usize {
+    /// The fewest backups with which this master acknowledges a write, as far as it knows.
+    pub(crate) fn minimum(&self) -> usize {
         self.minimum
     }
 
@@ -70,7 +71,7 @@ impl BackupTarget {
         self.minimum < self.target && self.live <= self.replicas
     }
 
-    pub(super) fn set_minimum(&mut self, minimum: usize) {
+    pub(crate) fn set_minimum(&mut self, minimum: usize) {
         self.minimum = minimum.max(1).min(self.replicas);
     }
 
@@ -86,7 +87,7 @@ impl BackupTarget {
         self.short_head == Some(head) && self.recorded >= self.replicas
     }
 
-    pub(super) fn follow(&mut self, me: ServerId, list: &ServerList) {
+    pub(super) fn take_list(&mut self, me: ServerId, list: &ServerList) {
         let live = list.servers.iter().filter(|entry| list.takes_replicas(entry));
         let live = live.filter(|entry| entry.server != me).count();
         if std::mem::replace(&mut self.live, live) != live {

@@ -15,13 +15,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_wire::{Micros, SegmentId, ServerId};
+use ramkeep_wire::{Micros, SegmentId};
 
+use super::damaged::DamagedReplicas;
+use super::map::ReplicaMap;
 use super::paths::TrafficClass;
-use super::replica::Replica;
+use super::placement::place;
+use super::reattaching::Reattaching;
+use super::replica::{MAX_COPIES, MAX_PACED, Replica};
 use super::segment::ReplicatedSegment;
-use super::{MAX_COPIES, MAX_COPY_CANDIDATES, MAX_PACED, Replication};
-use crate::mutants;
+use super::spreading::Spreading;
+
+/// Maximum segments per queue that one pump considers for a copy.
+pub(super) const MAX_COPY_CANDIDATES: usize = 16;
 
 /// Time without a reply after which a copy stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,8 +64,10 @@ struct HealingQueue {
 
 /// The throttle for paced copies.
 #[derive(Debug, Default)]
-pub(super) struct HealingPace {
+pub(crate) struct HealingPace {
     cooldown_until: Micros,
+    /// Whether new survivors go to near backups in slices, in favour of clients.
+    slices_survivors: bool,
     next_survivor_slice: Micros,
 }
 
@@ -126,19 +134,47 @@ impl HealingQueue {
 }
 
 impl HealingPace {
-    /// Whether a paced survivor may send a slice. If so, the next one must wait.
-    pub(super) fn take_survivor_slice(&mut self, now: Micros) -> bool {
+    pub(crate) fn set_slices_survivors(&mut self, slices: bool) {
+        self.slices_survivors = slices;
+    }
+
+    /// Whether a survivor may send a slice. If so, the next one must wait. `None` for a segment
+    /// that is not sent in slices.
+    pub(super) fn take_survivor_slice(
+        &mut self,
+        now: Micros,
+        segment: &ReplicatedSegment,
+        length: u32,
+    ) -> Option<bool> {
+        if !(self.slices_survivors && segment.is_new_survivor && length > SURVIVOR_SLICE) {
+            return None;
+        }
         let is_due = now >= self.next_survivor_slice;
         if is_due {
             self.next_survivor_slice = now + SURVIVOR_INTERVAL;
         }
-        is_due
+        Some(is_due)
     }
 
     /// Starts the cooldown after the reply to a message sent at `sent`.
     pub(super) fn answered(&mut self, now: Micros, sent: Micros) {
         let cooldown = (now.since(sent) * COOLDOWN_FACTOR).min(MAX_COOLDOWN);
         self.cooldown_until = self.cooldown_until.max(now + cooldown);
+    }
+
+    /// Whether a message of a paced copy may be sent to a backup that is not distant.
+    pub(super) fn may_copy(&self, now: Micros, map: &ReplicaMap) -> bool {
+        if now < self.cooldown_until {
+            return false;
+        }
+        let active = map.active.iter().filter_map(|id| map.segments.get(id));
+        let paced = active.filter(|segment| segment.is_paced());
+        let mut replicas = paced.flat_map(|segment| &segment.replicas);
+        replicas.all(|replica| {
+            replica.in_flight.is_empty()
+                || is_stalled(now, replica)
+                || map.paths.is_distant(replica.backup)
+        })
     }
 }
 
@@ -163,106 +199,60 @@ impl ReplicatedSegment {
     }
 }
 
-impl Replication {
-    /// Starts to copy a few of the closed segments that lack a replica, round robin.
-    pub(super) fn begin_copies(&mut self, now: Micros) {
-        if self.lacking.is_idle() {
-            return;
+/// Starts to copy a few of the closed segments that lack a replica, round robin.
+pub(super) fn begin_copies(
+    now: Micros,
+    map: &mut ReplicaMap,
+    damaged: &DamagedReplicas,
+    spreading: &mut Spreading,
+    reattaching: &Reattaching,
+) {
+    if map.lacking.is_idle() {
+        return;
+    }
+    let is_progressing = |segment: &&ReplicatedSegment| {
+        segment.closed_everywhere
+            && !segment.replicas.iter().any(|replica| is_stalled(now, replica))
+    };
+    let active = map.active.iter().filter_map(|id| map.segments.get(id));
+    let copied = active.filter(is_progressing);
+    let (paced, urgent): (Vec<_>, Vec<_>) = copied.partition(|segment| !segment.is_urgent());
+    let paced = paced.len();
+    let urgent = urgent.len();
+    begin(now, map, damaged, spreading, true, MAX_COPIES.saturating_sub(urgent));
+    // The backups open their reserve during a recovery, which needs it more.
+    let leaves_frames =
+        map.runs_short_of_frames() && map.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
+    if !map.is_recovering() && !leaves_frames && !reattaching.is_offering() {
+        begin(now, map, damaged, spreading, false, MAX_PACED.saturating_sub(paced));
+    }
+}
+
+fn begin(
+    now: Micros,
+    map: &mut ReplicaMap,
+    damaged: &DamagedReplicas,
+    spreading: &mut Spreading,
+    urgent: bool,
+    mut vacancies: usize,
+) {
+    let candidates = MAX_COPY_CANDIDATES.min(map.lacking.queue(urgent).waiting.len());
+    for _ in 0..candidates {
+        let next = map.lacking.queue(urgent).next().filter(|_| vacancies > 0);
+        let Some(id) = next else { return };
+        place(now, map, damaged, spreading, id);
+        let segment = map.segments.get(&id);
+        if segment
+            .is_none_or(|segment| segment.copying() || segment.closed_on_all(map.target.required()))
+        {
+            map.lacking.remove(id);
+            map.active.insert(id);
+            vacancies -= 1;
         }
-        let is_progressing = |segment: &&ReplicatedSegment| {
-            segment.closed_everywhere
-                && !segment.replicas.iter().any(|replica| is_stalled(now, replica))
-        };
-        let active = self.active.iter().filter_map(|id| self.segments.get(id));
-        let copied = active.filter(is_progressing);
-        let (paced, urgent): (Vec<_>, Vec<_>) = copied.partition(|segment| !segment.is_urgent());
-        let paced = paced.len();
-        let urgent = urgent.len();
-        self.begin(now, true, MAX_COPIES.saturating_sub(urgent));
-        // The backups open their reserve during a recovery, which needs it more.
-        let leaves_frames =
-            self.runs_short_of_frames() && self.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
-        if !self.is_recovering() && !leaves_frames && !self.left.is_offering() {
-            self.begin(now, false, MAX_PACED.saturating_sub(paced));
-        }
-    }
-
-    fn begin(&mut self, now: Micros, urgent: bool, mut room: usize) {
-        let candidates = MAX_COPY_CANDIDATES.min(self.lacking.queue(urgent).waiting.len());
-        for _ in 0..candidates {
-            let next = self.lacking.queue(urgent).next().filter(|_| room > 0);
-            let Some(id) = next else { return };
-            self.place(now, id);
-            let segment = self.segments.get(&id);
-            if segment.is_none_or(|segment| {
-                segment.copying() || segment.closed_on_all(self.target.required())
-            }) {
-                self.lacking.remove(id);
-                self.active.insert(id);
-                room -= 1;
-            }
-        }
-    }
-
-    /// Whether a survivor must leave the last frames to an earlier one (invariant 4).
-    pub(super) fn waits_for_earlier_survivor(&self, id: SegmentId) -> bool {
-        let is_open = |id: &SegmentId| {
-            let segment = self.segments.get(id);
-            segment.is_some_and(|segment| {
-                segment.is_new_survivor && !segment.closed_on_all(self.target.required())
-            })
-        };
-        let unfinished = self.active.iter().chain(self.lacking.urgent());
-        self.runs_short_of_frames()
-            && is_open(&id)
-            && unfinished.filter(|other| **other < id).any(is_open)
-            && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
-    }
-
-    /// Whether a message of a paced copy may be sent to a backup that is not distant.
-    pub(super) fn may_copy(&self, now: Micros) -> bool {
-        if now < self.pace.cooldown_until {
-            return false;
-        }
-        let active = self.active.iter().filter_map(|id| self.segments.get(id));
-        let paced = active.filter(|segment| segment.is_paced());
-        let mut replicas = paced.flat_map(|segment| &segment.replicas);
-        replicas.all(|replica| {
-            replica.in_flight.is_empty()
-                || is_stalled(now, replica)
-                || self.paths.is_distant(replica.backup)
-        })
-    }
-
-    /// The backup and the bytes in flight of each copy that may share a window with this segment.
-    pub(super) fn concurrent_copies(&self, id: SegmentId) -> Vec<(ServerId, u32)> {
-        let closed =
-            |id: &SegmentId| self.segments.get(id).filter(|segment| segment.closed_everywhere);
-        if closed(&id).is_none() {
-            return Vec::new();
-        }
-        let others = self.active.iter().filter(|other| **other != id).filter_map(closed);
-        let replicas = others.flat_map(|segment| &segment.replicas);
-        replicas.map(|replica| (replica.backup, replica.bytes_in_flight())).collect()
-    }
-
-    /// The backups with a stalled copy. They get no further copies.
-    pub(super) fn stalled(&self, now: Micros) -> BTreeSet<ServerId> {
-        let active = self.active.iter().filter_map(|id| self.segments.get(id));
-        let copied = active.filter(|segment| segment.closed_everywhere);
-        let replicas = copied.flat_map(|segment| &segment.replicas);
-        let stalled = replicas.filter(|replica| is_stalled(now, replica));
-        stalled.map(|replica| replica.backup).collect()
-    }
-
-    /// Whether copies are in progress. If so, call [`pump`](Self::pump) between ticks, too.
-    #[must_use]
-    pub fn is_healing(&self) -> bool {
-        self.active.len() > self.heads().count()
     }
 }
 
 /// Whether a replica's answer is so late that other copies stop waiting for it.
-fn is_stalled(now: Micros, replica: &Replica) -> bool {
+pub(super) fn is_stalled(now: Micros, replica: &Replica) -> bool {
     !replica.in_flight.is_empty() && now.since(replica.waiting_since) >= STALL_TIMEOUT
 }

@@ -4,8 +4,8 @@
 //! 1. A grant counts from when the request that it answers was *sent*, by the master's own clock.
 //!    The margin for the rates of two clocks is on the side of the backup, which waits longer than
 //!    it granted (`wire::limits::CLOCK_RATE_PARTS`): nothing is taken off here.
-//! 2. The lease needs a grant from every witness of every head that is not durably closed. A
-//!    witness is a backup from which a recovery could get the head. A backup is a witness from the
+//! 2. The lease needs a grant from every grantor of every head that is not durably closed. A
+//!    grantor is a backup from which a recovery could get the head. A backup is a grantor from the
 //!    first message that would complete its replica until an epoch without it is recorded. So old
 //!    and new backups both count during a change (SAFETY 3), and both heads during a roll over.
 //! 3. Replicas of closed segments need no grant: they cannot be the log's end.
@@ -17,19 +17,23 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, ServerId};
 
+use super::map::ReplicaMap;
 use crate::mutants;
 
 /// Renewals per lease length while no replication message renews the lease.
-pub const RENEWALS_PER_LEASE: u64 = 8;
+pub(crate) const RENEWALS_PER_LEASE: u64 = 8;
 /// A backup becomes suspect after this many eighths of a lease without an answer. That leaves time
 /// to record its replacement before the lease runs out.
-pub const SUSPECT_EIGHTHS: u64 = 3;
+pub(crate) const SUSPECT_EIGHTHS: u64 = 3;
 
 // The last grant counts from one renewal before the message that is not answered; half of the lease
 // is left for the change itself.
 const _: () = assert!((1 + SUSPECT_EIGHTHS) * 2 <= RENEWALS_PER_LEASE && RENEWALS_PER_LEASE == 8);
 
-/// The lease grant of one backup.
+/// Multiplies the renewal interval while the lease is suspended. The remaining replies reveal a
+/// shortage of frames.
+const IDLE_RENEWAL_FACTOR: u64 = 40;
+
 #[derive(Clone, Copy, Debug, Default)]
 struct BackupGrant {
     /// When the backup was last asked.
@@ -38,32 +42,39 @@ struct BackupGrant {
     until: Micros,
 }
 
-/// Grants by backup.
 #[derive(Debug, Default)]
-pub(super) struct Leases(BTreeMap<ServerId, BackupGrant>);
+pub(crate) struct Leases {
+    grants: BTreeMap<ServerId, BackupGrant>,
+    /// Whether the master is so idle that it lets its lease run out.
+    is_suspended: bool,
+}
 
 impl Leases {
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
+    }
+
     /// Records that a lease request was sent.
     pub(super) fn requested(&mut self, now: Micros, backup: ServerId) {
-        if let Some(grant) = self.0.get_mut(&backup) {
+        if let Some(grant) = self.grants.get_mut(&backup) {
             grant.requested = now;
             return;
         }
         // Drop expired grants.
-        self.0.retain(|_, grant| grant.until > now || grant.requested >= now);
-        self.0.entry(backup).or_default().requested = now;
+        self.grants.retain(|_, grant| grant.until > now || grant.requested >= now);
+        self.grants.entry(backup).or_default().requested = now;
     }
 
     /// Whether a backup was not asked for `interval_us` microseconds.
     pub(super) fn due(&self, now: Micros, backup: ServerId, interval_us: u64) -> bool {
-        let grant = self.0.get(&backup).copied().unwrap_or_default();
+        let grant = self.grants.get(&backup).copied().unwrap_or_default();
         now.0.saturating_sub(grant.requested.0) >= interval_us
     }
 
     /// Records a grant of `lease_us` for the request sent at `sent`.
     pub(super) fn granted(&mut self, now: Micros, backup: ServerId, sent: Micros, lease_us: u32) {
         let from = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { sent };
-        if let Some(grant) = self.0.get_mut(&backup)
+        if let Some(grant) = self.grants.get_mut(&backup)
             && lease_us > 0
         {
             let until = from + Duration::from_micros(lease_us.into());
@@ -72,6 +83,11 @@ impl Leases {
     }
 
     pub(super) fn until(&self, backup: ServerId) -> Micros {
-        self.0.get(&backup).map_or(Micros(0), |grant| grant.until)
+        self.grants.get(&backup).map_or(Micros(0), |grant| grant.until)
+    }
+
+    /// The time between two requests to an idle replica.
+    pub(super) fn renew_us(&self, map: &ReplicaMap) -> u64 {
+        map.config.renew_us * if self.is_suspended { IDLE_RENEWAL_FACTOR } else { 1 }
     }
 }

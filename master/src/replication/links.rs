@@ -7,124 +7,134 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::ServerList;
 use ramkeep_wire::{Micros, ServerId};
 
-use super::Replication;
-use super::placement::Health;
+use super::backups::Health;
+use super::map::ReplicaMap;
+use super::segment_lists::SegmentLists;
+use super::spreading::Spreading;
 
 /// Interval between checks for unused connections of a bounded copyset.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connections beyond the copyset.
 #[derive(Debug, Default)]
-pub(super) struct Links {
+pub(crate) struct Links {
     /// The frames that may hold replicas, each named by its first known owner.
     used: BTreeSet<ServerId>,
     /// The live owners of such frames, and whether they held no replica at the last check.
     kept: BTreeMap<ServerId, bool>,
-    /// Grows whenever [`Replication::wanted_links`] may have changed.
+    /// Grows whenever [`Self::wanted`] may have changed.
     version: u64,
     next_review: Micros,
 }
 
-impl Replication {
-    /// Applies the live backups and failure domains of a new server list.
-    pub fn follow_backups(&mut self, backups: impl Iterator<Item = ServerId>, list: &ServerList) {
-        self.target.follow(self.config.me, list);
-        self.links.version += 1;
-        if self.backups.copyset.follow(backups, &list.domains, &list.draining) {
-            self.examine_all();
-        }
-        self.newcomers.follow(self.backups.copyset.members(), list.is_balancing);
+impl Links {
+    pub(super) fn copyset_changed(&mut self) {
+        self.version += 1;
     }
 
     /// Makes the draining backups available, if a backup has refused a message for lack of a disk or a frame.
-    pub(super) fn prepare_stand_ins(&mut self, refusing: ServerId, health: Health) {
+    pub(super) fn prepare_stand_ins(
+        &mut self,
+        map: &mut ReplicaMap,
+        spreading: &mut Spreading,
+        refusing: ServerId,
+        health: Health,
+    ) {
         match health {
-            Health::DiskFailed { .. } => self.record_failed_disk(refusing),
-            Health::Full { .. } => self.keep_draining_links(),
+            Health::DiskFailed { .. } => self.record_failed_disk(map, spreading, refusing),
+            Health::Full { .. } => self.keep_draining(map),
             _ => {}
         }
     }
 
     /// Records that a backup with a failed disk refuses writes. Draining backups may replace it.
-    fn record_failed_disk(&mut self, server: ServerId) {
-        if self.backups.copyset.record_failed_disk(server) {
-            self.links.version += 1;
-            self.examine_all();
+    fn record_failed_disk(
+        &mut self,
+        map: &mut ReplicaMap,
+        spreading: &mut Spreading,
+        server: ServerId,
+    ) {
+        if map.backups.copyset.record_failed_disk(server) {
+            self.version += 1;
+            spreading.examine_all(map);
         }
     }
 
     /// Connects to the draining backups, because they may have to stand in for a full one.
-    fn keep_draining_links(&mut self) {
-        for &server in self.backups.copyset.draining() {
-            if self.links.kept.insert(server, false).is_none() {
-                self.links.version += 1;
+    fn keep_draining(&mut self, map: &ReplicaMap) {
+        for &server in map.backups.copyset.draining() {
+            if self.kept.insert(server, false).is_none() {
+                self.version += 1;
             }
         }
     }
 
     /// The backups to keep a connection to.
-    #[must_use]
-    pub fn wanted_links(&self) -> BTreeSet<ServerId> {
-        let members = self.backups.copyset.members().iter();
-        members.chain(self.links.kept.keys()).copied().collect()
+    pub(crate) fn wanted(&self, map: &ReplicaMap) -> BTreeSet<ServerId> {
+        let members = map.backups.copyset.members().iter();
+        members.chain(self.kept.keys()).copied().collect()
     }
 
-    /// Changes whenever [`Self::wanted_links`] does.
-    #[must_use]
-    pub fn links_version(&self) -> u64 {
-        self.links.version
+    /// Changes whenever [`Self::wanted`] does.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
     }
 
     /// Keeps the connection to a backup that may receive replicas.
-    pub(super) fn keep_link(&mut self, server: ServerId) {
-        self.links.used.insert(self.frames(server));
-        self.links.kept.insert(server, false);
+    pub(super) fn keep(&mut self, map: &ReplicaMap, server: ServerId) {
+        self.used.insert(map.backups.frames(server));
+        self.kept.insert(server, false);
     }
 
     /// Keeps the connection to a server whose inherited frames may hold replicas.
-    pub(super) fn keep_link_if_used(&mut self, server: ServerId) {
-        if self.links.used.contains(&self.frames(server)) {
-            self.links.kept.insert(server, false);
+    pub(super) fn keep_if_used(&mut self, map: &ReplicaMap, server: ServerId) {
+        if self.used.contains(&map.backups.frames(server)) {
+            self.kept.insert(server, false);
         }
     }
 
-    pub(super) fn forget_link(&mut self, server: ServerId) {
-        self.links.kept.remove(&server);
+    pub(super) fn forget(&mut self, server: ServerId) {
+        self.kept.remove(&server);
     }
 
     /// Widens a copyset that is short of frames, and disconnects from backups that hold nothing.
-    pub fn review_links(&mut self, now: Micros) {
-        if !self.backups.copyset.is_bounded() {
+    pub(super) fn review(
+        &mut self,
+        now: Micros,
+        map: &mut ReplicaMap,
+        spreading: &mut Spreading,
+        lists: &SegmentLists,
+    ) {
+        if !map.backups.copyset.is_bounded() {
             return;
         }
-        if self.backups.copyset.can_widen() && self.backups.is_copyset_half_full() {
-            self.backups.copyset.widen();
-            self.links.version += 1;
-            self.examine_all();
+        if map.backups.copyset.can_widen() && map.backups.is_copyset_half_full() {
+            map.backups.copyset.widen();
+            self.version += 1;
+            spreading.examine_all(map);
         }
-        if now < self.links.next_review {
+        if now < self.next_review {
             return;
         }
-        self.links.next_review = now + REVIEW_INTERVAL;
-        let kept = self.links.kept.keys().copied();
-        let outside: Vec<_> = kept.filter(|id| self.backups.copyset.excludes(*id)).collect();
+        self.next_review = now + REVIEW_INTERVAL;
+        let kept = self.kept.keys().copied();
+        let outside: Vec<_> = kept.filter(|id| map.backups.copyset.excludes(*id)).collect();
         for server in outside {
-            let is_idle = self.backups.is_connected(server) && !self.needs_link_to(server);
-            if self.links.kept.insert(server, is_idle) == Some(true) && is_idle {
-                self.links.used.remove(&self.frames(server));
-                self.links.kept.remove(&server);
-                self.links.version += 1;
+            let is_idle = map.backups.is_connected(server) && !needs_link_to(map, lists, server);
+            if self.kept.insert(server, is_idle) == Some(true) && is_idle {
+                self.used.remove(&map.backups.frames(server));
+                self.kept.remove(&server);
+                self.version += 1;
             }
         }
     }
+}
 
-    fn needs_link_to(&self, server: ServerId) -> bool {
-        let mut segments = self.segments.values();
-        self.needs_segment_list.contains(&server)
-            || self.orphans.are_on(server)
-            || segments.any(|segment| segment.is_on(server) || segment.witnesses.contains(&server))
-    }
+fn needs_link_to(map: &ReplicaMap, lists: &SegmentLists, server: ServerId) -> bool {
+    let mut segments = map.segments.values();
+    lists.is_owed_to(server)
+        || map.abandoned.are_on(server)
+        || segments.any(|segment| segment.is_on(server) || segment.grantors.contains(&server))
 }

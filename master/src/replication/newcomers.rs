@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::Replication;
-use super::members::has_pending_acks;
+use super::map::ReplicaMap;
+use super::syncing::Syncing;
 
 /// Interval between checks while no newcomer can take a replica.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,59 +23,55 @@ pub(super) struct Newcomers {
     lacking: BTreeSet<ServerId>,
     is_balancing: bool,
     next_check: Micros,
-    /// The segment that is being copied, and for which newcomer or standby.
-    pub(super) copy: Option<(SegmentId, ServerId)>,
 }
 
 impl Newcomers {
     /// Updates the members of the copyset.
-    pub(super) fn follow(&mut self, members: &[ServerId], is_balancing: bool) {
+    pub(super) fn take_members(&mut self, map: &mut ReplicaMap, is_balancing: bool) {
+        let members = map.backups.copyset.members();
         let known = std::mem::replace(&mut self.members, members.to_vec());
         self.lacking.retain(|backup| members.contains(backup));
         self.lacking.extend(members.iter().filter(|backup| !known.contains(backup)));
         self.is_balancing = is_balancing;
-        self.copy.take_if(|_| !is_balancing || self.lacking.is_empty());
+        map.relocation.take_if(|_| !is_balancing || self.lacking.is_empty());
     }
 
     #[inline]
     pub(super) fn is_due(&self, now: Micros) -> bool {
         self.is_balancing && !self.lacking.is_empty() && now >= self.next_check
     }
-}
 
-impl Replication {
     /// Begins to relocate a replica to a newcomer, if nothing else is being copied.
-    pub(super) fn serve_newcomers(&mut self, now: Micros) {
-        if !self.newcomers.is_due(now) || self.is_healing() {
+    pub(super) fn run(&mut self, now: Micros, map: &mut ReplicaMap, syncing: &Syncing) {
+        if !self.is_due(now) || map.is_healing() {
             return;
         }
-        let is_busy = !self.lacking.is_idle() || self.is_recovering();
-        match (!is_busy).then(|| self.next_for_a_newcomer(now)).flatten() {
+        let is_busy = !map.lacking.is_idle() || map.is_recovering();
+        match (!is_busy).then(|| self.next_for_a_newcomer(now, map, syncing)).flatten() {
             Some((id, from, to)) => {
-                self.relocate(id, from);
-                self.newcomers.copy = Some((id, to));
+                map.relocate(id, from);
+                map.relocation = Some((id, to));
             }
-            None => self.newcomers.next_check = now + CHECK_INTERVAL,
+            None => self.next_check = now + CHECK_INTERVAL,
         }
-    }
-
-    /// Whether the replica of the last relocation is synced. Call it while nothing is being copied.
-    pub(super) fn has_relocation_ended(&mut self) -> bool {
-        self.newcomers.copy.take_if(|(id, _)| !self.syncing.closed.contains(id));
-        self.newcomers.copy.is_none()
     }
 
     /// Chooses a relocation: segment, old backup and newcomer. Forgets newcomers with a full share.
-    fn next_for_a_newcomer(&mut self, now: Micros) -> Option<(SegmentId, ServerId, ServerId)> {
-        if !self.has_relocation_ended() {
+    fn next_for_a_newcomer(
+        &mut self,
+        now: Micros,
+        map: &mut ReplicaMap,
+        syncing: &Syncing,
+    ) -> Option<(SegmentId, ServerId, ServerId)> {
+        if !syncing.has_relocation_ended(map) {
             return None;
         }
-        let copyset = &self.backups.copyset;
-        let closed = || self.segments.iter().filter(|(_, segment)| segment.closed_everywhere);
+        let copyset = &map.backups.copyset;
+        let closed = || map.segments.iter().filter(|(_, segment)| segment.closed_everywhere);
         let mut counts =
             BTreeMap::from_iter(copyset.members().iter().map(|backup| (*backup, 0_usize)));
         // The standby keeps its replica of every segment.
-        counts.retain(|server, _| Some(*server) != self.backups.standby);
+        counts.retain(|server, _| Some(*server) != map.backups.standby);
         for replica in closed().flat_map(|(_, segment)| &segment.replicas) {
             counts.entry(replica.backup).and_modify(|count| *count += 1);
         }
@@ -83,7 +79,7 @@ impl Replication {
         let count = |server| counts.get(&server).copied().unwrap_or(0);
         let best_for = |to| {
             let others = closed()
-                .filter(|(id, segment)| !segment.is_on(to) && !self.syncing.closed.contains(id));
+                .filter(|(id, segment)| !segment.is_on(to) && !syncing.unsynced().contains(id));
             let choices = others.flat_map(|(id, segment)| {
                 segment.replicas.iter().map(move |from| (*id, segment, from.backup))
             });
@@ -105,10 +101,9 @@ impl Replication {
             let best = of_fullest.or_else(|| choices.max_by_key(|(.., from)| count(*from)));
             best.map(|(id, _, from)| (id, from, to))
         };
-        let is_ready =
-            |to| self.backups.is_healthy(now, to) && !has_pending_acks(&self.late_acks, to);
+        let is_ready = |to| map.backups.takes_relocation(now, to);
         let mut next = None;
-        self.newcomers.lacking.retain(|to| match count(*to) < share && counts.contains_key(to) {
+        self.lacking.retain(|to| match count(*to) < share && counts.contains_key(to) {
             true if next.is_none() && is_ready(*to) => {
                 next = best_for(*to);
                 next.is_some()

@@ -18,7 +18,7 @@ use super::ReplicationConfig;
 use super::replica::{COPY_IN_FLIGHT, MAX_BYTES_IN_FLIGHT, Replica, SendLimits, Unacknowledged};
 
 /// The first and smallest window of a head.
-pub const MIN_HEAD_WINDOW: u32 = 64 << 10;
+pub(crate) const MIN_HEAD_WINDOW: u32 = 64 << 10;
 /// The first and smallest window of the copies to a distant backup.
 const MIN_COPY_WINDOW: usize = 16 << 10;
 /// Lower bound for the RTT samples of the head window. A busy machine causes such delays too, and

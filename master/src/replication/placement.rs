@@ -4,311 +4,76 @@
 //! are, in order: a disk below its budget, a failure domain with few copies, and a disk that syncs
 //! on time. The shell supplies the seed, so that a simulation is deterministic.
 
-use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use ramkeep_wire::disk::DiskState;
-use ramkeep_wire::{Micros, ServerId, SplitMix64};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::copyset::Copyset;
+use super::damaged::DamagedReplicas;
+use super::healing::is_stalled;
+use super::map::ReplicaMap;
+use super::segment::ReplicatedSegment;
+use super::spreading::Spreading;
+use crate::mutants;
 
-/// How long a report of a lagging disk is valid. A backup that is avoided sends no new reports.
-const DISK_STATE_TTL: Duration = Duration::from_secs(1);
-
-/// A backup's state as this master sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// Connected, with no known problem.
-    Good,
-    /// Not connected; not chosen until it reconnects.
-    Disconnected,
-    /// Timed out or refused a message; not chosen until `until`.
-    Suspect {
-        /// When it may be chosen again.
-        until: Micros,
-    },
-    /// Has no free frame; not chosen until `until`.
-    Full {
-        /// When it may be asked again.
-        until: Micros,
-    },
-    /// Refuses writes because its disk has failed; not chosen until `until`.
-    DiskFailed {
-        /// When it may be asked again.
-        until: Micros,
-    },
-    /// Declared crashed by the coordinator.
-    Crashed,
-}
-
-impl Health {
-    fn is_usable(self, now: Micros) -> bool {
-        match self {
-            Self::Good => true,
-            Self::Suspect { until } | Self::Full { until } | Self::DiskFailed { until } => {
-                until <= now
-            }
-            Self::Disconnected | Self::Crashed => false,
-        }
+/// Fills up a segment's set of backups.
+pub(super) fn place(
+    now: Micros,
+    map: &mut ReplicaMap,
+    damaged: &DamagedReplicas,
+    spreading: &mut Spreading,
+    id: SegmentId,
+) {
+    let k = map.config.replicas;
+    let lacks = |segment: &ReplicatedSegment| segment.replicas.len() < k;
+    if !map.segments.get(&id).is_some_and(lacks) || waits_for_earlier_survivor(map, id) {
+        return;
     }
-}
-
-/// A backup's report of a lagging disk.
-#[derive(Clone, Copy, Debug)]
-struct LaggingDisk {
-    state: DiskState,
-    /// Times of the first and the latest report of this state.
-    since: Micros,
-    reported_at: Micros,
-}
-
-/// The backups that replicas may be placed on.
-#[derive(Debug)]
-pub struct Backups {
-    pub(super) copyset: Copyset,
-    /// The backup that is preferred among equally good ones.
-    pub(super) standby: Option<ServerId>,
-    health: BTreeMap<ServerId, Health>,
-    /// Backups whose last acknowledgement reported few free frames.
-    nearly_full: BTreeSet<ServerId>,
-    /// Cached numbers of connected and of nearly full backups, which every pump needs.
-    counts: OnceCell<(usize, usize)>,
-    disks: BTreeMap<ServerId, LaggingDisk>,
-    random: SplitMix64,
-}
-
-impl Backups {
-    /// Starts without backups.
-    #[must_use]
-    pub fn new(me: ServerId, replicas: usize, seed: u64) -> Self {
-        Self {
-            copyset: Copyset::new(me, replicas),
-            standby: None,
-            health: BTreeMap::new(),
-            nearly_full: BTreeSet::new(),
-            counts: OnceCell::new(),
-            disks: BTreeMap::new(),
-            random: SplitMix64(seed),
-        }
-    }
-
-    /// Marks a backup as connected. Returns true if it was away or unknown.
-    pub fn connected(&mut self, server: ServerId) -> bool {
-        let health = self.health.entry(server).or_insert(Health::Disconnected);
-        let new = *health == Health::Disconnected;
-        if new {
-            *health = Health::Good;
-            self.counts.take();
-        }
-        new
-    }
-
-    /// Sets the health of a known backup. `Crashed` is final.
-    pub fn set(&mut self, server: ServerId, health: Health) {
-        if let Some(known) = self.health.get_mut(&server)
-            && *known != Health::Crashed
-        {
-            *known = health;
-            self.counts.take();
-        }
-    }
-
-    /// Sets a backup's health, unless it is disconnected or crashed.
-    pub fn set_if_connected(&mut self, server: ServerId, health: Health) {
-        if self.is_connected(server) {
-            self.set(server, health);
-        }
-    }
-
-    /// Whether there is a connection to a backup.
-    #[must_use]
-    pub fn is_connected(&self, server: ServerId) -> bool {
-        !matches!(self.health(server), Health::Disconnected | Health::Crashed)
-    }
-
-    /// Records whether a backup has few free frames.
-    #[inline]
-    pub fn set_few_frames(&mut self, server: ServerId, has_few: bool) {
-        let has_changed = match has_few {
-            true => self.nearly_full.insert(server),
-            false => !self.nearly_full.is_empty() && self.nearly_full.remove(&server),
+    let mut silent = stalled_backups(now, map);
+    silent.extend(map.backups.with_late_acks());
+    let Some(segment) = map.segments.get_mut(&id) else {
+        return;
+    };
+    while segment.replicas.len() < map.config.replicas {
+        let taken = |backup| segment.is_on(backup) || silent.contains(&backup);
+        // A backup that has damaged this segment before is the last choice, unless it is the
+        // standby.
+        let standby = map.backups.standby;
+        let avoided =
+            |backup| taken(backup) || (damaged.was_on(backup, id) && standby != Some(backup));
+        let holders = segment.backups();
+        let intended = map.relocation.filter(|(copied, _)| *copied == id);
+        let intended = intended
+            .map(|(_, to)| to)
+            .filter(|to| !avoided(*to) && map.backups.is_healthy(now, *to));
+        let chosen = intended.or_else(|| map.backups.choose(now, &holders, avoided));
+        let Some(backup) = chosen.or_else(|| map.backups.choose(now, &holders, taken)) else {
+            break;
         };
-        if has_changed {
-            self.counts.take();
-        }
+        segment.add(backup, map.backups.frames(backup));
     }
-
-    /// Records a backup's disk state. Returns whether it has changed.
-    #[inline]
-    pub fn set_disk(&mut self, now: Micros, server: ServerId, state: DiskState) -> bool {
-        let known = match state {
-            DiskState::Good if self.disks.is_empty() => None,
-            DiskState::Good => self.disks.remove(&server),
-            _ => {
-                let same = self.disks.get(&server).filter(|known| known.state == state);
-                let since = same.map_or(now, |known| known.since);
-                let reported_at = now;
-                self.disks.insert(server, LaggingDisk { state, since, reported_at })
-            }
-        };
-        known.map_or(DiskState::Good, |known| known.state) != state
-    }
-
-    /// A backup's last reported disk state.
-    #[must_use]
-    #[inline]
-    pub fn disk(&self, server: ServerId) -> DiskState {
-        self.disks.get(&server).map_or(DiskState::Good, |known| known.state)
-    }
-
-    /// How long a backup has continuously reported that its disk is at its budget.
-    #[must_use]
-    pub fn at_budget_for(&self, server: ServerId) -> Duration {
-        let known = self.disks.get(&server);
-        let known = known.filter(|known| known.state == DiskState::AtBudget);
-        known.map_or(Duration::ZERO, |known| known.reported_at.since(known.since))
-    }
-
-    /// Whether any working disk lags.
-    #[must_use]
-    pub fn has_lagging_disks(&self) -> bool {
-        self.disks.values().any(|known| known.state < DiskState::Failed)
-    }
-
-    /// Expires old reports of lagging disks. Reports of failed disks do not expire.
-    pub fn forget_old_disk_states(&mut self, now: Micros) {
-        self.disks.retain(|server, known| match known.state {
-            DiskState::Failed => self.health.get(server) != Some(&Health::Crashed),
-            _ => now.since(known.reported_at) < DISK_STATE_TTL,
-        });
-    }
-
-    /// Whether `replicas` backups are connected, but fewer than that have enough free frames.
-    #[must_use]
-    pub fn run_short_of_frames(&self, replicas: usize) -> bool {
-        if self.nearly_full.is_empty() {
-            return false;
-        }
-        let connected = |server: &&ServerId| self.is_connected(**server);
-        let (all, few) = *self.counts.get_or_init(|| {
-            let all = self.health.keys().filter(connected).count();
-            (all, self.nearly_full.iter().filter(connected).count())
-        });
-        few > 0 && all >= replicas && all - few < replicas
-    }
-
-    /// A backup's health. An unknown backup counts as crashed.
-    #[must_use]
-    pub fn health(&self, server: ServerId) -> Health {
-        self.health.get(&server).copied().unwrap_or(Health::Crashed)
-    }
-
-    /// A backup for one more replica of a segment, other than those that are `taken`. `holders` have
-    /// the segment already.
-    pub fn choose(
-        &mut self,
-        now: Micros,
-        holders: &[ServerId],
-        taken: impl Fn(ServerId) -> bool + Copy,
-    ) -> Option<ServerId> {
-        let rank = |id| {
-            let disk = self.disk(id);
-            let holders = holders.iter().copied();
-            let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
-            (disk.max(DiskState::Late), self.copyset.copies_in_domain(id, holders), disk, is_other)
-        };
-        let Some(best) = self.spares(now, taken).map(rank).min() else {
-            return self.draining_spare(now, taken);
-        };
-        let spares = self.spares(now, taken).filter(|id| rank(*id) == best);
-        let spares: Vec<ServerId> = spares.collect();
-        Some(spares[self.random.below(spares.len() as u64) as usize])
-    }
-
-    /// A draining backup to stand in for a full one. Otherwise the drain would stop all writes.
-    fn draining_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> Option<ServerId> {
-        let is_full =
-            |id: &ServerId| matches!(self.health(*id), Health::Full { until } if now < until);
-        let mut draining = self.copyset.draining().iter().copied();
-        let spare = draining.find(|id| !taken(*id) && self.is_healthy(now, *id));
-        spare.filter(|_| self.copyset.members().iter().any(is_full))
-    }
-
-    /// Whether [`Self::choose`] would find a member of the copyset.
-    #[must_use]
-    pub fn has_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> bool {
-        self.spares(now, taken).next().is_some()
-    }
-
-    /// Whether a backup is usable, has a good disk and has enough free frames.
-    #[must_use]
-    pub fn is_healthy(&self, now: Micros, server: ServerId) -> bool {
-        self.health(server).is_usable(now)
-            && self.disk(server) == DiskState::Good
-            && !self.nearly_full.contains(&server)
-    }
-
-    /// Whether half of the copyset has few frames left.
-    #[must_use]
-    pub fn is_copyset_half_full(&self) -> bool {
-        let members = self.copyset.members();
-        let full = members.iter().filter(|id| self.nearly_full.contains(id));
-        2 * full.count() >= members.len()
-    }
-
-    fn spares<'a>(
-        &'a self,
-        now: Micros,
-        taken: impl Fn(ServerId) -> bool + 'a,
-    ) -> impl Iterator<Item = ServerId> + 'a {
-        let usable = self.health.iter().filter(move |(_, health)| health.is_usable(now));
-        let usable = usable.map(|(id, _)| *id);
-        usable.filter(move |id| !taken(*id) && !self.copyset.excludes(*id))
-    }
+    spreading.examine_later(map, id);
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Whether a survivor must leave the last frames to an earlier one (invariant 4 of `healing.rs`).
+fn waits_for_earlier_survivor(map: &ReplicaMap, id: SegmentId) -> bool {
+    let is_open = |id: &SegmentId| {
+        let segment = map.segments.get(id);
+        segment.is_some_and(|segment| {
+            segment.is_new_survivor && !segment.closed_on_all(map.target.required())
+        })
+    };
+    let unfinished = map.active.iter().chain(map.lacking.urgent());
+    map.runs_short_of_frames()
+        && is_open(&id)
+        && unfinished.filter(|other| **other < id).any(is_open)
+        && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
+}
 
-    #[test]
-    fn a_shortage_of_frames_follows_every_change_of_a_backup() {
-        let mut backups = Backups::new(ServerId(9), 2, 7);
-        assert!((1..=2).all(|id| backups.connected(ServerId(id))));
-        backups.set_few_frames(ServerId(1), true);
-        assert!(backups.run_short_of_frames(2));
-        backups.connected(ServerId(3));
-        assert!(!backups.run_short_of_frames(2));
-        for has_few in [true, false] {
-            backups.set_few_frames(ServerId(2), has_few);
-            assert_eq!(backups.run_short_of_frames(2), has_few);
-        }
-        backups.set(ServerId(3), Health::Disconnected);
-        assert!(backups.run_short_of_frames(2));
-    }
-
-    #[test]
-    fn replicas_spread_over_all_that_are_well() {
-        let mut backups = Backups::new(ServerId(9), 2, 7);
-        assert!((1..=4).all(|id| backups.connected(ServerId(id))));
-        backups.set(ServerId(4), Health::Suspect { until: Micros(100) });
-        backups.set(ServerId(3), Health::Crashed);
-        let mut seen = [0; 5];
-        for _ in 0..1000 {
-            let chosen = backups
-                .choose(Micros(0), &[], |id| id == ServerId(2))
-                .map_or(0, |id| id.0 as usize);
-            seen[chosen] += 1;
-        }
-        assert_eq!(seen, [0, 1000, 0, 0, 0]);
-        (0..1000).for_each(|_| {
-            seen[backups
-                .choose(Micros(100), &[], |id| id == ServerId(2))
-                .map_or(0, |id| id.0 as usize)] += 1;
-        });
-        assert!(seen[4] > 300 && seen[1] > 1300, "{seen:?}");
-        backups.set(ServerId(3), Health::Good);
-        assert_eq!(backups.health(ServerId(3)), Health::Crashed, "the dead stay dead");
-    }
+/// The backups with a stalled copy. They get no further copies.
+fn stalled_backups(now: Micros, map: &ReplicaMap) -> BTreeSet<ServerId> {
+    let active = map.active.iter().filter_map(|id| map.segments.get(id));
+    let copied = active.filter(|segment| segment.closed_everywhere);
+    let replicas = copied.flat_map(|segment| &segment.replicas);
+    let stalled = replicas.filter(|replica| is_stalled(now, replica));
+    stalled.map(|replica| replica.backup).collect()
 }

@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::{SegmentId, ServerId};
 
-use super::Replication;
+use super::map::ReplicaMap;
 
 /// No further replica is offered while this many segments are active.
 const MAX_ACTIVE: usize = 16;
 
 /// The replicas in the directories of crashed backups.
 #[derive(Debug, Default)]
-pub(super) struct LeftReplicas {
+pub(crate) struct Reattaching {
     /// The segments, by the first known owner of the frames.
     by_frames: BTreeMap<ServerId, BTreeSet<SegmentId>>,
     /// The servers that have connected with such frames, and are still to get offers.
@@ -27,7 +27,7 @@ pub(super) struct LeftReplicas {
     unverified: BTreeSet<(SegmentId, ServerId)>,
 }
 
-impl LeftReplicas {
+impl Reattaching {
     /// Whether offers are still to be made. Healing waits for them.
     pub(super) fn is_offering(&self) -> bool {
         !self.heirs.is_empty()
@@ -40,64 +40,60 @@ impl LeftReplicas {
             .extract_if((id, ServerId(0))..=(id, ServerId(u64::MAX)), |_| true)
             .for_each(drop);
     }
-}
 
-impl Replication {
     /// Remembers the replica of a backup that has crashed, if it can be reused.
-    pub(super) fn remember_left(&mut self, server: ServerId, id: SegmentId) {
-        if self.is_closed_on(id, server) && self.backups.disk(server) != DiskState::Failed {
-            let frames = self.frames(server);
-            self.left.by_frames.entry(frames).or_default().insert(id);
+    pub(super) fn remember(&mut self, map: &ReplicaMap, server: ServerId, id: SegmentId) {
+        if map.is_closed_on(id, server) && map.backups.disk(server) != DiskState::Failed {
+            let frames = map.backups.frames(server);
+            self.by_frames.entry(frames).or_default().insert(id);
         }
     }
 
     /// Schedules the offers to a backup that has connected.
-    pub(super) fn offer_left(&mut self, server: ServerId) {
-        if self.left.by_frames.contains_key(&self.frames(server)) {
-            self.left.heirs.insert(server);
+    pub(super) fn connected(&mut self, map: &ReplicaMap, server: ServerId) {
+        if self.by_frames.contains_key(&map.backups.frames(server)) {
+            self.heirs.insert(server);
         }
     }
 
     /// Begins to reattach some replicas of segments that lack one.
-    pub(super) fn reattach(&mut self) {
-        while self.active.len() < MAX_ACTIVE
-            && let Some(&heir) = self.left.heirs.first()
+    pub(super) fn run(&mut self, map: &mut ReplicaMap) {
+        while map.active.len() < MAX_ACTIVE
+            && let Some(&heir) = self.heirs.first()
         {
-            let frames = self.frames(heir);
-            let left =
-                self.left.by_frames.get_mut(&frames).filter(|_| self.backups.is_connected(heir));
+            let frames = map.backups.frames(heir);
+            let left = self.by_frames.get_mut(&frames).filter(|_| map.backups.is_connected(heir));
             let Some(id) = left.and_then(BTreeSet::pop_first) else {
-                self.left.heirs.remove(&heir);
-                self.left.by_frames.retain(|_, segments| !segments.is_empty());
+                self.heirs.remove(&heir);
+                self.by_frames.retain(|_, segments| !segments.is_empty());
                 continue;
             };
-            if let Some(segment) = self.segments.get_mut(&id)
-                && segment.replicas.len() < self.config.replicas
+            if let Some(segment) = map.segments.get_mut(&id)
+                && segment.replicas.len() < map.config.replicas
                 && !segment.is_on(heir)
             {
                 segment.reattach(heir);
-                self.lacking.remove(id);
-                self.active.insert(id);
-                self.left.unverified.insert((id, heir));
+                map.lacking.remove(id);
+                map.active.insert(id);
+                self.unverified.insert((id, heir));
             }
         }
     }
 
     /// Whether reattached replicas wait for scrubbing.
-    #[must_use]
-    pub fn has_unverified(&self) -> bool {
-        !self.left.unverified.is_empty()
+    pub(crate) fn has_unverified(&self) -> bool {
+        !self.unverified.is_empty()
     }
 
     /// The next reattached replica that scrubbing should read.
-    pub fn take_unverified(&mut self) -> Option<(ServerId, SegmentId)> {
-        while let Some(&(id, server)) = self.left.unverified.first() {
-            let is_closed = self.is_closed_on(id, server);
-            if !is_closed && self.segments.get(&id).is_some_and(|segment| segment.is_on(server)) {
+    pub(crate) fn take_unverified(&mut self, map: &ReplicaMap) -> Option<(ServerId, SegmentId)> {
+        while let Some(&(id, server)) = self.unverified.first() {
+            let is_closed = map.is_closed_on(id, server);
+            if !is_closed && map.segments.get(&id).is_some_and(|segment| segment.is_on(server)) {
                 // The offer is still in flight.
                 break;
             }
-            self.left.unverified.pop_first();
+            self.unverified.pop_first();
             if is_closed {
                 return Some((server, id));
             }

@@ -11,23 +11,23 @@ use ramkeep_wire::replicate::{ReplicateAck, flags};
 use ramkeep_wire::{Micros, ReplicationEpoch, ServerId};
 
 /// Concurrent copies of closed segments that no backup holds any more (SAFETY 10).
-pub const MAX_COPIES: usize = 3;
+pub(super) const MAX_COPIES: usize = 3;
 
 /// Concurrent copies of segments that still have a replica. These copies take turns anyway.
-pub const MAX_PACED: usize = 2;
+pub(super) const MAX_PACED: usize = 2;
 
 /// Maximum bytes per piece of a segment, so that it does not delay the head's messages. With its
 /// header, it fits a connection's receive buffer.
-pub const COPY_CHUNK: u32 = 248 << 10;
+pub(super) const COPY_CHUNK: u32 = 248 << 10;
 
 /// Bytes that a copy may have in flight even if others fill the window. So each copy advances, and
 /// detects an unresponsive backup.
 const MIN_PIECE: u32 = 4 << 10;
 
 /// Pieces in flight of a copy of a closed segment, unless the backup is distant.
-pub const COPY_IN_FLIGHT: usize = 2;
+pub(super) const COPY_IN_FLIGHT: usize = 2;
 /// The largest window of a head's replica, and of all copies to one backup.
-pub const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
+pub(super) const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 
 /// Maximum remainder of a segment that is sent in one message.
 const MAX_MESSAGE: u32 = MAX_REPLICATE_BYTES as u32 / 2;
@@ -39,110 +39,109 @@ const _: () = assert!(MAX_UNREAD < MAX_UNSENT);
 
 /// A replica's state, as sent or as acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub(super) struct Progress {
     /// Whether the replica exists.
-    pub opened: bool,
+    pub(super) opened: bool,
     /// Its length in bytes.
-    pub length: u32,
+    pub(super) length: u32,
     /// Its replication epoch.
-    pub epoch: ReplicationEpoch,
+    pub(super) epoch: ReplicationEpoch,
     /// Bytes under its certificate.
-    pub certified: u32,
+    pub(super) certified: u32,
     /// Whether the replica is closed.
-    pub closed: bool,
+    pub(super) closed: bool,
 }
 
 /// A replica's state on its backup's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SyncedProgress {
+pub(super) struct SyncedProgress {
     /// Bytes under the certificate.
-    pub length: u32,
+    pub(super) length: u32,
     /// Whether the replica is closed there.
-    pub closed: bool,
+    pub(super) closed: bool,
 }
 
 /// The state that a replica should reach.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplicaGoal {
+pub(super) struct ReplicaGoal {
     /// The segment's bytes.
-    pub length: u32,
+    pub(super) length: u32,
     /// The replication epoch.
-    pub epoch: ReplicationEpoch,
+    pub(super) epoch: ReplicationEpoch,
     /// Whether to close it: the segment is sealed, and a newer head is open on all its backups.
-    pub close: bool,
+    pub(super) close: bool,
     /// Whether to ask for a lease: a recovery could take the segment for the log's end.
-    pub lease: bool,
+    pub(super) lease: bool,
 }
 
 /// Flow control limits for one replica.
 #[derive(Clone, Copy, Debug)]
-pub struct SendLimits {
+pub(super) struct SendLimits {
     /// Bytes in flight, past which nothing more is sent.
-    pub window: u32,
+    pub(super) window: u32,
     /// The bytes of the window that other replicas use.
-    pub taken: u32,
+    pub(super) taken: u32,
     /// Maximum bytes per message. A longer remainder is sent in pieces of half this size.
-    pub message: u32,
+    pub(super) message: u32,
     /// How many such pieces may be in flight.
-    pub pieces: usize,
+    pub(super) pieces: usize,
 }
 
 /// A message in flight.
 #[derive(Clone, Copy, Debug)]
-pub struct Unacknowledged {
+pub(super) struct Unacknowledged {
     /// When it was sent.
-    pub sent_at: Micros,
+    pub(super) sent_at: Micros,
     /// Where its bytes start.
-    pub offset: u32,
+    pub(super) offset: u32,
     /// How many bytes of the segment it carries.
-    pub bytes: u32,
+    pub(super) bytes: u32,
     /// The bytes in flight in its window when it was sent, its own included.
-    pub window_used: u32,
+    pub(super) window_used: u32,
 }
 
 /// The next message to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NextMessage {
+pub(super) struct NextMessage {
     /// Its `flags` on the wire.
-    pub flags: u8,
+    pub(super) flags: u8,
     /// Where its bytes start.
-    pub offset: u32,
+    pub(super) offset: u32,
     /// Where they end.
-    pub length: u32,
+    pub(super) length: u32,
 }
 
 /// One copy of a segment on a backup.
 #[derive(Clone, Debug)]
-pub struct Replica {
+pub(super) struct Replica {
     /// The backup.
-    pub backup: ServerId,
+    pub(super) backup: ServerId,
     /// Whether its bytes were sent to a predecessor of the backup.
-    pub is_reattached: bool,
+    pub(super) is_reattached: bool,
     /// The state that was sent.
-    pub sent: Progress,
+    pub(super) sent: Progress,
     /// The state that was acknowledged.
-    pub acked: Progress,
+    pub(super) acked: Progress,
     /// The state that is synced. Without a disk, this follows the acknowledged state.
-    pub synced: SyncedProgress,
+    pub(super) synced: SyncedProgress,
     /// The durable length when this backup was chosen, if some of it was on no disk. The backup
     /// cannot know how old those bytes are.
-    pub overdue: u32,
+    pub(super) overdue: u32,
     /// Whether a sync query is in flight.
     is_query_in_flight: bool,
     /// The certified length that had been sent at the last sync query.
-    pub queried_length: u32,
+    pub(super) queried_length: u32,
     /// Whether the backup has reported this replica as unsynced, which implies a disk.
-    pub has_disk: bool,
+    pub(super) has_disk: bool,
     /// The unacknowledged messages, oldest first.
-    pub in_flight: VecDeque<Unacknowledged>,
+    pub(super) in_flight: VecDeque<Unacknowledged>,
     /// When the oldest of them was sent, or the last acknowledgement came.
-    pub waiting_since: Micros,
+    pub(super) waiting_since: Micros,
 }
 
 impl Replica {
     /// Creates a replica to which nothing has been sent.
-    #[must_use]
-    pub fn new(backup: ServerId) -> Self {
+    pub(super) fn new(backup: ServerId) -> Self {
         let none = Progress::default();
         Self {
             backup,
@@ -160,16 +159,18 @@ impl Replica {
     }
 
     /// The bytes in flight.
-    #[must_use]
     #[inline]
-    pub fn bytes_in_flight(&self) -> u32 {
+    pub(super) fn bytes_in_flight(&self) -> u32 {
         self.in_flight.front().map_or(0, |oldest| self.sent.length - oldest.offset)
     }
 
     /// The next message, if one is needed and may be sent now.
-    #[must_use]
     #[inline]
-    pub fn next_step(&self, wanted: &ReplicaGoal, limits: &SendLimits) -> Option<NextMessage> {
+    pub(super) fn next_step(
+        &self,
+        wanted: &ReplicaGoal,
+        limits: &SendLimits,
+    ) -> Option<NextMessage> {
         let sent = &self.sent;
         let up_to_date = sent.opened
             && sent.certified == wanted.length
@@ -203,7 +204,13 @@ impl Replica {
     }
 
     /// Records that `step` was sent under `epoch`, while others had `taken` bytes of the window.
-    pub fn sent(&mut self, now: Micros, step: &NextMessage, epoch: ReplicationEpoch, taken: u32) {
+    pub(super) fn sent(
+        &mut self,
+        now: Micros,
+        step: &NextMessage,
+        epoch: ReplicationEpoch,
+        taken: u32,
+    ) {
         self.record_in_flight(now, step.length - step.offset, taken);
         let whole = step.flags & flags::COMPLETE != 0;
         self.sent = Progress {
@@ -217,9 +224,8 @@ impl Replica {
 
     /// An empty message that only renews the lease. `None` if the replica is not open, or a message
     /// in flight renews the lease anyway.
-    #[must_use]
     #[inline]
-    pub fn renewal(&self) -> Option<NextMessage> {
+    pub(super) fn renewal(&self) -> Option<NextMessage> {
         let idle = self.sent.opened && self.in_flight.is_empty();
         idle.then_some(NextMessage {
             flags: flags::LEASE,
@@ -229,7 +235,7 @@ impl Replica {
     }
 
     /// Records an empty message in flight, sent at `now`.
-    pub fn record_empty_message(&mut self, now: Micros) {
+    pub(super) fn record_empty_message(&mut self, now: Micros) {
         self.record_in_flight(now, 0, 0);
     }
 
@@ -243,14 +249,13 @@ impl Replica {
     }
 
     /// Whether a message has waited for an answer for more than `limit` microseconds.
-    #[must_use]
     #[inline]
-    pub fn has_waited(&self, now: Micros, limit: u64) -> bool {
+    pub(super) fn has_waited(&self, now: Micros, limit: u64) -> bool {
         !self.in_flight.is_empty() && now.0.saturating_sub(self.waiting_since.0) > limit
     }
 
     /// Records a positive acknowledgement.
-    pub fn acknowledged(&mut self, now: Micros, ack: &ReplicateAck) {
+    pub(super) fn acknowledged(&mut self, now: Micros, ack: &ReplicateAck) {
         self.waiting_since = now;
         self.record_synced(ack);
         if ack.flags & flags::ON_DISK != 0 {
@@ -269,7 +274,7 @@ impl Replica {
 
     /// Applies a sync notice. A notice that exceeds the acknowledgements describes an abandoned
     /// replica of the same segment.
-    pub fn notified(&mut self, notice: &ReplicateAck) {
+    pub(super) fn notified(&mut self, notice: &ReplicateAck) {
         let is_closed = notice.flags & flags::CLOSED != 0;
         if notice.length <= self.acked.certified && (self.acked.closed || !is_closed) {
             self.record_synced(notice);
@@ -285,20 +290,18 @@ impl Replica {
     }
 
     /// Whether the backup has acknowledged more than it is known to have synced.
-    #[must_use]
     #[inline]
-    pub fn is_unsynced(&self) -> bool {
+    pub(super) fn is_unsynced(&self) -> bool {
         self.synced.length < self.acked.certified || self.synced.closed != self.acked.closed
     }
 
     /// Whether its disk lacks some of the [`Self::overdue`] bytes.
-    #[must_use]
-    pub fn is_overdue(&self) -> bool {
+    pub(super) fn is_overdue(&self) -> bool {
         self.synced.length < self.overdue
     }
 
     /// Records a sync query as sent. Returns false instead if one is already in flight.
-    pub fn begin_sync_query(&mut self, now: Micros) -> bool {
+    pub(super) fn begin_sync_query(&mut self, now: Micros) -> bool {
         let may_send = !self.is_query_in_flight || self.in_flight.is_empty();
         if may_send {
             self.is_query_in_flight = true;
@@ -310,8 +313,7 @@ impl Replica {
 
     /// Whether it holds the first `length` bytes under a certificate of `epoch`, or is closed: a
     /// closed replica is never outdated.
-    #[must_use]
-    pub fn holds(&self, length: u32, epoch: ReplicationEpoch) -> bool {
+    pub(super) fn holds(&self, length: u32, epoch: ReplicationEpoch) -> bool {
         let current = self.acked.closed || self.acked.epoch >= epoch;
         self.acked.opened && self.acked.certified >= length && current
     }

@@ -40,7 +40,7 @@ pub(super) struct ReplicatedSegment {
     ever_in: Vec<ServerId>,
     /// The backups from which a recovery could get this head: each was sent a complete replica
     /// under the recorded epoch or a later one. Reads need a lease from all of them.
-    pub(super) witnesses: Vec<ServerId>,
+    pub(super) grantors: Vec<ServerId>,
 }
 
 /// The epoch of a segment's first set of backups.
@@ -186,9 +186,9 @@ impl ReplicatedSegment {
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
-            self.witnesses.clear();
+            self.grantors.clear();
             let set = self.replicas.iter().map(|replica| replica.backup);
-            self.witnesses.extend(set);
+            self.grantors.extend(set);
         }
         is_current
     }
@@ -220,7 +220,7 @@ impl ReplicatedSegment {
             // A backup that is chosen again may acknowledge bytes of its abandoned replica.
             assert!(acked.length <= self.max_sent, "{id:?} counts unsent bytes: {self:?}");
             if is_head && sent.certified > 0 {
-                assert!(self.witnesses.contains(backup), "the lease of {id:?} ignores {backup:?}");
+                assert!(self.grantors.contains(backup), "the lease of {id:?} ignores {backup:?}");
             }
             if is_head && self.change.is_none() {
                 assert!(acked.certified >= self.durable, "{id:?} is durable too early: {self:?}");

@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::members::has_pending_acks;
+use super::healing::MAX_COPY_CANDIDATES;
+use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
-use super::{MAX_COPY_CANDIDATES, Replication};
+use super::slow::SlowBackups;
+use super::syncing::Syncing;
 use crate::mutants;
 
 /// Segments that one pump examines.
@@ -61,124 +63,130 @@ impl Spreading {
         self.unexamined.remove(&id);
         self.misplaced.remove(&id);
     }
-}
 
-impl Replication {
     /// Queues a placement check after a segment has changed backups or has closed.
-    pub(super) fn examine_later(&mut self, id: SegmentId) {
-        if self.backups.copyset.placement_matters() {
-            self.spreading.unexamined.insert(id);
+    pub(super) fn examine_later(&mut self, map: &ReplicaMap, id: SegmentId) {
+        if map.backups.copyset.placement_matters() {
+            self.unexamined.insert(id);
         }
     }
 
     /// Queues a placement check of all segments after the copyset has changed.
-    pub(super) fn examine_all(&mut self) {
-        match self.backups.copyset.placement_matters() {
-            true => self.spreading.unexamined.extend(self.segments.keys()),
-            false => self.spreading = Spreading::default(),
+    pub(super) fn examine_all(&mut self, map: &ReplicaMap) {
+        match map.backups.copyset.placement_matters() {
+            true => self.unexamined.extend(map.segments.keys()),
+            false => *self = Self::default(),
         }
-    }
-
-    /// Whether a draining backup keeps a replica that is freed only when the newest head has closed.
-    pub(super) fn head_blocks_drain(&self, head: SegmentId) -> bool {
-        if !self.backups.copyset.placement_matters() {
-            return false;
-        }
-        let is_settled = |segment: &ReplicatedSegment| segment.open_on_all(self.config.replicas);
-        let mut left = self.orphans.of(head);
-        left.any(|server| self.backups.copyset.drains(server))
-            && self.segments.get(&head).is_some_and(is_settled)
     }
 
     /// Examines some segments, and begins a move if it is time for one.
-    pub(super) fn spread(&mut self, now: Micros) {
-        if !self.spreading.is_due(now) {
+    pub(super) fn run(
+        &mut self,
+        now: Micros,
+        map: &mut ReplicaMap,
+        syncing: &Syncing,
+        slow: &SlowBackups,
+    ) {
+        if !self.is_due(now) {
             return;
         }
         for _ in 0..EXAMINE_BATCH {
-            let Some(id) = self.spreading.unexamined.pop_last() else {
+            let Some(id) = self.unexamined.pop_last() else {
                 break;
             };
-            let moves = self.segments.get(&id).map(|segment| self.moves_of(segment));
+            let moves = map.segments.get(&id).map(|segment| improvements(map, segment));
             match moves.and_then(|moves| moves.into_iter().map(|candidate| candidate.0).max()) {
-                Some(why) => self.spreading.misplaced.insert(id, why),
-                None => self.spreading.misplaced.remove(&id),
+                Some(why) => self.misplaced.insert(id, why),
+                None => self.misplaced.remove(&id),
             };
         }
-        if now < self.spreading.next_check || mutants::NEVER_SPREAD.is_planted() {
+        if now < self.next_check || mutants::NEVER_SPREAD.is_planted() {
             return;
         }
-        let is_busy = !self.lacking.is_idle() || self.is_healing() || self.is_recovering();
+        let is_busy = !map.lacking.is_idle() || map.is_healing() || map.is_recovering();
         // Heads are the newest, and need not wait for the others.
-        let newest = self.spreading.misplaced.keys().rev().take(MAX_COPY_CANDIDATES);
-        let mut ready = newest.filter_map(|id| Some((*id, self.next_move(now, *id, is_busy)?)));
+        let newest = self.misplaced.keys().rev().take(MAX_COPY_CANDIDATES);
+        let mut ready = newest.filter_map(|id| {
+            Some((*id, self.next_relocation(now, map, syncing, slow, *id, is_busy)?))
+        });
         match ready.next() {
             Some((id, from)) => {
-                if self.active.contains(&id) {
+                if map.active.contains(&id) {
                     let reason = "it drains, or shares a failure domain with a copy";
                     tracing::info!(backup = %from, reason, "a backup is replaced");
-                    let cooldown = Duration::from_micros(2 * self.config.retry_us);
-                    self.spreading.head_cooldown_until = now + cooldown;
+                    let cooldown = Duration::from_micros(2 * map.config.retry_us);
+                    self.head_cooldown_until = now + cooldown;
                 }
-                self.relocate(id, from);
+                map.relocate(id, from);
             }
-            None if is_busy && self.is_healing() => {}
-            None => self.spreading.next_check = now + CHECK_INTERVAL,
-        }
-    }
-
-    /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
-    pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
-        let is_complete = self.is_closed_on(id, from);
-        self.abandon_replica(id, from);
-        if is_complete {
-            self.orphans.relocates(from, id);
+            None if is_busy && map.is_healing() => {}
+            None => self.next_check = now + CHECK_INTERVAL,
         }
     }
 
     /// The backup that a segment can leave now.
-    fn next_move(&self, now: Micros, id: SegmentId, is_busy: bool) -> Option<ServerId> {
-        let segment = self.segments.get(&id)?;
+    fn next_relocation(
+        &self,
+        now: Micros,
+        map: &ReplicaMap,
+        syncing: &Syncing,
+        slow: &SlowBackups,
+        id: SegmentId,
+        is_busy: bool,
+    ) -> Option<ServerId> {
+        let segment = map.segments.get(&id)?;
         let may_move = match segment.closed_everywhere {
-            true => !is_busy && !self.syncing.closed.contains(&id),
+            true => !is_busy && !syncing.unsynced().contains(&id),
             false => {
-                now >= self.spreading.head_cooldown_until
-                    && segment.open_on_all(self.config.replicas)
-                    && self.may_change_backups(now)
+                now >= self.head_cooldown_until
+                    && segment.open_on_all(map.config.replicas)
+                    && slow.may_change_backups(now, map)
             }
         };
-        let is_ready =
-            |to| self.backups.is_healthy(now, to) && !has_pending_acks(&self.late_acks, to);
-        let moves = may_move.then(|| self.moves_of(segment))?.into_iter();
+        let is_ready = |to| map.backups.takes_relocation(now, to);
+        let moves = may_move.then(|| improvements(map, segment))?.into_iter();
         let best = moves.filter(|(.., to)| is_ready(*to)).max_by_key(|candidate| candidate.0);
         best.map(|(_, from, _)| from)
     }
+}
 
-    /// Each move that would improve a segment: why, from which backup, and to which.
-    fn moves_of(&self, segment: &ReplicatedSegment) -> Vec<(Misplaced, ServerId, ServerId)> {
-        let copyset = &self.backups.copyset;
-        let mut moves = Vec::new();
-        let holders = || segment.replicas.iter().map(|replica| replica.backup);
-        for from in holders() {
-            let beside = |server| {
-                copyset.copies_in_domain(server, holders().filter(|backup| *backup != from))
-            };
-            let now = beside(from);
-            let is_left_out = segment.closed_everywhere && copyset.excludes(from);
-            if now == 0 && !is_left_out && !copyset.drains(from) {
-                continue;
-            }
-            for to in copyset.members().iter().filter(|to| !segment.is_on(**to)) {
-                match beside(*to) {
-                    there if there < now => moves.push((Misplaced::SharesDomain, from, *to)),
-                    there if there == now && is_left_out => {
-                        moves.push((Misplaced::LeftOut, from, *to));
-                    }
-                    _ if copyset.drains(from) => moves.push((Misplaced::LeftOut, from, *to)),
-                    _ => {}
+/// Whether a draining backup keeps a replica that is freed only when the newest head has closed.
+pub(super) fn head_blocks_drain(map: &ReplicaMap, head: SegmentId) -> bool {
+    if !map.backups.copyset.placement_matters() {
+        return false;
+    }
+    let is_settled = |segment: &ReplicatedSegment| segment.open_on_all(map.config.replicas);
+    let mut left = map.abandoned.of(head);
+    left.any(|server| map.backups.copyset.drains(server))
+        && map.segments.get(&head).is_some_and(is_settled)
+}
+
+/// Each move that would improve a segment: why, from which backup, and to which.
+fn improvements(
+    map: &ReplicaMap,
+    segment: &ReplicatedSegment,
+) -> Vec<(Misplaced, ServerId, ServerId)> {
+    let copyset = &map.backups.copyset;
+    let mut moves = Vec::new();
+    let holders = || segment.replicas.iter().map(|replica| replica.backup);
+    for from in holders() {
+        let beside =
+            |server| copyset.copies_in_domain(server, holders().filter(|backup| *backup != from));
+        let now = beside(from);
+        let is_left_out = segment.closed_everywhere && copyset.excludes(from);
+        if now == 0 && !is_left_out && !copyset.drains(from) {
+            continue;
+        }
+        for to in copyset.members().iter().filter(|to| !segment.is_on(**to)) {
+            match beside(*to) {
+                there if there < now => moves.push((Misplaced::SharesDomain, from, *to)),
+                there if there == now && is_left_out => {
+                    moves.push((Misplaced::LeftOut, from, *to));
                 }
+                _ if copyset.drains(from) => moves.push((Misplaced::LeftOut, from, *to)),
+                _ => {}
             }
         }
-        moves
     }
+    moves
 }

@@ -1,13 +1,17 @@
-//! Sends the messages for one segment: missing bytes and lease renewals.
+//! Serves an active segment: sends its missing bytes and lease renewals, and acts on what its backups
+//! have acknowledged.
 
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, ServerId};
 
+use super::backups::Backups;
+use super::epochs::record_backups;
 use super::healing::SURVIVOR_SLICE;
 use super::lease::Leases;
+use super::map::ReplicaMap;
 use super::paths::BackupPaths;
-use super::placement::Backups;
+use super::placement::place;
 use super::replica::{NextMessage, ReplicaGoal, SendLimits};
 use super::segment::ReplicatedSegment;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
@@ -48,17 +52,32 @@ impl StepRules<'_> {
     }
 }
 
-/// Multiplies the renewal interval while the lease is suspended. The remaining replies reveal a
-/// shortage of frames.
-const IDLE_RENEWAL_FACTOR: u64 = 40;
-
 impl Replication {
-    /// The time between two requests to an idle replica.
-    pub(super) fn renew_us(&self) -> u64 {
-        self.config.renew_us * if self.renews { 1 } else { IDLE_RENEWAL_FACTOR }
+    /// Serves each active segment. Returns whether the durable position has advanced.
+    pub(super) fn replicate_active(
+        &mut self,
+        now: Micros,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> bool {
+        let mut moved = false;
+        // Oldest first: closing the old head appends the active mark, which the new head then sends
+        // in the same pump. Segments leave the set meanwhile, hence the cursor.
+        let mut cursor = None;
+        while let Some(id) = self.map.next_active(cursor) {
+            cursor = Some(id);
+            let Some(info) = log.segment(id) else {
+                self.forget(id);
+                continue;
+            };
+            place(now, &mut self.map, &self.damaged, &mut self.spreading, id);
+            self.send_steps(now, id, &info, log, send);
+            moved |= self.progress(now, id, &info, log, send);
+        }
+        moved
     }
 
-    pub(super) fn send_steps(
+    fn send_steps(
         &mut self,
         now: Micros,
         id: SegmentId,
@@ -66,46 +85,107 @@ impl Replication {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) {
-        let may_close = info.sealed.is_some() && self.may_close(id);
-        let paced = self.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
+        let may_close = info.sealed.is_some() && may_close(&self.map, id);
+        let paced = self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
         // Heads are never paced, because clients wait for them.
-        let may_copy = paced && self.may_copy(now);
-        let renew_us = self.renew_us();
-        let other_copies = self.concurrent_copies(id);
-        let Some(segment) = self.segments.get_mut(&id) else {
+        let may_copy = paced && self.pace.may_copy(now, &self.map);
+        let renew_us = self.leases.renew_us(&self.map);
+        let other_copies = concurrent_copies(&self.map, id);
+        let Some(segment) = self.map.segments.get_mut(&id) else {
             return;
         };
-        let is_sliced =
-            self.paces_survivors && segment.is_new_survivor && info.length > SURVIVOR_SLICE;
+
         let rules = StepRules {
             id,
             info: *info,
             may_close,
             may_copy,
-            is_slice_due: is_sliced.then(|| self.pace.take_survivor_slice(now)),
+            is_slice_due: self.pace.take_survivor_slice(now, segment, info.length),
             renew_us,
-            backups: &self.backups,
-            paths: &self.paths,
+            backups: &self.map.backups,
+            paths: &self.map.paths,
             other_copies: &other_copies,
-            is_late: self.syncing.is_late,
+            is_late: self.syncing.is_late(),
         };
         segment.send_steps(now, &rules, &mut self.leases, log, send);
     }
 
-    /// Whether a sealed segment's replicas may be closed now (invariant 3 of replication).
-    fn may_close(&self, id: SegmentId) -> bool {
-        let Some(segment) = self.segments.get(&id) else {
+    /// Acts on acknowledgements: records epochs, advances the durable position, closes the segment.
+    fn progress(
+        &mut self,
+        now: Micros,
+        id: SegmentId,
+        info: &LogSegment,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> bool {
+        record_backups(now, &mut self.map, &self.leases, id, send);
+        let replicas = self.map.target.required();
+        let Some(segment) = self.map.segments.get_mut(&id) else {
             return false;
         };
-        if segment.closed_everywhere {
-            return true;
+        let mut moved = false;
+        // While the disks are too far behind, acknowledging more would break the bound on what a
+        // power failure loses.
+        let is_held = self.syncing.is_late() && !segment.closed_on_all(replicas);
+        if !segment.closed_everywhere && !is_held {
+            moved = segment.advance(replicas, log.active_end(id), |length| {
+                log.set_durable(id, length);
+            });
         }
-        let next = self.heads().find(|(head, _)| *head > id);
-        segment.change.is_none()
-            && next.is_some_and(|(_, next)| {
-                next.open_on_all(self.target.required()) || mutants::CLOSE_BEFORE_OPEN.is_planted()
-            })
+        if info.sealed.is_some() && mutants::ACTIVE_TOO_EARLY.is_planted() {
+            log.predecessor_closed(id);
+        }
+        if info.sealed.is_some() && segment.closed_on_all(replicas) {
+            let first_time = !segment.closed_everywhere;
+            segment.closed_everywhere = true;
+            segment.grantors = Vec::new();
+            self.map.active.remove(&id);
+            if segment.replicas.len() < self.map.config.replicas
+                && !mutants::SHORT_SEGMENT_IS_WHOLE.is_planted()
+            {
+                self.map.lacking.park(id);
+            }
+            self.map.abandoned.wake();
+            if first_time {
+                log.predecessor_closed(id);
+            }
+            self.syncing.closed_on_backups(&mut self.map, id, log);
+            self.spreading.examine_later(&self.map, id);
+        } else if segment.closed_everywhere && !segment.copying() {
+            // No backup is available now: give other segments their turn.
+            self.map.active.remove(&id);
+            let urgent = segment.is_urgent();
+            self.map.lacking.put(id, urgent);
+        }
+        moved
     }
+}
+
+/// Whether a sealed segment's replicas may be closed now (invariant 3 of replication).
+fn may_close(map: &ReplicaMap, id: SegmentId) -> bool {
+    let Some(segment) = map.segments.get(&id) else {
+        return false;
+    };
+    if segment.closed_everywhere {
+        return true;
+    }
+    let next = map.heads().find(|(head, _)| *head > id);
+    segment.change.is_none()
+        && next.is_some_and(|(_, next)| {
+            next.open_on_all(map.target.required()) || mutants::CLOSE_BEFORE_OPEN.is_planted()
+        })
+}
+
+/// The backup and the bytes in flight of each copy that may share a window with this segment.
+fn concurrent_copies(map: &ReplicaMap, id: SegmentId) -> Vec<(ServerId, u32)> {
+    let closed = |id: &SegmentId| map.segments.get(id).filter(|segment| segment.closed_everywhere);
+    if closed(&id).is_none() {
+        return Vec::new();
+    }
+    let others = map.active.iter().filter(|other| **other != id).filter_map(closed);
+    let replicas = others.flat_map(|segment| &segment.replicas);
+    replicas.map(|replica| (replica.backup, replica.bytes_in_flight())).collect()
 }
 
 impl ReplicatedSegment {
@@ -159,8 +239,8 @@ impl ReplicatedSegment {
                 if wanted.lease {
                     leases.requested(now, to);
                     let whole = step.flags & flags::COMPLETE != 0;
-                    if whole && !self.witnesses.contains(&to) {
-                        self.witnesses.push(to);
+                    if whole && !self.grantors.contains(&to) {
+                        self.grantors.push(to);
                     }
                 }
                 let mut message = message(id, info, &step, wanted.epoch, certificate);

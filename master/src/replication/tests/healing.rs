@@ -17,7 +17,7 @@ fn waiting(world: &World) -> Vec<ServerId> {
 
 /// The backups of heads.
 fn heads_on(world: &World) -> BTreeSet<ServerId> {
-    let heads = world.replication.heads();
+    let heads = world.replication.map.heads();
     heads.flat_map(|(_, head)| head.backups()).collect()
 }
 
@@ -39,7 +39,7 @@ fn copies_go_one_by_one_and_rest_five_times_as_long_as_each_takes() {
     let mut world = World::new(2, 4);
     fill(&mut world, 3 * MAX_COPIES);
     kill_one_without_heads(&mut world);
-    assert!(world.replication.is_healing());
+    assert!(world.replication.map.is_healing());
     let first = waiting(&world);
     assert_eq!(first.len(), 1, "the others wait for its answer");
     world.now = Micros(world.now.0 + 100);
@@ -50,7 +50,7 @@ fn copies_go_one_by_one_and_rest_five_times_as_long_as_each_takes() {
     later(&mut world, 1);
     assert_eq!(waiting(&world).len(), 1);
     world.settle();
-    assert!(!world.replication.is_healing());
+    assert!(!world.replication.map.is_healing());
     assert_eq!(world.replication.under_replicated(), 0);
     world.check(2);
 }
@@ -70,17 +70,17 @@ fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
             world.pump();
         }
     };
-    world.replication.paces_survivors = true;
+    world.replication.pace.set_slices_survivors(true);
     exchange(&mut world);
     for slices in 1..4 {
-        let replicas = &world.replication.segments[&survivor].replicas;
+        let replicas = &world.replication.map.segments[&survivor].replicas;
         let sent = Vec::from_iter(replicas.iter().map(|replica| replica.sent.length));
         assert_eq!(sent, [slices * crate::replication::healing::SURVIVOR_SLICE; 2]);
-        assert!(world.replication.is_healing(), "no timer would send the next slice");
+        assert!(world.replication.map.is_healing(), "no timer would send the next slice");
         later(&mut world, 1_000);
         exchange(&mut world);
     }
-    world.replication.paces_survivors = false;
+    world.replication.pace.set_slices_survivors(false);
     exchange(&mut world);
     assert_eq!(world.log.safe, [survivor]);
 }
@@ -96,7 +96,7 @@ fn segments_without_any_copy_left_do_not_wait() {
 }
 
 fn is_urgent(world: &World, id: SegmentId) -> bool {
-    let segment = world.replication.segments.get(&id);
+    let segment = world.replication.map.segments.get(&id);
     segment.is_some_and(|segment| segment.closed_everywhere && segment.is_urgent())
 }
 
@@ -105,19 +105,19 @@ fn segments_without_any_copy_left_come_first_even_while_a_master_is_recovered() 
     let mut world = World::new(2, 8);
     fill(&mut world, 40);
     let heads = heads_on(&world);
-    let segments = world.replication.segments.values();
+    let segments = world.replication.map.segments.values();
     let both = segments.map(ReplicatedSegment::backups);
     let both = both.into_iter().find(|both| heads.is_disjoint(&both.iter().copied().collect()));
     for backup in both.expect("some segment is where no head is") {
         world.kill(backup);
     }
-    world.replication.recovering(true);
+    world.replication.map.set_recovering(true);
     world.pump();
-    let all = world.replication.segments.keys().copied();
+    let all = world.replication.map.segments.keys().copied();
     let urgent: Vec<SegmentId> = all.filter(|id| is_urgent(&world, *id)).collect();
     assert!(!urgent.is_empty());
     for id in urgent.iter().take(MAX_COPIES) {
-        assert!(world.replication.active.contains(id), "{id:?} waits");
+        assert!(world.replication.map.active.contains(id), "{id:?} waits");
     }
     world.settle();
     assert!(urgent.iter().all(|id| !is_urgent(&world, *id)));
@@ -128,7 +128,7 @@ fn a_backup_that_answers_no_copy_holds_up_copies_to_it_only() {
     let mut world = World::new(2, 5);
     fill(&mut world, 3 * MAX_COPIES);
     // Nobody is replaced for being slow: the coordinator is not there.
-    world.replication.coordinator_answered(None);
+    world.replication.slow.coordinator_answered(None);
     kill_one_without_heads(&mut world);
     let mute = waiting(&world)[0];
     let before = world.replication.under_replicated();

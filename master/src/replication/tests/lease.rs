@@ -69,10 +69,10 @@ fn a_master_that_writes_nothing_renews_its_lease() {
 fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
     let mut world = World::new(2, 4);
     run(&mut world, 1_000, &[], false);
-    let old = world.replication.backups_of(FIRST);
+    let old = world.replication.map.backups_of(FIRST);
     assert!(world.log.roll_over());
     world.pump();
-    let new = world.replication.backups_of(SegmentId(2));
+    let new = world.replication.map.backups_of(SegmentId(2));
     let fresh: Vec<ServerId> = new.iter().copied().filter(|id| !old.contains(id)).collect();
     assert_eq!(lease_left(&world) == 0, !fresh.is_empty());
     exchange(&mut world, &new);
@@ -92,12 +92,12 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
 fn a_stopped_backup_is_replaced_before_the_lease_runs_out() {
     let mut world = World::new(2, 4);
     run(&mut world, 2_000, &[], true);
-    let stopped = [world.replication.backups_of(FIRST)[0]];
+    let stopped = [world.replication.map.backups_of(FIRST)[0]];
     for _ in 0..100 {
         run(&mut world, 100, &stopped, true);
         assert!(lease_left(&world) > 0, "a read would have waited");
     }
-    assert!(!world.replication.backups_of(FIRST).contains(&stopped[0]));
+    assert!(!world.replication.map.backups_of(FIRST).contains(&stopped[0]));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn until_a_change_is_recorded_the_old_set_is_needed_as_well() {
     let mut world = World::new(2, 3);
     run(&mut world, 2_000, &[], true);
     let until = world.replication.lease_until();
-    let dead = world.replication.backups_of(FIRST)[0];
+    let dead = world.replication.map.backups_of(FIRST)[0];
     world.kill(dead);
     run(&mut world, 1_000, &[], false);
     assert!(world.replication.lease_until() <= until, "nobody renews it");
@@ -125,10 +125,10 @@ fn with_nobody_to_replace_it_the_set_shrinks_and_grows_again_later() {
         run(&mut world, 100, &[], true);
         assert!(lease_left(&world) > 0, "reads go on");
     }
-    assert_eq!(world.replication.backups_of(FIRST), [ServerId(2)]);
+    assert_eq!(world.replication.map.backups_of(FIRST), [ServerId(2)]);
     let head = *world.log.head();
     assert!(head.3 < head.0, "writes don't");
-    assert!(world.replication.too_few_backups(world.now));
+    assert!(world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     let shrunk = world.recorded[&FIRST];
     assert!(shrunk > ReplicationEpoch(1));
     world.backups.insert(ServerId(3), FakeBackup::default());
@@ -156,45 +156,45 @@ fn one_that_may_live_is_not_left_out_for_want_of_another() {
 fn a_master_that_slept_does_not_blame_its_backups() {
     let mut world = World::new(2, 4);
     run(&mut world, 2_000, &[], true);
-    let on = world.replication.backups_of(FIRST);
+    let on = world.replication.map.backups_of(FIRST);
     world.log.head().0 += 10;
     world.pump();
     pass(&mut world, 60_000);
     world.pump();
-    assert_eq!(world.replication.backups_of(FIRST), on);
+    assert_eq!(world.replication.map.backups_of(FIRST), on);
 }
 
 #[test]
 fn a_slow_backup_is_kept_while_no_coordinator_answers() {
     let mut world = World::new(2, 4);
     run(&mut world, 2_000, &[], true);
-    let on = world.replication.backups_of(FIRST);
-    world.replication.coordinator_answered(None);
+    let on = world.replication.map.backups_of(FIRST);
+    world.replication.slow.coordinator_answered(None);
     run(&mut world, 20_000, &on[..1], false);
-    assert_eq!(world.replication.backups_of(FIRST), on);
+    assert_eq!(world.replication.map.backups_of(FIRST), on);
     run(&mut world, 1_000, &[], false);
     assert!(lease_left(&world) > 0, "it is back, and so is the lease");
     let now = world.now;
-    world.replication.coordinator_answered(Some(now));
+    world.replication.slow.coordinator_answered(Some(now));
     run(&mut world, 2_000, &on[..1], true);
-    assert!(!world.replication.backups_of(FIRST).contains(&on[0]));
+    assert!(!world.replication.map.backups_of(FIRST).contains(&on[0]));
 }
 
 #[test]
 fn a_slow_backup_is_kept_when_the_coordinator_was_heard_of_too_long_ago() {
     let mut world = World::new(2, 4);
-    world.replication.config.coordinator_fresh_us = 500;
+    world.replication.map.config.coordinator_fresh_us = 500;
     run(&mut world, 2_000, &[], true);
-    let on = world.replication.backups_of(FIRST);
+    let on = world.replication.map.backups_of(FIRST);
     let now = world.now;
-    world.replication.coordinator_answered(Some(now));
+    world.replication.slow.coordinator_answered(Some(now));
     // It is slow only after longer than that.
     run(&mut world, 20_000, &on[..1], false);
-    assert_eq!(world.replication.backups_of(FIRST), on);
+    assert_eq!(world.replication.map.backups_of(FIRST), on);
     let now = world.now;
-    world.replication.coordinator_answered(Some(now));
+    world.replication.slow.coordinator_answered(Some(now));
     run(&mut world, 500, &on[..1], true);
-    assert!(!world.replication.backups_of(FIRST).contains(&on[0]));
+    assert!(!world.replication.map.backups_of(FIRST).contains(&on[0]));
 }
 
 #[test]

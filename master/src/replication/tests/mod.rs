@@ -6,11 +6,16 @@ mod paths;
 mod world;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proptest::prelude::*;
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
+use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
+use super::replica::{MAX_COPIES, MAX_PACED};
+use super::segment::ReplicatedSegment;
 use super::*;
+
 use world::{FRAMES, FakeBackup, HEADER, Sent, World};
 
 #[test]
@@ -31,7 +36,7 @@ fn nothing_is_durable_until_every_backup_has_acknowledged() {
 fn nothing_more_is_durable_until_the_epoch_of_a_changed_set_is_recorded() {
     let mut world = World::new(2, 3);
     world.settle();
-    let on = world.replication.backups_of(SegmentId(1));
+    let on = world.replication.map.backups_of(SegmentId(1));
     world.log.head().0 += 100;
     world.break_link(on[0]);
     for _ in 0..10 {
@@ -77,13 +82,13 @@ fn too_few_backups_refuse_writes_after_a_while_and_take_them_again_later() {
     world.settle();
     world.kill(ServerId(1));
     world.pump();
-    assert!(!world.replication.too_few_backups(world.now));
+    assert!(!world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     world.settle();
-    assert!(world.replication.too_few_backups(world.now));
+    assert!(world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     world.backups.insert(ServerId(3), FakeBackup::default());
     world.replication.link_up(ServerId(3));
     world.settle();
-    assert!(!world.replication.too_few_backups(world.now));
+    assert!(!world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     assert_eq!(world.replication.under_replicated(), 0);
 }
 
@@ -102,7 +107,7 @@ fn a_damaged_replica_is_freed_before_another_can_take_its_place_on_the_same_back
     fill(&mut world, 2);
     let segment = SegmentId(1);
     let liar = ServerId(1);
-    assert!(world.replication.is_closed_on(segment, liar));
+    assert!(world.replication.map.is_closed_on(segment, liar));
     world.replication.replica_damaged(segment, liar);
     assert_eq!(world.replication.under_replicated(), 1);
     world.pump();
@@ -110,7 +115,7 @@ fn a_damaged_replica_is_freed_before_another_can_take_its_place_on_the_same_back
     assert!(matches!(first, Some(Sent::Free(segments)) if segments == &[segment]));
     world.settle();
     assert_eq!(world.replication.under_replicated(), 0);
-    assert_eq!(world.replication.backups_of(segment).len(), 2);
+    assert_eq!(world.replication.map.backups_of(segment).len(), 2);
     world.check(2);
 }
 
@@ -118,14 +123,14 @@ fn a_damaged_replica_is_freed_before_another_can_take_its_place_on_the_same_back
 fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     let mut world = World::new(2, 3);
     fill(&mut world, 4);
-    let on = world.replication.backups_of(SegmentId(1));
+    let on = world.replication.map.backups_of(SegmentId(1));
     let gone = |world: &mut World, id| {
         world.log.segments.remove(&id);
         world.log.gone.push(id);
         world.pump();
     };
     gone(&mut world, SegmentId(1));
-    assert!(world.replication.backups_of(SegmentId(1)).is_empty());
+    assert!(world.replication.map.backups_of(SegmentId(1)).is_empty());
     assert!(world.backups[&on[0]].held.contains_key(&SegmentId(1)));
     // The free is lost with its connection.
     world.break_link(on[0]);
@@ -135,7 +140,7 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     world.settle();
     assert_eq!(world.leaked(), []);
     // Its backup starts again meanwhile.
-    let last = world.replication.backups_of(SegmentId(2))[0];
+    let last = world.replication.map.backups_of(SegmentId(2))[0];
     world.break_link(last);
     gone(&mut world, SegmentId(2));
     world.restart(last);
@@ -162,7 +167,7 @@ fn a_survivor_is_safe_once_all_its_backups_have_closed_it() {
     let mut world = World::new(2, 3);
     let survivor = sealed_survivor(&mut world);
     assert_eq!(world.replication.under_replicated(), 0, "what it holds is elsewhere");
-    let on = world.replication.backups_of(survivor);
+    let on = world.replication.map.backups_of(survivor);
     world.deliver(on[0]);
     world.acknowledge(on[0]);
     world.pump();
@@ -198,7 +203,7 @@ fn the_last_frame_goes_to_the_earliest_survivor() {
     world.settle();
     let others = (100..).map(SegmentId).take(FRAMES - 2).collect();
     world.backups.get_mut(&backup).unwrap().inherited = others;
-    world.replication.backups.set_few_frames(backup, true);
+    world.replication.map.backups.set_few_frames(backup, true);
     for id in [SegmentId(0), SegmentId(1)] {
         world.log.segments.insert(id, (5_000, sealed, None, 0));
         world.log.survivors.push(id);
@@ -210,7 +215,7 @@ fn the_last_frame_goes_to_the_earliest_survivor() {
     for _ in 0..20 {
         (0..8).for_each(|_| world.deliver(backup));
         (0..8).for_each(|_| world.acknowledge(backup));
-        world.replication.backups.set_few_frames(backup, true);
+        world.replication.map.backups.set_few_frames(backup, true);
         world.now = Micros(world.now.0 + 600);
         world.pump();
     }
@@ -268,10 +273,10 @@ fn backups_without_a_frame_are_no_backups_however_often_they_are_asked() {
     }
     assert!(world.log.roll_over());
     world.settle();
-    assert!(world.replication.too_few_backups(world.now));
+    assert!(world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     world.backups.values_mut().for_each(|b| b.inherited.clear());
     world.settle();
-    assert!(!world.replication.too_few_backups(world.now));
+    assert!(!world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     assert_eq!(world.replication.under_replicated(), 0);
 }
 
@@ -279,12 +284,12 @@ fn backups_without_a_frame_are_no_backups_however_often_they_are_asked() {
 fn a_slow_backup_is_freed_of_what_it_need_not_hold_any_more() {
     let mut world = World::new(2, 3);
     world.settle();
-    let slow = world.replication.backups_of(SegmentId(1))[0];
+    let slow = world.replication.map.backups_of(SegmentId(1))[0];
     world.log.head().0 += 100;
     world.pump();
     world.now = Micros(world.now.0 + 1_001);
     world.pump();
-    assert!(!world.replication.backups_of(SegmentId(1)).contains(&slow));
+    assert!(!world.replication.map.backups_of(SegmentId(1)).contains(&slow));
     fill(&mut world, 1);
     assert_eq!(world.leaked(), []);
 }
@@ -301,8 +306,8 @@ fn a_slow_backup_is_replaced_on_both_heads_at_once() {
         let [Some(old), Some(new)] = world.log.open_heads() else {
             panic!("two heads are open");
         };
-        let new = world.replication.backups_of(new);
-        let old = world.replication.backups_of(old);
+        let new = world.replication.map.backups_of(new);
+        let old = world.replication.map.backups_of(old);
         if let Some(both) = old.into_iter().find(|id| new.contains(id)) {
             break both;
         }
@@ -314,7 +319,7 @@ fn a_slow_backup_is_replaced_on_both_heads_at_once() {
     world.now = Micros(world.now.0 + 1_001);
     world.pump();
     for head in world.log.open_heads().into_iter().flatten() {
-        let on = world.replication.backups_of(head);
+        let on = world.replication.map.backups_of(head);
         assert!(!on.contains(&slow), "{head:?}");
     }
 }
@@ -323,7 +328,7 @@ fn a_slow_backup_is_replaced_on_both_heads_at_once() {
 fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     let mut world = World::new(2, 3);
     world.settle();
-    let slow = world.replication.backups_of(SegmentId(1))[0];
+    let slow = world.replication.map.backups_of(SegmentId(1))[0];
     assert!(world.log.roll_over());
     // One backup receives the close but does not acknowledge it.
     for _ in 0..4 {
@@ -334,12 +339,12 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     world.now = Micros(world.now.0 + 1_001);
     let late = world.acks.remove(&slow).unwrap_or_default();
     world.settle();
-    assert!(!world.replication.backups_of(SegmentId(1)).contains(&slow));
-    let other = world.replication.backups_of(SegmentId(1))[0];
+    assert!(!world.replication.map.backups_of(SegmentId(1)).contains(&slow));
+    let other = world.replication.map.backups_of(SegmentId(1))[0];
     assert!(!world.backups[&slow].held.contains_key(&SegmentId(1)), "freed");
     world.kill(other);
     world.pump();
-    let on = |world: &World| world.replication.backups_of(SegmentId(1));
+    let on = |world: &World| world.replication.map.backups_of(SegmentId(1));
     assert!(!on(&world).contains(&slow), "it still owes answers");
     late.iter().for_each(|ack| {
         world.replication.handle_ack(world.now, slow, ack);
@@ -356,7 +361,7 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
 fn impossible_acknowledgements_are_a_reason_to_replace_a_backup_and_nothing_else() {
     let mut world = World::new(2, 3);
     world.settle();
-    let on = world.replication.backups_of(SegmentId(1));
+    let on = world.replication.map.backups_of(SegmentId(1));
     let ack = ReplicateAck {
         segment: SegmentId(1),
         epoch: ReplicationEpoch(1),
@@ -372,13 +377,14 @@ fn impossible_acknowledgements_are_a_reason_to_replace_a_backup_and_nothing_else
     ] {
         world.log.head().0 += 10;
         world.replication.handle_ack(world.now, on[0], &impossible);
-        assert!(!world.replication.backups_of(SegmentId(1)).contains(&on[0]));
+        assert!(!world.replication.map.backups_of(SegmentId(1)).contains(&on[0]));
         world.settle();
         world.check(2);
         let head = *world.log.head();
         assert_eq!(head.0, head.3, "writes go on");
         // Back to where it was.
-        let other = world.replication.backups_of(SegmentId(1)).into_iter().find(|id| *id != on[1]);
+        let other =
+            world.replication.map.backups_of(SegmentId(1)).into_iter().find(|id| *id != on[1]);
         world.break_link(other.unwrap());
         world.settle();
         world.replication.link_up(other.unwrap());
@@ -406,7 +412,7 @@ fn what_is_left_to_do_does_not_grow_with_the_log() {
     fill(&mut world, 20);
     world.kill(ServerId(1));
     world.pump();
-    assert!(world.replication.active.len() <= 2 + MAX_PACED);
+    assert!(world.replication.map.active.len() <= 2 + MAX_PACED);
     assert!(world.replication.under_replicated() > 2 + MAX_PACED);
     world.settle();
     assert_eq!(world.replication.under_replicated(), 0);
@@ -418,8 +424,8 @@ fn forgetting_a_lost_replica_violates_the_invariants() {
     let mut world = World::new(2, 2);
     fill(&mut world, 1);
     world.kill(ServerId(1));
-    world.replication.lacking.remove(SegmentId(1));
-    world.replication.check_invariants(&world.log);
+    world.replication.map.lacking.remove(SegmentId(1));
+    world.replication.map.check_invariants(&world.log);
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -499,7 +505,7 @@ proptest! {
         let head = *world.log.head();
         prop_assert_eq!(head.0, head.3, "everything becomes durable once faults stop");
         prop_assert_eq!(world.replication.under_replicated(), 0);
-        prop_assert!(!world.replication.too_few_backups(world.now));
+        prop_assert!(!world.replication.shortage.too_few_backups(world.now, &world.replication.map));
         prop_assert_eq!(world.leaked(), []);
     }
 }

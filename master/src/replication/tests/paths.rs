@@ -107,10 +107,10 @@ impl Uplink {
 
     /// Hangs a backup of the first head, and returns the time until it is replaced.
     fn hang(&mut self) -> u64 {
-        let hung = self.world.replication.backups_of(SegmentId(1))[0];
+        let hung = self.world.replication.map.backups_of(SegmentId(1))[0];
         self.hung = Some(hung);
         self.world.log.head().0 += 100;
-        self.until(|world| !world.replication.backups_of(SegmentId(1)).contains(&hung))
+        self.until(|world| !world.replication.map.backups_of(SegmentId(1)).contains(&hung))
     }
 }
 
@@ -167,11 +167,11 @@ fn healing_fills_a_long_link_and_keeps_its_queue_short() {
 #[test]
 fn a_backup_counts_as_distant_while_its_route_is_long() {
     let mut link = Uplink::new(WIDE, 100);
-    let backup = link.world.replication.backups_of(SegmentId(1))[0];
+    let backup = link.world.replication.map.backups_of(SegmentId(1))[0];
     for (round_trip_us, is_distant) in [(100, false), (2_000, true), (100, false)] {
         link.round_trip_us = round_trip_us;
         let later = link.world.now + Duration::from_secs(5);
         link.until(|world| world.now >= later);
-        assert_eq!(link.world.replication.paths.is_distant(backup), is_distant);
+        assert_eq!(link.world.replication.map.paths.is_distant(backup), is_distant);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ramkeep_wire::certificate::BLAKE3_KEYED;
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 
-use super::super::*;
+use super::*;
 
 const ME: ServerId = ServerId(100);
 pub(super) const HEADER: u32 = 10;
@@ -227,7 +227,7 @@ impl World {
     pub(super) fn pump(&mut self) {
         let sent = &mut self.sent;
         let records = &mut self.records;
-        self.replication.pump(self.now, &mut self.log, &mut |output| match output {
+        self.replication.reconcile(self.now, &mut self.log, &mut |output| match output {
             ReplicationOutput::Replicate { to, message } => {
                 let queue = sent.entry(to).or_default();
                 queue.push_back(Sent::Replicate(message));
@@ -267,9 +267,9 @@ impl World {
             let known = self.recorded.entry(segment).or_default();
             if epoch > *known {
                 *known = epoch;
-                self.replication.epoch_recorded(segment, epoch);
+                self.replication.map.epoch_recorded(segment, epoch);
             } else {
-                self.replication.epoch_refused(segment, epoch, true);
+                self.replication.map.epoch_refused(segment, epoch, true);
             }
         }
     }
@@ -281,7 +281,7 @@ impl World {
             if was_recorded {
                 *known = epoch.max(*known);
             }
-            self.replication.epoch_refused(segment, epoch, false);
+            self.replication.map.epoch_refused(segment, epoch, false);
         }
     }
 
@@ -321,7 +321,8 @@ impl World {
 
     /// A closed replica is damaged, and found to be so.
     pub(super) fn damage(&mut self, n: u64) {
-        let closed = |name: &(ServerId, SegmentId)| self.replication.is_closed_on(name.1, name.0);
+        let closed =
+            |name: &(ServerId, SegmentId)| self.replication.map.is_closed_on(name.1, name.0);
         let all = self.backups.iter();
         let all = all.flat_map(|(server, backup)| backup.held.keys().map(|id| (*server, *id)));
         let all: Vec<_> = all.filter(closed).collect();
@@ -348,7 +349,7 @@ impl World {
     /// Checks that durable bytes are on k replicas that a recovery accepts, minus those lost since;
     /// and on all k if replication reports none missing.
     pub(super) fn check(&mut self, replicas: usize) {
-        self.replication.check_invariants(&self.log);
+        self.replication.map.check_invariants(&self.log);
         if self.replication.under_replicated() == 0 {
             self.lost.clear();
         }
@@ -409,13 +410,13 @@ impl World {
             }
             self.record();
         }
-        self.replication.check_invariants(&self.log);
+        self.replication.map.check_invariants(&self.log);
     }
 
     /// What backups hold of closed segments and replication doesn't know of.
     pub(super) fn leaked(&self) -> Vec<(ServerId, SegmentId)> {
         let known = |server: ServerId, id: SegmentId| {
-            self.replication.backups_of(id).contains(&server)
+            self.replication.map.backups_of(id).contains(&server)
                 && self.backups[&server].held.contains_key(&id)
         };
         let all = self.backups.iter().flat_map(|(server, backup)| {

@@ -1,4 +1,4 @@
-//! Orphans: abandoned replicas, which are freed once their segments are fully replicated elsewhere.
+//! Abandoned replicas, which are freed once their segments are fully replicated elsewhere.
 //!
 //! # Invariants
 //! 1. A replica is freed only while its segment is closed on k other backups, or has left the log.
@@ -8,30 +8,29 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::output::ReplicationOutput;
-use super::placement::Backups;
+use super::ReplicationOutput;
+use super::backups::Backups;
 use super::segment::ReplicatedSegment;
 
 /// Segments freed by one message.
 const MAX_FREES: usize = 256;
-/// Number of remaining orphans that delay the next scan by one [`SCAN_DELAY`]. A restarted backup
-/// leaves an orphan for each of its replicas, and they heal one by one.
-const ORPHANS_PER_DELAY: usize = 512;
+/// Number of remaining replicas that delay the next scan by one [`SCAN_DELAY`]. A restarted backup
+/// may keep thousands, whose segments heal one by one.
+const REPLICAS_PER_DELAY: usize = 512;
 const SCAN_DELAY: Duration = Duration::from_millis(10);
 
 /// Replicas left behind, by backup.
 #[derive(Debug, Default)]
-pub(super) struct Orphans {
+pub(super) struct AbandonedReplicas {
     left: BTreeMap<ServerId, BTreeSet<SegmentId>>,
     /// The last replica that was complete when it was abandoned.
     relocated: Option<(SegmentId, ServerId)>,
-    /// Whether some replicas may have become ready to free.
-    pub(super) due: bool,
+    due: bool,
     next_scan: Micros,
 }
 
-impl Orphans {
-    /// Records a possible orphan on a backup.
+impl AbandonedReplicas {
+    /// Records that a backup may hold a replica that it should not keep.
     pub(super) fn add(&mut self, server: ServerId, id: SegmentId) {
         self.left.entry(server).or_default().insert(id);
         self.relocated.take_if(|replica| *replica == (id, server));
@@ -61,6 +60,11 @@ impl Orphans {
     /// Forgets the replicas of a crashed backup.
     pub(super) fn forget(&mut self, server: ServerId) {
         self.left.remove(&server);
+    }
+
+    /// Schedules a scan, because some replicas may have become ready to free.
+    pub(super) fn wake(&mut self) {
+        self.due = true;
     }
 
     /// Whether [`Self::free`] would scan the replicas.
@@ -95,7 +99,7 @@ impl Orphans {
         });
         let remaining: usize = self.left.values().map(BTreeSet::len).sum();
         // Threads read the clock before they lock, so even `now` could delay the next scan.
-        self.next_scan = match remaining / ORPHANS_PER_DELAY {
+        self.next_scan = match remaining / REPLICAS_PER_DELAY {
             0 => Micros(0),
             pauses => now + SCAN_DELAY * pauses as u32,
         };
@@ -114,8 +118,8 @@ mod tests {
         let backup = ServerId(2);
         let mut backups = Backups::new(ServerId(1), 1, 0);
         backups.connected(backup);
-        let mut orphans = Orphans::default();
-        (1..=SEGMENTS).for_each(|id| orphans.add(backup, SegmentId(id)));
+        let mut abandoned = AbandonedReplicas::default();
+        (1..=SEGMENTS).for_each(|id| abandoned.add(backup, SegmentId(id)));
         let visits = Cell::new(0);
         let mut freed = 0;
         for healed in 1..=SEGMENTS {
@@ -128,10 +132,16 @@ mod tests {
                     freed += segments.len() as u64;
                 }
             };
-            orphans.due = true;
-            orphans.free(Micros(healed * 1_000), &BTreeMap::new(), &backups, is_whole, &mut count);
+            abandoned.wake();
+            abandoned.free(
+                Micros(healed * 1_000),
+                &BTreeMap::new(),
+                &backups,
+                is_whole,
+                &mut count,
+            );
         }
         assert_eq!(freed, SEGMENTS);
-        assert!(visits.get() < SEGMENTS * ORPHANS_PER_DELAY as u64, "{visits:?}");
+        assert!(visits.get() < SEGMENTS * REPLICAS_PER_DELAY as u64, "{visits:?}");
     }
 }

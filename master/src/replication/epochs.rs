@@ -1,0 +1,80 @@
+//! Decides when the coordinators record a head's set of backups (SAFETY 3).
+//!
+//! A record makes all open replicas of lower epochs worthless. So it comes last, when each backup of
+//! the new set holds all that is durable.
+//!
+//! ```text
+//!            a backup is lost                  all hold the head under e + 1
+//!  epoch e ------------------> copying, e + 1 -----------------------------> recording, e + 1
+//!                                    |                                          |       | recorded
+//!                                    +---------- another one is lost -----------+       v
+//!                                                start again with e + 2            epoch e + 1
+//! ```
+
+use std::time::Duration;
+
+use ramkeep_wire::{Micros, SegmentId, ServerId};
+
+use super::ReplicationOutput;
+use super::backups::Health;
+use super::lease::Leases;
+use super::map::ReplicaMap;
+use super::segment::ReplicatedSegment;
+use crate::mutants;
+
+/// A head's first set of backups needs no record, unless it is short (SAFETY 113).
+pub(super) fn require_records_of_short_heads(map: &mut ReplicaMap) {
+    if map.target.of_heads() == map.config.replicas || mutants::SHORT_HEAD_UNRECORDED.is_planted() {
+        return;
+    }
+    for id in Vec::from_iter(map.heads().map(|(id, _)| id)) {
+        map.segments.entry(id).and_modify(ReplicatedSegment::require_record);
+    }
+}
+
+/// Asks the coordinators to record a head's new set of backups, once all of them hold it.
+pub(super) fn record_backups(
+    now: Micros,
+    map: &mut ReplicaMap,
+    leases: &Leases,
+    id: SegmentId,
+    send: &mut impl FnMut(ReplicationOutput),
+) {
+    let Some(segment) = map.segments.get(&id) else {
+        return;
+    };
+    let wanted = map.target.of_heads();
+    let shrinks = segment.change.is_some()
+        && segment.replicas.len() < wanted
+        && must_shrink(now, map, leases, segment);
+    // Reads continue under a lease from the remaining backups. Writes wait.
+    let min = if shrinks { 1 } else { wanted };
+    let segment = map.segments.get_mut(&id).expect("looked up above");
+    if let Some(epoch) = segment.due_record(min) {
+        if mutants::SKIP_EPOCH_RECORD.is_planted() {
+            segment.recorded(epoch);
+        } else {
+            send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups: segment.backups() });
+        }
+    }
+}
+
+/// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
+/// missing backups were declared crashed or refuse writes for a failed disk, and their grants
+/// are about to expire. A backup that is only unreachable may hold the last copy of acknowledged
+/// data, which a new epoch would outdate.
+fn must_shrink(
+    now: Micros,
+    map: &ReplicaMap,
+    leases: &Leases,
+    segment: &ReplicatedSegment,
+) -> bool {
+    let missing = |backup: &&ServerId| !segment.is_on(**backup);
+    let mut missing = segment.grantors.iter().filter(missing);
+    let soon = now + Duration::from_micros(2 * map.config.renew_us);
+    missing.all(|backup| {
+        let health = map.backups.health(*backup);
+        matches!(health, Health::Crashed | Health::DiskFailed { .. })
+            && leases.until(*backup) <= soon
+    }) && !map.has_spare(now, segment)
+}

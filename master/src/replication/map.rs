@@ -1,0 +1,291 @@
+//! Which backups hold each segment, and how far. All tasks work on this map.
+//!
+//! A task changes a segment's backups only by taking one out or putting one in. It sends no bytes:
+//! the messages follow from the difference between the map and the log (`steps.rs`).
+//!
+//! ```text
+//!                           closed on k backups
+//!  a new head ---> active ----------------------> at rest
+//!                   ^  |                             |
+//!          its turn |  | no backup takes the copy    | a replica is abandoned
+//!                   |  v                             |
+//!  a survivor ---> lacking <-------------------------+
+//! ```
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ramkeep_wire::{Micros, ReplicationEpoch, SegmentId, ServerId};
+
+use super::abandoned::AbandonedReplicas;
+use super::backups::Backups;
+use super::degraded::BackupTarget;
+use super::healing::UnderReplicated;
+use super::paths::BackupPaths;
+use super::segment::ReplicatedSegment;
+use super::{LogSegment, ReplicatedLog, ReplicationConfig};
+use crate::mutants;
+
+/// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
+/// clients wait only for the recovery.
+const RECOVERY_PRIORITY_PERIOD: Duration = Duration::from_secs(5);
+
+/// How long to expect that a recovery will free the crashed master's frames. Large logs take a
+/// while.
+const FRAME_RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct ReplicaMap {
+    pub(super) config: ReplicationConfig,
+    pub(crate) target: BackupTarget,
+    pub(crate) backups: Backups,
+    pub(super) paths: BackupPaths,
+    pub(super) segments: BTreeMap<SegmentId, ReplicatedSegment>,
+    /// Heads that are not closed on k backups, and closed segments that are being copied: all that
+    /// a pump has to look at.
+    pub(super) active: BTreeSet<SegmentId>,
+    pub(super) lacking: UnderReplicated,
+    pub(super) abandoned: AbandonedReplicas,
+    /// The segment that is being copied for a newcomer or the standby, and that backup.
+    pub(super) relocation: Option<(SegmentId, ServerId)>,
+    /// The time of the last pump.
+    pub(super) pumped: Micros,
+    /// Since when a crashed master awaits recovery, if one does.
+    recovering_since: Option<Micros>,
+}
+
+impl ReplicaMap {
+    pub(super) fn new(config: ReplicationConfig) -> Self {
+        Self {
+            config,
+            target: BackupTarget::new(config.replicas),
+            backups: Backups::new(config.me, config.replicas, config.seed),
+            paths: BackupPaths::new(&config),
+            segments: BTreeMap::new(),
+            active: BTreeSet::new(),
+            lacking: UnderReplicated::default(),
+            abandoned: AbandonedReplicas::default(),
+            relocation: None,
+            pumped: Micros(0),
+            recovering_since: None,
+        }
+    }
+
+    /// Begins to replicate a head, unless it is known.
+    pub(super) fn add_head(&mut self, id: SegmentId) {
+        if let Entry::Vacant(vacant) = self.segments.entry(id) {
+            vacant.insert(ReplicatedSegment::new());
+            self.active.insert(id);
+        }
+    }
+
+    /// The segments that may be the log's end: open, or not yet closed on k backups.
+    pub(super) fn heads(&self) -> impl Iterator<Item = (SegmentId, &ReplicatedSegment)> + '_ {
+        let active = self.active.iter();
+        active
+            .filter_map(|id| Some((*id, self.segments.get(id)?)))
+            .filter(|(_, segment)| !segment.closed_everywhere)
+    }
+
+    pub(super) fn next_active(&self, after: Option<SegmentId>) -> Option<SegmentId> {
+        let from = after.map_or(SegmentId(0), |id| SegmentId(id.0 + 1));
+        self.active.range(from..).next().copied()
+    }
+
+    /// The backups of a segment, for status and tests.
+    pub(crate) fn backups_of(&self, id: SegmentId) -> Vec<ServerId> {
+        self.segments.get(&id).map(ReplicatedSegment::backups).unwrap_or_default()
+    }
+
+    /// Whether a backup holds a closed replica of a segment that is closed everywhere.
+    pub(crate) fn is_closed_on(&self, id: SegmentId, server: ServerId) -> bool {
+        self.segments.get(&id).is_some_and(|segment| {
+            let on = segment.replicas.iter().find(|replica| replica.backup == server);
+            segment.closed_everywhere && on.is_some_and(|replica| replica.acked.closed)
+        })
+    }
+
+    /// Whether a standby may index a segment: it holds a closed replica, and no power failure can take
+    /// the segment from the log (SAFETY 93).
+    pub(crate) fn is_ready_on(&self, id: SegmentId, standby: ServerId) -> bool {
+        let is_synced = self.segments.get(&id).is_some_and(|segment| segment.was_synced);
+        self.is_closed_on(id, standby) && (is_synced || mutants::FOLLOW_UNSYNCED.is_planted())
+    }
+
+    /// How many replicas the closed segments should have.
+    pub(crate) fn closed_replicas(&self) -> usize {
+        (self.segments.len() - self.heads().count()) * self.config.replicas
+    }
+
+    /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
+    pub(crate) fn next_closed(
+        &self,
+        after: (ServerId, SegmentId),
+        is_wanted: impl Fn(SegmentId) -> bool,
+    ) -> Option<(ServerId, SegmentId)> {
+        let closed_from = |first: SegmentId| {
+            let segments = self.segments.range(first..).filter(|(id, _)| is_wanted(**id));
+            segments.flat_map(|(id, segment)| {
+                let replicas = segment.replicas.iter();
+                let closed =
+                    replicas.filter(|replica| segment.closed_everywhere && replica.acked.closed);
+                closed.map(|replica| (replica.backup, *id))
+            })
+        };
+        // Only the step to the next backup looks at the whole log.
+        closed_from(after.1).find(|replica| replica.0 == after.0 && *replica > after).or_else(
+            || closed_from(SegmentId(0)).min_by_key(|replica| (*replica <= after, *replica)),
+        )
+    }
+
+    /// Whether copies are in progress. If so, the caller must pump between ticks, too.
+    pub(crate) fn is_healing(&self) -> bool {
+        self.active.len() > self.heads().count()
+    }
+
+    /// Whether backups are short of frames, so that the log should be cleaned instead of growing.
+    pub(crate) fn runs_short_of_frames(&self) -> bool {
+        self.backups.run_short_of_frames(self.target.of_heads())
+    }
+
+    /// Whether there is a backup that could take on one more replica of `segment`.
+    pub(super) fn has_spare(&self, now: Micros, segment: &ReplicatedSegment) -> bool {
+        let taken = |backup| segment.is_on(backup) || self.backups.has_late_acks(backup);
+        self.backups.has_spare(now, taken)
+    }
+
+    /// Takes a backup out of a segment's set.
+    pub(super) fn abandon_replica(&mut self, id: SegmentId, server: ServerId) {
+        let Some(segment) = self.segments.get_mut(&id) else {
+            return;
+        };
+        let Some(replica) = segment.abandon_replica(server) else {
+            return;
+        };
+        self.backups.expect_late_acks(server, id, replica.in_flight.len());
+        if segment.closed_everywhere && !self.active.contains(&id) {
+            self.lacking.put(id, segment.is_urgent());
+        }
+        self.abandoned.add(server, id);
+    }
+
+    /// Takes a backup out of all sets in which it does not yet hold a closed replica. Returns
+    /// whether there were any.
+    pub(super) fn abandon_open_replicas(&mut self, server: ServerId) -> bool {
+        let open = |id: &&SegmentId| {
+            let segment = self.segments.get(*id);
+            segment.is_some_and(|segment| segment.is_open_on(server))
+        };
+        let held: Vec<SegmentId> = self.active.iter().filter(open).copied().collect();
+        for id in &held {
+            self.abandon_replica(*id, server);
+        }
+        !held.is_empty()
+    }
+
+    /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
+    pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
+        let is_complete = self.is_closed_on(id, from);
+        self.abandon_replica(id, from);
+        if is_complete {
+            self.abandoned.relocates(from, id);
+        }
+    }
+
+    pub(super) fn find_abandoned(&mut self, server: ServerId) {
+        let frames = self.backups.frames(server);
+        for (id, segment) in &self.segments {
+            if segment.was_in(frames) && !segment.is_on(server) {
+                self.abandoned.add(server, *id);
+            }
+        }
+        self.abandoned.wake();
+    }
+
+    /// The coordinator recorded `epoch` for `segment`.
+    pub(crate) fn epoch_recorded(&mut self, segment: SegmentId, epoch: ReplicationEpoch) {
+        if let Some(known) = self.segments.get_mut(&segment)
+            && known.recorded(epoch)
+        {
+            self.target.set_recorded(segment, known.replicas.len());
+        }
+    }
+
+    /// Schedules a retry after the coordinator was unreachable or refused the epoch as too low.
+    pub(crate) fn epoch_refused(
+        &mut self,
+        segment: SegmentId,
+        epoch: ReplicationEpoch,
+        too_low: bool,
+    ) {
+        if let Some(known) = self.segments.get_mut(&segment) {
+            known.refused(epoch, too_low);
+        }
+    }
+
+    /// Records that a standby still follows. Outside a recovery this implies that it has enough
+    /// frames. No acknowledgement would report that, because placement avoids a backup with few.
+    pub(crate) fn standby_follows(&mut self, standby: ServerId) {
+        if !self.awaits_recovery() {
+            self.backups.set_few_frames(standby, false);
+        }
+    }
+
+    /// Records whether any crashed master in the cluster waits for recovery.
+    pub(crate) fn set_recovering(&mut self, any: bool) {
+        let since = self.recovering_since.unwrap_or(self.pumped);
+        self.recovering_since = any.then_some(since);
+    }
+
+    /// Whether backups keep the replicas of a crashed master.
+    pub(crate) fn awaits_recovery(&self) -> bool {
+        self.recovering_since.is_some()
+    }
+
+    /// Whether a recovery is in progress in the cluster. Background work yields to it for a limited
+    /// time.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.recovers_for_less_than(RECOVERY_PRIORITY_PERIOD)
+    }
+
+    /// Whether replicas of a crashed master take frames that are likely to come back: its recovery
+    /// frees them.
+    pub(crate) fn frees_frames_soon(&self) -> bool {
+        self.recovers_for_less_than(FRAME_RETURN_TIMEOUT)
+    }
+
+    pub(super) fn recovers_for_less_than(&self, limit: Duration) -> bool {
+        let is_recent = |since| self.pumped.since(since) < limit;
+        self.recovering_since.is_some_and(is_recent)
+    }
+
+    /// Checks each segment's replicas and queue, and compares them with `log`. This holds whatever
+    /// backups answer, and also before a pump has seen the log's latest changes.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub(crate) fn check_invariants(&self, log: &impl ReplicatedLog) {
+        let k = self.config.replicas;
+        let mut queued = 0;
+        for (&id, segment) in &self.segments {
+            segment.check_invariants(id, k);
+            assert!(!segment.is_on(self.config.me), "{id:?} is replicated to its own master");
+            let is_head = log.open_heads().contains(&Some(id));
+            assert_eq!(
+                !segment.closed_everywhere, is_head,
+                "the log disagrees that {id:?} is open"
+            );
+            if let Some(LogSegment { length, .. }) = log.segment(id) {
+                assert!(segment.max_sent <= length, "{id:?} has only {length} bytes: {segment:?}");
+            }
+            let is_active = self.active.contains(&id);
+            assert!(is_active || !is_head, "the head {id:?} is not active");
+            let is_queued = is_active || self.lacking.contains(id);
+            assert!(is_queued || segment.closed_on_all(k), "{id:?} is not healed: {segment:?}");
+            queued += usize::from(is_queued);
+        }
+        let entries = self.active.len() + self.lacking.len();
+        assert_eq!(entries, queued, "a segment is queued twice, or has left the log");
+    }
+}

@@ -1,0 +1,61 @@
+//! Sends the list of the log's segments as the first message of each connection to a backup.
+//!
+//! A request to free a replica is lost if its connection breaks. The backup frees all that the list
+//! lacks, so such a loss leaks no frames.
+
+use std::collections::BTreeSet;
+
+use ramkeep_wire::ServerId;
+
+use super::map::ReplicaMap;
+use super::syncing::Syncing;
+use super::{ReplicatedLog, ReplicationOutput};
+use crate::mutants;
+
+#[derive(Debug, Default)]
+pub(super) struct SegmentLists {
+    owed: BTreeSet<ServerId>,
+}
+
+impl SegmentLists {
+    pub(super) fn connected(&mut self, server: ServerId) {
+        self.owed.insert(server);
+    }
+
+    pub(super) fn is_owed_to(&self, server: ServerId) -> bool {
+        self.owed.contains(&server)
+    }
+
+    #[inline]
+    pub(super) fn is_due(&self) -> bool {
+        !self.owed.is_empty()
+    }
+
+    pub(super) fn run(
+        &mut self,
+        map: &mut ReplicaMap,
+        syncing: &Syncing,
+        log: &impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        for to in std::mem::take(&mut self.owed) {
+            if map.backups.is_connected(to) && !mutants::FREE_ONLY_ONCE.is_planted() {
+                let mut segments = log.all();
+                if mutants::KEEP_NO_NEW_SURVIVORS.is_planted() {
+                    segments.retain(|id| {
+                        !map.segments.get(id).is_some_and(|segment| segment.is_new_survivor)
+                    });
+                }
+                if !mutants::KEEP_FORGETS_LEAVING.is_planted() {
+                    for id in syncing.leaving() {
+                        segments.push(id);
+                        // The backup may have inherited a replica, which no later list would free.
+                        map.abandoned.add(to, id);
+                    }
+                    segments.sort_unstable();
+                }
+                send(ReplicationOutput::Keep { to, segments });
+            }
+        }
+    }
+}

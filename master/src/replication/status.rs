@@ -1,0 +1,113 @@
+//! Answers the questions of the master that concern several tasks.
+
+use std::collections::BTreeSet;
+
+use ramkeep_wire::{LogPosition, Micros, ReplicationEpoch, SegmentId};
+
+use super::Replication;
+use super::replica::Replica;
+use super::segment::ReplicatedSegment;
+use super::spreading::head_blocks_drain;
+use crate::mutants;
+
+impl Replication {
+    /// Expiry time of the lease, or [`Micros`] 0 without one. Valid only for k > 0.
+    pub(crate) fn lease_until(&self) -> Micros {
+        let of = |head: &ReplicatedSegment| {
+            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
+            let grantors = head.grantors.iter().filter(|backup| !gone(**backup));
+            grantors.map(|backup| self.leases.until(*backup)).min()
+        };
+        // A head is always active. So this is the only head, and no search is needed.
+        if let Some((_, head)) = self.map.segments.last_key_value()
+            && !head.closed_everywhere
+            && self.map.active.len() == 1
+        {
+            return of(head).unwrap_or_default();
+        }
+        let newest = self.map.active.last().copied();
+        let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
+        let heads = self.map.heads().filter(|(id, _)| !old(*id));
+        let until = heads.filter_map(|(_, head)| of(head));
+        until.min().unwrap_or_default()
+    }
+
+    /// Whether the first head is open on all its backups, and synced: tablets may be taken (SAFETY
+    /// 22).
+    pub(crate) fn ready(&self) -> bool {
+        let is_open = |s: &ReplicatedSegment| {
+            s.closed_everywhere || s.open_on_all(self.map.target.required())
+        };
+        self.map.config.replicas == 0
+            || mutants::READY_WITHOUT_HEAD.is_planted()
+            || (self.map.segments.values().any(is_open)
+                && self.syncing.position(&self.map) > LogPosition::ZERO)
+    }
+
+    /// The segment and epoch below which no open replica of this log counts (SAFETY 13): the
+    /// oldest head that is not durably closed, or an older one in which a power failure may end the
+    /// log.
+    pub(crate) fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {
+        let (id, head) = self.map.heads().next()?;
+        let synced = self.syncing.position(&self.map).segment();
+        match synced < id && !mutants::FLOOR_ABOVE_SYNCED.is_planted() {
+            true => self.map.segments.get(&synced).map(|head| (synced, head.epoch)),
+            false => Some((id, head.epoch)),
+        }
+    }
+
+    /// Whether the newest head should close before it is full. The coordinators treat one that was short as
+    /// short until then.
+    pub(crate) fn wants_new_head(&self, head: SegmentId) -> bool {
+        self.map.target.has_regained_backups(head) || head_blocks_drain(&self.map, head)
+    }
+
+    /// Whether only lease renewals are left to do: nothing lacks a replica or awaits an answer.
+    pub(crate) fn is_quiescent(&self) -> bool {
+        let is_settled = |segment: &ReplicatedSegment| {
+            segment.change.is_none()
+                && !segment.is_short(self.map.target.required())
+                && segment.replicas.iter().all(|replica| replica.in_flight.is_empty())
+        };
+        let mut heads = self.map.heads().map(|(_, head)| head);
+        !self.syncing.waits()
+            && self.map.lacking.is_idle()
+            && self.map.active.len() <= 1
+            && heads.all(is_settled)
+    }
+
+    /// Counts segments that lack a replica, whose replicas should be closed but are not, or that
+    /// could have copies in more failure domains. New survivors do not count, since their sources
+    /// are still replicated.
+    pub(crate) fn under_replicated(&self) -> usize {
+        let whole = |s: &ReplicatedSegment| {
+            let closed = |r: &Replica| !s.closed_everywhere || r.acked.closed;
+            s.change.is_none()
+                && !s.is_short(self.map.config.replicas)
+                && s.replicas.iter().all(closed)
+        };
+        // A replica that leaves for a newcomer stays until it is replaced.
+        let has_its_copies = |id| self.map.relocation.is_some_and(|(copied, _)| copied == id);
+        let known = |id| {
+            self.map
+                .segments
+                .get(id)
+                .filter(|segment| !segment.is_new_survivor && !has_its_copies(*id))
+        };
+        let active = self.map.active.iter().filter_map(known);
+        let exposed = self.spreading.exposed().filter_map(known);
+        // After a crash most of the log may lack a replica, so only the exceptions are looked up.
+        let copied = self.map.relocation.as_ref().map(|(id, _)| id);
+        let suspects =
+            self.map.lacking.urgent().chain(copied.filter(|id| self.map.lacking.contains(**id)));
+        let exceptions = BTreeSet::from_iter(suspects.filter(|id| known(*id).is_none()));
+        self.map.lacking.len() - exceptions.len()
+            + active.filter(|segment| !whole(segment)).count()
+            + exposed.filter(|segment| whole(segment)).count()
+    }
+
+    /// Whether the log is synced up to `position`. If not, the next pumps ask the backups to sync.
+    pub(crate) fn reaches_disks(&mut self, position: LogPosition) -> bool {
+        self.syncing.reaches(&self.map, position)
+    }
+}

@@ -1,0 +1,241 @@
+//! The tasks of replication, their order, and the fast path that skips them.
+//!
+//! A write needs two pumps: one sends its bytes, and one finds them acknowledged. Nearly always there
+//! is one head on k backups, and nothing to repair or free. The fast path serves only that head.
+//!
+//! # Invariants
+//! 1. The fast path runs only while no task is due. Both paths derive from one list, so a task
+//!    does not compile until it says when it is due.
+
+use ramkeep_wire::{Micros, SegmentId};
+
+use super::epochs::require_records_of_short_heads;
+use super::healing::begin_copies;
+use super::replica::Replica;
+use super::segment::ReplicatedSegment;
+use super::slow::{detect_local_pause, was_paused};
+use super::steps::StepRules;
+use super::{ReplicatedLog, Replication, ReplicationOutput};
+use crate::mutants;
+
+/// Declares the tasks in the order in which they run.
+macro_rules! tasks {
+    ($($task:ident,)*) => {
+        #[derive(Clone, Copy)]
+        enum Task { $($task,)* }
+
+        const TASKS: &[Task] = &[$(Task::$task,)*];
+
+        impl Replication {
+            // Unrolled, so that each `match` in `is_due` folds into its one condition.
+            #[inline]
+            fn has_due_task(&self, now: Micros) -> bool {
+                $(self.is_due(Task::$task, now))||*
+            }
+        }
+    };
+}
+
+tasks! {
+    // A backup frees all that its list lacks, so the list precedes any replica on a connection.
+    SendSegmentLists,
+    AddHeads,
+    // If this process has stalled, answers may lie unread, and their backups must not count as slow.
+    DetectLocalPause,
+    ReplaceSlow,
+    // A backup must drop a damaged replica before it can be chosen for the replacement.
+    FreeDamaged,
+    // Before healing, which would copy what a restarted backup still has.
+    Reattach,
+    // These three only abandon a replica. Healing then chooses the new backup.
+    Spread,
+    ServeStandby,
+    ServeNewcomers,
+    Heal,
+    // These two may hold the heads back, so they run before anything becomes durable.
+    ApplyDiskReports,
+    RecordShortHeads,
+    Replicate,
+    // After the lease renewals, which go only to a replica with nothing in flight.
+    PollDisks,
+    TimeShortage,
+    FreeAbandoned,
+}
+
+impl Replication {
+    /// Sends the due messages. Returns whether the durable position has advanced.
+    pub(crate) fn reconcile(
+        &mut self,
+        now: Micros,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> bool {
+        if self.map.config.replicas == 0 {
+            return reconcile_without_backups(log);
+        }
+        self.take_cleaner_changes(log);
+        if self.map.target.update(now) {
+            self.map
+                .lacking
+                .resume(|id| self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_urgent));
+        }
+        if let Some(moved) = self.reconcile_steady(now, log, send) {
+            return moved;
+        }
+        let mut moved = false;
+        for task in TASKS {
+            moved |= self.run(*task, now, log, send);
+        }
+        moved
+    }
+
+    /// Whether a task has work that must not wait for a later pump.
+    #[inline(always)]
+    fn is_due(&self, task: Task, now: Micros) -> bool {
+        match task {
+            Task::SendSegmentLists => self.lists.is_due(),
+            // A single active segment is the head, which the fast path examines itself.
+            Task::AddHeads | Task::RecordShortHeads | Task::Replicate => self.map.active.len() > 1,
+            Task::DetectLocalPause => was_paused(now, &self.map),
+            Task::ReplaceSlow => self.slow.is_due(),
+            Task::FreeDamaged => self.damaged.is_due(),
+            Task::Reattach => self.reattaching.is_offering(),
+            Task::Spread => self.spreading.is_due(now),
+            Task::ServeStandby => self.standby.is_due(now, &self.map),
+            Task::ServeNewcomers => self.newcomers.is_due(now),
+            Task::Heal => !self.map.lacking.is_idle(),
+            Task::ApplyDiskReports => self.syncing.is_late(),
+            Task::PollDisks => self.syncing.is_due(now),
+            Task::TimeShortage => self.shortage.is_due(),
+            Task::FreeAbandoned => self.map.abandoned.is_due(now),
+        }
+    }
+
+    /// Runs a task, which need not be due. Returns whether the durable position has advanced.
+    fn run(
+        &mut self,
+        task: Task,
+        now: Micros,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> bool {
+        let Self { map, syncing, spreading, damaged, .. } = self;
+        match task {
+            Task::SendSegmentLists => self.lists.run(map, syncing, log, send),
+            Task::AddHeads => {
+                log.open_heads().into_iter().flatten().for_each(|id| map.add_head(id))
+            }
+            Task::DetectLocalPause => detect_local_pause(now, map, syncing),
+            Task::ReplaceSlow => self.slow.run(now, map),
+            Task::FreeDamaged => damaged.free(&map.segments, &map.backups, send),
+            Task::Reattach => self.reattaching.run(map),
+            Task::Spread => spreading.run(now, map, syncing, &self.slow),
+            Task::ServeStandby => self.standby.run(now, map, syncing),
+            Task::ServeNewcomers => self.newcomers.run(now, map, syncing),
+            Task::Heal => begin_copies(now, map, damaged, spreading, &self.reattaching),
+            Task::ApplyDiskReports => syncing.apply_reports(now, map, log),
+            Task::RecordShortHeads => require_records_of_short_heads(map),
+            Task::Replicate => return self.replicate_active(now, log, send),
+            Task::PollDisks => syncing.poll(now, map, log, send),
+            Task::TimeShortage => self.shortage.run(now, map),
+            Task::FreeAbandoned => {
+                // An abandoned replica may be the last good one, until its segment has all copies again.
+                let whole = |id: &SegmentId| {
+                    !map.active.contains(id) && !map.lacking.contains(*id) && !syncing.keeps(*id)
+                };
+                map.abandoned.free(now, &map.segments, &map.backups, whole, send);
+            }
+        }
+        false
+    }
+
+    /// Sends the head's new bytes, and returns whether the durable position has advanced. Outside
+    /// the steady state it does nothing and returns `None`.
+    fn reconcile_steady(
+        &mut self,
+        now: Micros,
+        log: &mut impl ReplicatedLog,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) -> Option<bool> {
+        let [None, Some(id)] = log.open_heads() else {
+            return None;
+        };
+        if self.has_due_task(now) {
+            return None;
+        }
+        let renew_us = self.leases.renew_us(&self.map);
+        let newest = self.map.segments.last_entry();
+        let head = newest.filter(|newest| *newest.key() == id)?.into_mut();
+        let config = &self.map.config;
+        let required = self.map.target.required();
+        let is_slow = |replica: &Replica| replica.has_waited(now, config.slow_backup_us);
+        if head.change.is_some() || head.is_short(required) || head.replicas.iter().any(is_slow) {
+            return None;
+        }
+        let rules = StepRules {
+            id,
+            info: log.segment(id)?,
+            may_close: false,
+            may_copy: false,
+            is_slice_due: None,
+            renew_us,
+            backups: &self.map.backups,
+            paths: &self.map.paths,
+            other_copies: &[],
+            is_late: false,
+        };
+        self.map.pumped = now;
+        head.send_steps(now, &rules, &mut self.leases, log, send);
+        Some(head.advance(required, log.active_end(id), |length| {
+            log.set_durable(id, length);
+        }))
+    }
+
+    /// Forgets segments that have left the log, and queues new survivors for copying.
+    fn take_cleaner_changes(&mut self, log: &mut impl ReplicatedLog) {
+        for id in log.take_gone() {
+            self.forget(id);
+        }
+        for id in log.take_survivors() {
+            if mutants::SURVIVOR_IS_HEAD.is_planted() {
+                self.map.segments.insert(id, ReplicatedSegment::new());
+                self.map.active.insert(id);
+                continue;
+            }
+            self.map.segments.insert(id, ReplicatedSegment::survivor());
+            self.map.lacking.put(id, true);
+        }
+    }
+
+    /// Forgets a segment that has left the log, and schedules its replicas to be freed.
+    pub(super) fn forget(&mut self, id: SegmentId) {
+        self.map.active.remove(&id);
+        self.map.lacking.remove(id);
+        self.damaged.left_log(id);
+        self.spreading.forget(id);
+        self.reattaching.forget(id);
+        self.syncing.keep_until_synced(&self.map, id);
+        if let Some(segment) = self.map.segments.remove(&id) {
+            for replica in segment.replicas {
+                self.map.abandoned.add(replica.backup, id);
+            }
+            self.map.abandoned.wake();
+        }
+    }
+}
+
+fn reconcile_without_backups(log: &mut impl ReplicatedLog) -> bool {
+    let mut moved = false;
+    drop(log.take_gone());
+    for id in log.open_heads().into_iter().flatten() {
+        let Some(info) = log.segment(id) else {
+            continue;
+        };
+        log.set_durable(id, info.length);
+        moved = true;
+        if info.sealed.is_some() {
+            log.predecessor_closed(id);
+        }
+    }
+    moved
+}
