@@ -14,7 +14,7 @@ use ramkeep_wire::{Micros, SegmentId};
 use super::{ControlPlane, Master, Sink};
 use crate::locks::spin_then_lock;
 use crate::replication::{Replication, ReplicationOutput};
-use crate::store::{Log, Writer};
+use crate::store::Writer;
 
 impl Master {
     /// Sends the due messages to backups. Returns true if the durable or synced position has
@@ -28,10 +28,17 @@ impl Master {
         let replication = &mut control.replication;
         let outputs = &mut control.outputs;
         let mut collect = |output| outputs.push((output, Slot(0)));
-        let moved = match replication.syncing.has_disks() {
-            false => replication.reconcile(now, writer.log_mut(), &mut collect),
-            true => pump_with_disks(now, replication, writer.log_mut(), &mut collect),
-        };
+        let has_disks = replication.syncing.has_disks();
+        if has_disks {
+            // From here on, what becomes durable does not count as synced.
+            writer.log().durability().enable_disk_sync();
+        }
+        let mut moved = replication.reconcile(now, writer.log_mut(), &mut collect);
+        if has_disks && let Some(awaited) = writer.log().durability().awaited_sync() {
+            let Replication { syncing, map, .. } = replication;
+            moved |= writer.log().durability().set_synced(syncing.position(map));
+            syncing.request_sync(now, map, awaited, &mut collect);
+        }
         let is_short = replication.map.runs_short_of_frames();
         writer.update_frame_budget(
             is_short,
@@ -139,23 +146,4 @@ impl Master {
             }
         }
     }
-}
-
-/// Pumps, and serves the replies that wait for the backups' disks.
-fn pump_with_disks(
-    now: Micros,
-    replication: &mut Replication,
-    log: &mut Log,
-    send: &mut impl FnMut(ReplicationOutput),
-) -> bool {
-    // From here on, what becomes durable does not count as synced.
-    log.durability().enable_disk_sync();
-    let moved = replication.reconcile(now, log, send);
-    let Some(awaited) = log.durability().awaited_sync() else {
-        return moved;
-    };
-    let is_more_synced =
-        log.durability().set_synced(replication.syncing.position(&replication.map));
-    replication.syncing.request_sync(now, &mut replication.map, awaited, send);
-    moved || is_more_synced
 }

@@ -207,7 +207,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     backup.lock().free_returned_frames();
                 }
                 self.standby_calls.handle_tick(now, plane.master(), self.backup.as_deref(), from);
-                self.pump(now, outbox);
+                self.pumped = now;
+                outbox.request_pump();
             }
             self.probe(now, outbox);
             let is_quiescent =
@@ -230,10 +231,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.surveys.begin(now, plane.master().store(), &self.list);
         self.recover(now, plane.master(), outbox);
         if self.pulls.advance(now, plane.master(), outbox) {
-            outbox.pump();
+            outbox.request_pump();
         }
         if self.next_healing().is_some_and(|due| due <= now) {
-            self.pump(now, outbox);
+            self.pumped = now;
+            outbox.request_pump();
         }
     }
 
@@ -287,11 +289,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 self.resolver.handle_map(now, None);
             }
         }
-    }
-
-    fn pump(&mut self, now: Micros, outbox: &mut Outbox) {
-        self.pumped = now;
-        outbox.pump();
     }
 
     fn next_healing(&self) -> Option<Micros> {
@@ -456,7 +453,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             let sent = answered.sent;
             let asked = &answered.request;
             plane.master().handle_answer(now, sent, asked, response);
-            outbox.pump();
+            outbox.request_pump();
         }
     }
 
@@ -477,7 +474,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             outbox.outputs.push_back(start);
         }
         if self.fetches.handle_tick(now, master, self.backup.as_deref()) {
-            outbox.pump();
+            outbox.request_pump();
         }
     }
 
@@ -518,7 +515,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 {
                     let master = plane.master();
                     plane.links().add(master, server, connection.number, carrier);
-                    outbox.pump();
+                    outbox.request_pump();
                 }
             }
         }
@@ -552,7 +549,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
                     self.pulls.handle_received(now, master, connection, envelope);
                     if self.pulls.advance(now, master, outbox) {
-                        outbox.pump();
+                        outbox.request_pump();
                     }
                 }
             }
@@ -563,7 +560,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 let master = plane.master();
                 let found = self.fetches.handle_received(now, master, connection, envelope);
                 if found {
-                    outbox.pump();
+                    outbox.request_pump();
                 }
                 self.recover(now, master, outbox);
             }
@@ -588,7 +585,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 };
                 let master = plane.master();
                 if self.fetches.handle_down(now, master, connection, end) {
-                    outbox.pump();
+                    outbox.request_pump();
                 }
                 self.recover(now, master, outbox);
             }
@@ -635,7 +632,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             plane.links().remove(plane.master(), is_it);
         }
         self.probes.handle_closed(server);
-        outbox.pump();
+        outbox.request_pump();
     }
 
     pub(super) fn poll_outbound(&mut self) -> Option<OutboundAction> {

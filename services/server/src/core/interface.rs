@@ -47,7 +47,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
 pub enum OutboundPurpose {
     /// Requests to the coordinators.
     Control,
-    /// Replication. Received envelopes go to [`BackupLinks`](super::BackupLinks).
+    /// Replication. Received envelopes go to [`DataPlane`](super::DataPlane).
     Links,
     /// Probes of other servers.
     Probes,
@@ -201,7 +201,7 @@ impl Outbox {
         self.leader.conversation().peers().cluster_version() >= version
     }
 
-    pub(super) fn pump(&mut self) {
+    pub(super) fn request_pump(&mut self) {
         let last = self.outputs.back();
         if !matches!(last, Some(ServerOutput::Pump)) {
             self.outputs.push_back(ServerOutput::Pump);

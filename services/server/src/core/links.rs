@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 use ramkeep_master::core::{Master, Sink};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::checksum::TailSum;
-use ramkeep_wire::envelope::{self, Envelope, HEADER_LEN, Header, Kind};
-use ramkeep_wire::replicate::{Replicate, ReplicateAck};
-use ramkeep_wire::{Micros, Party, SegmentId, ServerId, postcards};
+use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
+use ramkeep_wire::replicate::Replicate;
+use ramkeep_wire::{Party, SegmentId, ServerId, postcards};
 
 use crate::mutants;
 
@@ -48,7 +48,7 @@ pub trait LinkCarrier: Clone {
 /// A connection to a backup.
 #[derive(Clone, Debug)]
 pub struct BackupLink<C> {
-    server: ServerId,
+    pub(super) server: ServerId,
     number: u64,
     /// The transport.
     pub carrier: C,
@@ -134,7 +134,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         }
     }
 
-    fn is_current(&self, link: &BackupLink<C>) -> bool {
+    pub(super) fn is_current(&self, link: &BackupLink<C>) -> bool {
         self.links.load().numbered(link.number).is_some()
     }
 
@@ -143,49 +143,12 @@ impl<C: LinkCarrier> BackupLinks<C> {
         self.links.load()
     }
 
-    /// Handles an envelope from a backup. Returns whether it was an acknowledgement.
-    pub fn handle_received(
-        &self,
-        now: Micros,
-        master: &Master,
-        from: &BackupLink<C>,
-        envelope: &Envelope<'_>,
-    ) -> bool {
-        if envelope.header.kind != Kind::ReplicateAck {
-            return false;
-        }
-        match ReplicateAck::read(envelope.payload) {
-            Ok(ack) => {
-                master.handle_ack_if(now, from.server, &ack, || self.is_current(from));
-                true
-            }
-            Err(error) => {
-                let server = from.server;
-                tracing::warn!(%server, %error, "a backup's acknowledgement can't be read");
-                from.carrier.close();
-                false
-            }
-        }
-    }
-
     /// Returns the leases of the master `me` to all backups.
     pub(super) fn return_leases(&self, me: ServerId) {
         let mut sink = LinkSink::new(me, self);
         for link in self.all().iter() {
             sink.send_request(link.server, &BackupRequest::ReturnLease { master: me });
         }
-    }
-
-    /// Sends the messages that are due, and removes connections on which sending fails. Returns
-    /// whether the durable position moved.
-    pub(super) fn pump(&self, now: Micros, master: &Master) -> bool {
-        let mut sink = LinkSink::new(master.me(), self);
-        let moved = master.pump(now, &mut sink);
-        let lost = sink.lost;
-        if !lost.is_empty() {
-            self.remove(master, |_, number| lost.contains(&number));
-        }
-        moved
     }
 }
 
@@ -198,21 +161,25 @@ impl<C> BackupLink<C> {
 }
 
 /// Sends the master's messages over the connections.
-struct LinkSink<'a, C> {
+pub(super) struct LinkSink<'a, C> {
     me: ServerId,
     links: &'a BackupLinks<C>,
     /// The connections at the time of the first send. If one ends later, the master is told and
     /// sends its messages again.
     current: Option<Guard<Arc<LinkTable<C>>>>,
-    /// The numbers of the connections on which sending failed.
     lost: Vec<u64>,
     /// The checksums of large messages, by segment, offset and length.
     checksums: Vec<((SegmentId, u32, u32), TailSum)>,
 }
 
 impl<'a, C: LinkCarrier> LinkSink<'a, C> {
-    fn new(me: ServerId, links: &'a BackupLinks<C>) -> Self {
+    pub(super) fn new(me: ServerId, links: &'a BackupLinks<C>) -> Self {
         Self { me, links, current: None, lost: Vec::new(), checksums: Vec::new() }
+    }
+
+    /// The numbers of the connections on which sending has failed.
+    pub(super) fn into_lost(self) -> Vec<u64> {
+        self.lost
     }
 
     fn send(&mut self, kind: Kind, to: ServerId, build: impl FnOnce(&mut Vec<u8>)) {

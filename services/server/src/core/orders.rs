@@ -94,11 +94,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Kind::Pull => {
                 enlisted.handle_pull(now, envelope, out)?;
                 // A pull may have asked for a sync.
-                self.outbox.pump();
+                self.outbox.request_pump();
             }
             Kind::VoteRequest => {
                 enlisted.handle_vote_request(now, envelope, out)?;
-                self.outbox.pump();
+                self.outbox.request_pump();
             }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             _ => {

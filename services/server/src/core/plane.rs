@@ -30,14 +30,15 @@ use parking_lot::Mutex;
 use ramkeep_master::core::Master;
 use ramkeep_master::store::MasterLease;
 use ramkeep_rpc::Wake;
-use ramkeep_wire::envelope::Envelope;
+use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
+use ramkeep_wire::replicate::ReplicateAck;
 use ramkeep_wire::report::TrafficReport;
 use ramkeep_wire::{Micros, WallTime};
 
 use super::clients::Clients;
 use super::cluster_time::ClusterTime;
-use super::links::{BackupLinks, LinkCarrier};
+use super::links::{BackupLinks, LinkCarrier, LinkSink};
 use super::traffic::Meters;
 
 /// Interval between two steps of the search for overdue objects, unless it has a backlog.
@@ -60,7 +61,7 @@ pub struct DataPlane<C> {
     may_have_standby: AtomicBool,
     unsent: Wake,
     /// Woken whenever more is durable.
-    follower: OnceLock<Waker>,
+    on_durable: OnceLock<Waker>,
     pub(super) meters: Box<Meters>,
 }
 
@@ -78,7 +79,7 @@ impl<C: LinkCarrier> DataPlane<C> {
             lease_wanted: AtomicBool::new(false),
             may_have_standby: AtomicBool::new(false),
             unsent: Wake::new(),
-            follower: OnceLock::new(),
+            on_durable: OnceLock::new(),
             meters: Box::default(),
         }
     }
@@ -131,31 +132,53 @@ impl<C: LinkCarrier> DataPlane<C> {
     }
 
     /// Sets a waker that is woken whenever more is durable. Only the first call has an effect.
-    pub fn wake_on_durable(&self, follower: Waker) {
-        drop(self.follower.set(follower));
+    pub fn wake_on_durable(&self, on_durable: Waker) {
+        drop(self.on_durable.set(on_durable));
     }
 
     /// Handles an envelope from the backup connection `number`. Returns whether to call
     /// [`DataPlane::pump`].
     pub fn handle_received(&self, now: Micros, number: u64, envelope: &Envelope<'_>) -> bool {
         let all = self.links.all();
-        let from = all.numbered(number);
-        let take = |from| self.links.handle_received(now, &self.master, from, envelope);
-        from.is_some_and(take)
+        let is_ack = envelope.header.kind == Kind::ReplicateAck;
+        let Some(from) = all.numbered(number).filter(|_| is_ack) else {
+            return false;
+        };
+        match ReplicateAck::read(envelope.payload) {
+            Ok(ack) => {
+                // Another worker may remove the connection meanwhile, so the master checks it again
+                // under its lock.
+                self.master.handle_ack_if(now, from.server, &ack, || self.links.is_current(from));
+                true
+            }
+            Err(error) => {
+                // Acknowledgements are matched with messages by their order, so none may be skipped.
+                let server = from.server;
+                tracing::warn!(%server, %error, "a backup's acknowledgement can't be read");
+                from.carrier.close();
+                false
+            }
+        }
     }
 
     /// Sends due messages to the backups, and wakes the connections whose replies may be ready.
     /// Returns whether more is durable.
     pub fn pump(&self, now: Micros) -> bool {
-        let moved = self.links.pump(now, &self.master);
+        let mut sink = LinkSink::new(self.master.me(), &self.links);
+        let moved = self.master.pump(now, &mut sink);
+        // The sink runs under the master's lock, which removing a connection takes too.
+        let lost = sink.into_lost();
+        if !lost.is_empty() {
+            self.links.remove(&self.master, |_, number| lost.contains(&number));
+        }
         let decided = self.lease_wanted.load(Ordering::Acquire)
             && self.master.lease(now) != MasterLease::Lost
             && self.lease_wanted.swap(false, Ordering::AcqRel);
         if moved || decided {
             self.wake_holders();
         }
-        if moved && let Some(follower) = self.follower.get() {
-            follower.wake_by_ref();
+        if moved && let Some(on_durable) = self.on_durable.get() {
+            on_durable.wake_by_ref();
         }
         moved
     }

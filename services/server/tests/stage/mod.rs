@@ -365,9 +365,7 @@ impl Stage {
     pub(crate) fn acknowledge(&self, link: &BackupLink<RecordingCarrier>, bytes: &[u8]) {
         let plane = self.core.plane().unwrap();
         let (envelope, _) = envelope::parse(bytes).unwrap().unwrap();
-        let links = plane.links();
-        let master = plane.master();
-        assert!(links.handle_received(self.now, master, link, &envelope));
+        assert!(plane.handle_received(self.now, link.number(), &envelope));
         plane.pump(self.now);
     }
 }
