@@ -110,10 +110,7 @@ mod tests {
                     offset: from as u32,
                     length: to as u32,
                     kind: SegmentKind::Head,
-                    flags: match is_last {
-                        true => flags::CLOSED | flags::COMPLETE,
-                        false => flags::OPEN,
-                    },
+                    flags: if is_last { flags::CLOSED | flags::COMPLETE } else { flags::OPEN },
                     certificate,
                     bytes: &contents[from..to],
                 };

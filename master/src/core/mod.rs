@@ -275,21 +275,20 @@ impl Master {
     }
 
     fn set_gate(&self, now: Micros, control: &mut ControlPlane) {
+        let Replication { shortage, map, .. } = &control.replication;
         let lacks_lease = self.config.settings.replicas == 0 && now >= control.granted;
         let gate = if self.is_fenced() || lacks_lease {
             Gate::NotReady
-        } else if control.replication.shortage.too_few_backups(now, &control.replication.map) {
-            match control.replication.map.runs_short_of_frames() {
-                _ if control
-                    .replication
-                    .shortage
-                    .may_degrade_soon(now, &control.replication.map) =>
-                {
-                    Gate::NotReady
-                }
-                true if control.replication.map.frees_frames_soon() => Gate::NotReady,
-                true => Gate::NoFrames,
-                false => Gate::NotEnoughBackups,
+        } else if shortage.too_few_backups(now, map) {
+            // With `NotReady`, writes wait. The other two make them fail.
+            if shortage.may_degrade_soon(now, map) {
+                Gate::NotReady
+            } else if !map.runs_short_of_frames() {
+                Gate::NotEnoughBackups
+            } else if map.frees_frames_soon() {
+                Gate::NotReady
+            } else {
+                Gate::NoFrames
             }
         } else {
             Gate::Open
@@ -364,10 +363,7 @@ impl Master {
 
     /// As [`Store::help`].
     pub fn help(&self, owes: u64) -> Cleaned {
-        match self.is_fenced() {
-            true => Cleaned::Idle,
-            false => self.store.help(owes),
-        }
+        if self.is_fenced() { Cleaned::Idle } else { self.store.help(owes) }
     }
 
     /// Runs periodic tasks. Call it every few milliseconds, followed by [`Master::pump`].

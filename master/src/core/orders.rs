@@ -200,7 +200,7 @@ impl Master {
         }
         let can_shed = list.is_balancing && self.other_masters(list).next().is_some();
         self.store.writer().moves_mut().set_can_shed(can_shed);
-        self.keep_room_for_recovery(list, replication.map.target.minimum());
+        self.set_recovery_headroom(list, replication.map.target.minimum());
         replication.map.set_recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| list.takes_replicas(entry));
@@ -219,8 +219,8 @@ impl Master {
             .filter(|id| *id != self.config.me && !list.draining.contains(id))
     }
 
-    /// Makes eviction keep room for the data of the largest failure domain, or else of one master.
-    pub(super) fn keep_room_for_recovery(&self, list: &ServerList, min_replicas: usize) {
+    /// Makes eviction leave memory free for the data of the largest failure domain, or else of one master.
+    pub(super) fn set_recovery_headroom(&self, list: &ServerList, min_replicas: usize) {
         let mut domains = BTreeMap::<_, usize>::new();
         for master in self.other_masters(list).chain([self.config.me]) {
             *domains.entry(list.domains.get(&master)).or_default() += 1;
@@ -232,7 +232,7 @@ impl Master {
         let survives_crash = backups > min_replicas + 1;
         let recovers = list.servers.iter().any(waits_for_recovery);
         self.store.keep_room_for_recovery(match (recovers, survives_crash) {
-            // The room that was kept for the crashed masters is all that their data needs.
+            // The headroom that was kept for the crashed masters is all that their data needs.
             (true, _) => units + 1,
             (false, true) => units,
             (false, false) => 1,

@@ -39,17 +39,13 @@ impl Master {
             moved |= writer.log().durability().set_synced(syncing.position(map));
             syncing.request_sync(now, map, awaited, &mut collect);
         }
-        let is_short = replication.map.runs_short_of_frames();
-        writer.update_frame_budget(
-            is_short,
-            replication.map.frees_frames_soon()
-                || (is_short && replication.shortage.may_degrade_soon(now, &replication.map)),
-        );
+        let Replication { shortage, map, .. } = replication;
+        let is_short = map.runs_short_of_frames();
+        let ends_soon =
+            map.frees_frames_soon() || (is_short && shortage.may_degrade_soon(now, map));
+        writer.update_frame_budget(is_short, ends_soon);
         let guard = self.complete(writer, outputs);
-        let until = match self.has_backups() {
-            true => replication.lease_until(),
-            false => control.granted,
-        };
+        let until = if self.has_backups() { replication.lease_until() } else { control.granted };
         self.publish(now, until);
         if let Some(guard) = guard {
             self.send(&guard, control, sink);

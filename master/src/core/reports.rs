@@ -79,7 +79,7 @@ impl Master {
             (Request::Redundancy, Some(Answer::Redundancy(redundancy))) => {
                 control.minimum.is_in_flight = false;
                 control.replication.map.target.set_minimum(redundancy.min_replicas.into());
-                self.keep_room_for_recovery(&control.list, redundancy.min_replicas.into());
+                self.set_recovery_headroom(&control.list, redundancy.min_replicas.into());
             }
             (Request::Redundancy, _) => control.minimum = MinimumQuery::default(),
             (_, Some(Answer::Heard { list, lease_us, ended, over })) => {
@@ -133,10 +133,9 @@ impl Master {
     }
 
     fn stats_with(&self, control: &ControlPlane) -> MasterStats {
-        let under_replicated =
-            u32::try_from(control.replication.under_replicated()).unwrap_or(u32::MAX);
+        let lacking = control.replication.under_replicated();
         let mut stats = self.store.stats();
-        stats.under_replicated = under_replicated;
+        stats.under_replicated = u32::try_from(lacking).unwrap_or(u32::MAX);
         stats.cleaning.waited_us = control.waited.us;
         stats
     }

@@ -85,6 +85,20 @@ impl Scrub {
 }
 
 impl ScrubRead {
+    fn new(key: &CertificateKey, from: ServerId, claim: Claim, certificate: Certificate) -> Self {
+        let certifier = Certifier::new(key);
+        Self {
+            from,
+            claim,
+            certificate,
+            certifier,
+            piece: CHUNK,
+            is_retry: false,
+            waits: 0,
+            copy: None,
+        }
+    }
+
     /// Whether `bytes` match the segment's certificate.
     fn verifies(&self, key: &CertificateKey, bytes: &[u8]) -> bool {
         let mut certifier = Certifier::new(key);
@@ -131,72 +145,6 @@ impl ScrubRead {
         replica.closed
             && replica.length == self.claim.length
             && replica.certificate == self.certificate
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use ramkeep_wire::{ClusterId, SegmentKind};
-
-    use super::*;
-
-    #[test]
-    fn memory_that_is_not_what_was_sealed_is_told_from_a_damaged_replica() {
-        let key = CertificateKey([7; 32]);
-        let claim =
-            Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), SegmentKind::Head, 4);
-        let mut certifier = Certifier::new(&key);
-        certifier.update(b"like");
-        let reading = ScrubRead {
-            waits: 0,
-            from: ServerId(2),
-            certificate: certifier.certify(&claim),
-            claim,
-            certifier: Certifier::new(&key),
-            piece: CHUNK,
-            is_retry: true,
-            copy: None,
-        };
-        assert!(reading.verifies(&key, b"like"));
-        assert!(!reading.verifies(&key, b"lake"));
-        assert!(!reading.verifies(&CertificateKey([8; 32]), b"like"));
-    }
-
-    #[test]
-    fn a_replica_is_right_by_its_certificate_although_its_entries_are_unknown() {
-        let key = CertificateKey([7; 32]);
-        let kind = SegmentKind::Head;
-        let mut bytes = [0, 0, 0, 0, 40, 0, 0, 0, 0, 0, 0, 0];
-        let sum = ramkeep_wire::checksum::crc32c(&bytes[4..]);
-        bytes[..4].copy_from_slice(&sum.to_le_bytes());
-        assert!(ramkeep_wire::entry::read(&bytes).is_err_and(|error| error.is_too_new()));
-        let claim = Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), kind, 12);
-        let mut certifier = Certifier::new(&key);
-        certifier.update(&bytes);
-        let replica = ReplicaInfo {
-            master: claim.master,
-            segment: claim.segment,
-            kind,
-            epoch: claim.epoch,
-            length: claim.length,
-            closed: true,
-            certificate: certifier.certify(&claim),
-            boot: ramkeep_wire::BootId::default(),
-            inherited: false,
-        };
-        let mut reading = ScrubRead {
-            from: ServerId(2),
-            certificate: replica.certificate,
-            claim,
-            certifier: Certifier::new(&key),
-            piece: CHUNK,
-            is_retry: false,
-            waits: 0,
-            copy: None,
-        };
-        let length = claim.length;
-        let answer = (BackupResponse::Bytes { replica, length }, &bytes[..]);
-        assert_eq!(reading.evaluate(Some(&answer)), ScrubVerdict::Intact);
     }
 }
 
@@ -270,14 +218,16 @@ impl Master {
     fn next_reading(&self, control: &mut ControlPlane) -> Option<ScrubRead> {
         let ControlPlane { replication, scrub, .. } = control;
         scrub.repairs = !scrub.repairs;
-        let corrupt = match scrub.repairs {
-            true => self.store.writer().log().corrupt().clone(),
-            false => BTreeSet::new(),
+        let corrupt = if scrub.repairs {
+            self.store.writer().log().corrupt().clone()
+        } else {
+            BTreeSet::new()
         };
         // Round robin, because some corrupt segments may have no good replica.
-        let wanted = match corrupt.is_empty() {
-            true => None,
-            false => replication.map.next_closed(scrub.repair_cursor, |id| corrupt.contains(&id)),
+        let wanted = if corrupt.is_empty() {
+            None
+        } else {
+            replication.map.next_closed(scrub.repair_cursor, |id| corrupt.contains(&id))
         };
         let (from, segment) = if let Some(wanted) = wanted {
             scrub.repair_cursor = wanted;
@@ -299,16 +249,8 @@ impl Master {
         let info = writer.log_mut().info(segment)?;
         let claim =
             Claim::closed(self.config.cluster, self.config.me, segment, info.kind, info.length);
-        Some(ScrubRead {
-            from,
-            claim,
-            certificate: info.sealed?,
-            certifier: Certifier::new(&self.config.key),
-            piece: CHUNK,
-            is_retry: false,
-            waits: 0,
-            copy: wanted.map(|_| Vec::new()),
-        })
+        let read = ScrubRead::new(&self.config.key, from, claim, info.sealed?);
+        Some(ScrubRead { copy: wanted.map(|_| Vec::new()), ..read })
     }
 
     /// Handles the answer to the last request (`None`: no answer). Returns true if a damaged
@@ -365,5 +307,54 @@ impl Master {
         let whole = 0..reading.claim.length as usize;
         let bytes = slot.and_then(|slot| self.store.memory().slice(&guard, slot, whole));
         bytes.is_some_and(|bytes| reading.verifies(&self.config.key, bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::{ClusterId, SegmentKind};
+
+    use super::*;
+
+    #[test]
+    fn memory_that_is_not_what_was_sealed_is_told_from_a_damaged_replica() {
+        let key = CertificateKey([7; 32]);
+        let claim =
+            Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), SegmentKind::Head, 4);
+        let mut certifier = Certifier::new(&key);
+        certifier.update(b"like");
+        let certificate = certifier.certify(&claim);
+        let reading = ScrubRead::new(&key, ServerId(2), claim, certificate);
+        assert!(reading.verifies(&key, b"like"));
+        assert!(!reading.verifies(&key, b"lake"));
+        assert!(!reading.verifies(&CertificateKey([8; 32]), b"like"));
+    }
+
+    #[test]
+    fn a_replica_is_right_by_its_certificate_although_its_entries_are_unknown() {
+        let key = CertificateKey([7; 32]);
+        let kind = SegmentKind::Head;
+        let mut bytes = [0, 0, 0, 0, 40, 0, 0, 0, 0, 0, 0, 0];
+        let sum = ramkeep_wire::checksum::crc32c(&bytes[4..]);
+        bytes[..4].copy_from_slice(&sum.to_le_bytes());
+        assert!(ramkeep_wire::entry::read(&bytes).is_err_and(|error| error.is_too_new()));
+        let claim = Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), kind, 12);
+        let mut certifier = Certifier::new(&key);
+        certifier.update(&bytes);
+        let replica = ReplicaInfo {
+            master: claim.master,
+            segment: claim.segment,
+            kind,
+            epoch: claim.epoch,
+            length: claim.length,
+            closed: true,
+            certificate: certifier.certify(&claim),
+            boot: ramkeep_wire::BootId::default(),
+            inherited: false,
+        };
+        let mut reading = ScrubRead::new(&key, ServerId(2), claim, replica.certificate);
+        let length = claim.length;
+        let answer = (BackupResponse::Bytes { replica, length }, &bytes[..]);
+        assert_eq!(reading.evaluate(Some(&answer)), ScrubVerdict::Intact);
     }
 }

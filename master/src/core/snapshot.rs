@@ -36,7 +36,7 @@ enum SnapshotPhase {
     Aborted(SnapshotRefusal),
 }
 
-/// Writes wait for a new head, and the export keeps the cleaner from making room for it.
+/// Writes wait for a new head, and the export keeps the cleaner from freeing memory for it.
 #[derive(Clone, Copy, Debug)]
 struct WriteStall {
     since: Micros,
@@ -93,9 +93,7 @@ impl SnapshotAttempt {
         if !were_refused {
             return None;
         }
-        let since = now;
-        let last = now;
-        let begun = is_cause.then_some(WriteStall { since, last, head });
+        let begun = is_cause.then_some(WriteStall { since: now, last: now, head });
         self.waiting = self.waiting.or(begun);
         let wait = self.waiting.as_mut()?;
         self.delayed += now.since(std::mem::replace(&mut wait.last, now));

@@ -246,18 +246,20 @@ impl Master {
         }
         let ended = self.store.ended_adoption().filter(|ended| ended.master == master);
         let is_early = mutants::ABSORBED_UNSYNCED.is_planted();
-        match ended.is_none_or(|ended| self.is_synced(control, ended.end) || is_early) {
-            true => OrderReply::Done,
-            false => OrderReply::Absorbing(Default::default()),
+        if ended.is_none_or(|ended| self.is_synced(control, ended.end) || is_early) {
+            OrderReply::Done
+        } else {
+            OrderReply::Absorbing(Default::default())
         }
     }
 
     /// Reports the standby and any adopted log. `may_have_standby` is false if standbys are off.
     #[must_use]
     pub fn failover_report(&self, may_have_standby: bool) -> FailoverReport {
-        let standby = match may_have_standby && self.has_backups() {
-            true => self.control.lock().appointer.state(),
-            false => StandbyState::Off,
+        let standby = if may_have_standby && self.has_backups() {
+            self.control.lock().appointer.state()
+        } else {
+            StandbyState::Off
         };
         FailoverReport { standby, adopted: self.store.absorbing() }
     }

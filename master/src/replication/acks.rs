@@ -78,18 +78,9 @@ impl Replication {
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
             return self.map.abandon_replica(ack.segment, from);
         }
-        // A full backup refuses to open replicas again and again, and `status` shows that. A fence
-        // ends this master.
-        if replica.acked.opened && ack.status != ReplicateStatus::Fenced {
-            match ack.status {
-                ReplicateStatus::Done => log_replacement(from, "it acknowledged what was not sent"),
-                // Not a warning, because a backup that shuts down refuses everything.
-                ReplicateStatus::Refused => {
-                    let reason = "it refused a message";
-                    tracing::info!(backup = %from, reason, "a backup is replaced");
-                }
-                status => log_replacement(from, &format!("it refused a message: {status:?}")),
-            }
+        // A full backup refuses to open replicas again and again, which `ramkeep status` shows.
+        if replica.acked.opened {
+            log_refusal(from, ack.status);
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
             // This backup holds nothing of the segment that a recovery could use.
@@ -113,8 +104,10 @@ impl Replication {
 
 /// Moves the replicas of a backup whose disk has failed to others, as far as there are any.
 fn leave_failed_disk(now: Micros, map: &mut ReplicaMap, server: ServerId) {
+    let is_failed = |backup| map.backups.disk(backup) == DiskState::Failed;
     let can_move = |segment: &ReplicatedSegment| {
-        segment.is_on(server) && has_spare_with_working_disk(now, map, segment)
+        segment.is_on(server)
+            && map.backups.has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
     };
     let held = map.segments.iter().filter(|(_, segment)| can_move(segment));
     let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
@@ -126,7 +119,20 @@ fn leave_failed_disk(now: Micros, map: &mut ReplicaMap, server: ServerId) {
     }
 }
 
-fn has_spare_with_working_disk(now: Micros, map: &ReplicaMap, segment: &ReplicatedSegment) -> bool {
-    let is_failed = |backup| map.backups.disk(backup) == DiskState::Failed;
-    map.backups.has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
+fn log_refusal(backup: ServerId, status: ReplicateStatus) {
+    let reason = match status {
+        ReplicateStatus::Done => "it acknowledged what was not sent",
+        ReplicateStatus::Gap => "it lacks earlier bytes of its replica",
+        ReplicateStatus::Unknown => "it has lost its replica",
+        ReplicateStatus::StaleEpoch => "its replica has a later epoch",
+        ReplicateStatus::Closed => "its replica is closed already",
+        ReplicateStatus::NoFrame => "it has no free frame",
+        // Not a warning, because a backup that shuts down refuses everything.
+        ReplicateStatus::Refused => {
+            return tracing::info!(%backup, reason = "it refused a message", "a backup is replaced");
+        }
+        // A fenced master is about to end, and a sync notice refuses nothing.
+        ReplicateStatus::Fenced | ReplicateStatus::Synced => return,
+    };
+    log_replacement(backup, reason);
 }

@@ -123,9 +123,10 @@ impl Backups {
     /// Records whether a backup has few free frames.
     #[inline]
     pub(super) fn set_few_frames(&mut self, server: ServerId, has_few: bool) {
-        let has_changed = match has_few {
-            true => self.nearly_full.insert(server),
-            false => !self.nearly_full.is_empty() && self.nearly_full.remove(&server),
+        let has_changed = if has_few {
+            self.nearly_full.insert(server)
+        } else {
+            !self.nearly_full.is_empty() && self.nearly_full.remove(&server)
         };
         if has_changed {
             self.counts.take();

@@ -180,9 +180,8 @@ impl Copyset {
     }
 
     fn share_a_domain(&self, left: ServerId, right: ServerId) -> bool {
-        let domain = |server| match server == self.me {
-            true => self.own,
-            false => self.live.get(&server).copied().flatten(),
+        let domain = |server| {
+            if server == self.me { self.own } else { self.live.get(&server).copied().flatten() }
         };
         domain(left).is_some() && domain(left) == domain(right)
     }

@@ -44,10 +44,7 @@ fn is_needed(map: &ReplicaMap, id: SegmentId, segment: &ReplicatedSegment) -> bo
     let is_open =
         |head: &ReplicatedSegment| head.replicas.iter().all(|replica| !replica.sent.closed);
     let follows_open_head = || map.heads().any(|(old, head)| old < id && is_open(head));
-    match segment.closed_everywhere {
-        true => !segment.is_new_survivor,
-        false => !follows_open_head(),
-    }
+    if segment.closed_everywhere { !segment.is_new_survivor } else { !follows_open_head() }
 }
 
 /// The backups from which a recovery could get all of a segment.
@@ -56,9 +53,12 @@ fn complete_holders(
     id: SegmentId,
     segment: &ReplicatedSegment,
 ) -> impl Iterator<Item = ServerId> {
-    let is_complete = move |replica: &&Replica| match segment.closed_everywhere {
-        true => replica.acked.closed,
-        false => replica.acked.closed || replica.holds(segment.durable.max(1), segment.epoch),
+    let is_complete = move |replica: &&Replica| {
+        if segment.closed_everywhere {
+            replica.acked.closed
+        } else {
+            replica.acked.closed || replica.holds(segment.durable.max(1), segment.epoch)
+        }
     };
     let complete = segment.replicas.iter().filter(is_complete);
     let relocated = map.abandoned.relocated(id).filter(|backup| !segment.is_on(*backup));

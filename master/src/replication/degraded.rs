@@ -55,9 +55,10 @@ impl BackupTarget {
     /// The backups that must have a segment before anything depends on it.
     #[inline]
     pub(super) fn required(&self) -> usize {
-        match mutants::SHORT_HEAD_UNRECORDED.is_planted() {
-            true => self.target,
-            false => self.target.max(self.recorded),
+        if mutants::SHORT_HEAD_UNRECORDED.is_planted() {
+            self.target
+        } else {
+            self.target.max(self.recorded)
         }
     }
 
@@ -106,9 +107,10 @@ impl BackupTarget {
     /// Raises the target at once, or lowers it after the delay. Returns whether it has risen.
     #[inline]
     pub(super) fn update(&mut self, now: Micros) -> bool {
-        let wanted = match mutants::DEGRADE_WITHOUT_CRASH.is_planted() {
-            true => self.minimum,
-            false => self.live.clamp(self.minimum, self.replicas),
+        let wanted = if mutants::DEGRADE_WITHOUT_CRASH.is_planted() {
+            self.minimum
+        } else {
+            self.live.clamp(self.minimum, self.replicas)
         };
         let Some(delay) = self.delay.filter(|_| wanted < self.target) else {
             self.short_since = None;

@@ -117,10 +117,7 @@ impl UnderReplicated {
     }
 
     fn queue(&mut self, urgent: bool) -> &mut HealingQueue {
-        match urgent {
-            true => &mut self.urgent,
-            false => &mut self.others,
-        }
+        if urgent { &mut self.urgent } else { &mut self.others }
     }
 }
 
@@ -167,8 +164,7 @@ impl HealingPace {
         if now < self.cooldown_until {
             return false;
         }
-        let active = map.active.iter().filter_map(|id| map.segments.get(id));
-        let paced = active.filter(|segment| segment.is_paced());
+        let paced = map.copies().filter(|segment| segment.is_paced());
         let mut replicas = paced.flat_map(|segment| &segment.replicas);
         replicas.all(|replica| {
             replica.in_flight.is_empty()
@@ -210,13 +206,10 @@ pub(super) fn begin_copies(
     if map.lacking.is_idle() {
         return;
     }
-    let is_progressing = |segment: &&ReplicatedSegment| {
-        segment.closed_everywhere
-            && !segment.replicas.iter().any(|replica| is_stalled(now, replica))
-    };
-    let active = map.active.iter().filter_map(|id| map.segments.get(id));
-    let copied = active.filter(is_progressing);
-    let (paced, urgent): (Vec<_>, Vec<_>) = copied.partition(|segment| !segment.is_urgent());
+    // A stalled copy gives its place to another (invariant 3).
+    let progressing =
+        map.copies().filter(|copy| !copy.replicas.iter().any(|replica| is_stalled(now, replica)));
+    let (urgent, paced): (Vec<_>, Vec<_>) = progressing.partition(|copy| copy.is_urgent());
     let paced = paced.len();
     let urgent = urgent.len();
     begin(now, map, damaged, spreading, true, MAX_COPIES.saturating_sub(urgent));

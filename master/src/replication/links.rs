@@ -43,31 +43,18 @@ impl Links {
         health: Health,
     ) {
         match health {
-            Health::DiskFailed { .. } => self.record_failed_disk(map, spreading, refusing),
-            Health::Full { .. } => self.keep_draining(map),
-            _ => {}
-        }
-    }
-
-    /// Records that a backup with a failed disk refuses writes. Draining backups may replace it.
-    fn record_failed_disk(
-        &mut self,
-        map: &mut ReplicaMap,
-        spreading: &mut Spreading,
-        server: ServerId,
-    ) {
-        if map.backups.copyset.record_failed_disk(server) {
-            self.version += 1;
-            spreading.examine_all(map);
-        }
-    }
-
-    /// Connects to the draining backups, because they may have to stand in for a full one.
-    fn keep_draining(&mut self, map: &ReplicaMap) {
-        for &server in map.backups.copyset.draining() {
-            if self.kept.insert(server, false).is_none() {
+            Health::DiskFailed { .. } if map.backups.copyset.record_failed_disk(refusing) => {
                 self.version += 1;
+                spreading.examine_all(map);
             }
+            Health::Full { .. } => {
+                for &server in map.backups.copyset.draining() {
+                    if self.kept.insert(server, false).is_none() {
+                        self.version += 1;
+                    }
+                }
+            }
+            _ => {}
         }
     }
 

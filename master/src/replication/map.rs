@@ -88,6 +88,12 @@ impl ReplicaMap {
             .filter(|(_, segment)| !segment.closed_everywhere)
     }
 
+    /// The closed segments that are being copied.
+    pub(super) fn copies(&self) -> impl Iterator<Item = &ReplicatedSegment> {
+        let active = self.active.iter().filter_map(|id| self.segments.get(id));
+        active.filter(|segment| segment.closed_everywhere)
+    }
+
     pub(super) fn next_active(&self, after: Option<SegmentId>) -> Option<SegmentId> {
         let from = after.map_or(SegmentId(0), |id| SegmentId(id.0 + 1));
         self.active.range(from..).next().copied()

@@ -80,20 +80,12 @@ impl Newcomers {
         let best_for = |to| {
             let others = closed()
                 .filter(|(id, segment)| !segment.is_on(to) && !syncing.unsynced().contains(id));
-            let choices = others.flat_map(|(id, segment)| {
-                segment.replicas.iter().map(move |from| (*id, segment, from.backup))
-            });
+            let choices = others
+                .flat_map(|(id, segment)| segment.holders().map(move |from| (*id, segment, from)));
             let choices = choices.filter(|(_, segment, from)| {
-                let others = || {
-                    segment
-                        .replicas
-                        .iter()
-                        .map(|replica| replica.backup)
-                        .filter(|backup| backup != from)
-                };
-                count(*from) > share
-                    && copyset.copies_in_domain(to, others())
-                        <= copyset.copies_in_domain(*from, others())
+                let beside =
+                    |server| copyset.copies_in_domain(server, segment.holders_except(*from));
+                count(*from) > share && beside(to) <= beside(*from)
             });
             // The fullest backup mostly has a replica to give, which ends the search early.
             let max = counts.values().max().copied();
@@ -101,10 +93,9 @@ impl Newcomers {
             let best = of_fullest.or_else(|| choices.max_by_key(|(.., from)| count(*from)));
             best.map(|(id, _, from)| (id, from, to))
         };
-        let is_ready = |to| map.backups.takes_relocation(now, to);
         let mut next = None;
         self.lacking.retain(|to| match count(*to) < share && counts.contains_key(to) {
-            true if next.is_none() && is_ready(*to) => {
+            true if next.is_none() && map.backups.takes_relocation(now, *to) => {
                 next = best_for(*to);
                 next.is_some()
             }

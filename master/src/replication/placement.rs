@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use ramkeep_wire::{Micros, SegmentId, ServerId};
+use ramkeep_wire::{Micros, SegmentId};
 
 use super::damaged::DamagedReplicas;
 use super::healing::is_stalled;
@@ -28,8 +28,10 @@ pub(super) fn place(
     if !map.segments.get(&id).is_some_and(lacks) || waits_for_earlier_survivor(map, id) {
         return;
     }
-    let mut silent = stalled_backups(now, map);
-    silent.extend(map.backups.with_late_acks());
+    // A backup that owes answers may be paused, and would stall this replica too.
+    let copies = map.copies().flat_map(|segment| &segment.replicas);
+    let stalled = copies.filter(|copy| is_stalled(now, copy)).map(|copy| copy.backup);
+    let silent = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
     let Some(segment) = map.segments.get_mut(&id) else {
         return;
     };
@@ -67,13 +69,4 @@ fn waits_for_earlier_survivor(map: &ReplicaMap, id: SegmentId) -> bool {
         && is_open(&id)
         && unfinished.filter(|other| **other < id).any(is_open)
         && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
-}
-
-/// The backups with a stalled copy. They get no further copies.
-fn stalled_backups(now: Micros, map: &ReplicaMap) -> BTreeSet<ServerId> {
-    let active = map.active.iter().filter_map(|id| map.segments.get(id));
-    let copied = active.filter(|segment| segment.closed_everywhere);
-    let replicas = copied.flat_map(|segment| &segment.replicas);
-    let stalled = replicas.filter(|replica| is_stalled(now, replica));
-    stalled.map(|replica| replica.backup).collect()
 }

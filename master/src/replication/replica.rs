@@ -112,7 +112,7 @@ pub(super) struct NextMessage {
 }
 
 /// One copy of a segment on a backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
     /// The backup.
     pub(super) backup: ServerId,
@@ -142,20 +142,7 @@ pub(super) struct Replica {
 impl Replica {
     /// Creates a replica to which nothing has been sent.
     pub(super) fn new(backup: ServerId) -> Self {
-        let none = Progress::default();
-        Self {
-            backup,
-            is_reattached: false,
-            sent: none,
-            acked: none,
-            synced: SyncedProgress::default(),
-            overdue: 0,
-            is_query_in_flight: false,
-            queried_length: 0,
-            has_disk: false,
-            in_flight: VecDeque::new(),
-            waiting_since: Micros(0),
-        }
+        Self { backup, ..Self::default() }
     }
 
     /// The bytes in flight.

@@ -62,7 +62,16 @@ impl ReplicatedSegment {
     }
 
     pub(super) fn backups(&self) -> Vec<ServerId> {
-        self.replicas.iter().map(|replica| replica.backup).collect()
+        self.holders().collect()
+    }
+
+    pub(super) fn holders(&self) -> impl DoubleEndedIterator<Item = ServerId> + Clone {
+        self.replicas.iter().map(|replica| replica.backup)
+    }
+
+    /// The backups that remain if `leaving` gives up its replica.
+    pub(super) fn holders_except(&self, leaving: ServerId) -> impl Iterator<Item = ServerId> {
+        self.holders().filter(move |backup| *backup != leaving)
     }
 
     pub(super) fn is_on(&self, server: ServerId) -> bool {
@@ -186,9 +195,7 @@ impl ReplicatedSegment {
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
-            self.grantors.clear();
-            let set = self.replicas.iter().map(|replica| replica.backup);
-            self.grantors.extend(set);
+            self.grantors = self.backups();
         }
         is_current
     }

@@ -139,8 +139,8 @@ fn sole_bottleneck(now: Micros, map: &ReplicaMap, head: &ReplicatedSegment) -> O
     if head.closed_everywhere || !map.backups.has_lagging_disks() {
         return None;
     }
-    let backups = head.replicas.iter().map(|replica| replica.backup);
-    let mut at_budget = backups.filter(|backup| map.backups.disk(*backup) == DiskState::AtBudget);
+    let mut at_budget =
+        head.holders().filter(|backup| map.backups.disk(*backup) == DiskState::AtBudget);
     let only = at_budget.next().filter(|_| at_budget.next().is_none())?;
     let is_unfit = |backup| {
         head.is_on(backup)

@@ -27,7 +27,7 @@ const EXAMINE_BATCH: usize = 64;
 /// Delay after a check that has relocated nothing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a replica should move.
+/// Why a replica should be relocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Misplaced {
     /// Its backup is no longer in the copyset.
@@ -73,13 +73,14 @@ impl Spreading {
 
     /// Queues a placement check of all segments after the copyset has changed.
     pub(super) fn examine_all(&mut self, map: &ReplicaMap) {
-        match map.backups.copyset.placement_matters() {
-            true => self.unexamined.extend(map.segments.keys()),
-            false => *self = Self::default(),
+        if map.backups.copyset.placement_matters() {
+            self.unexamined.extend(map.segments.keys());
+        } else {
+            *self = Self::default();
         }
     }
 
-    /// Examines some segments, and begins a move if it is time for one.
+    /// Examines some segments, and begins a relocation if it is time for one.
     pub(super) fn run(
         &mut self,
         now: Micros,
@@ -94,8 +95,9 @@ impl Spreading {
             let Some(id) = self.unexamined.pop_last() else {
                 break;
             };
-            let moves = map.segments.get(&id).map(|segment| improvements(map, segment));
-            match moves.and_then(|moves| moves.into_iter().map(|candidate| candidate.0).max()) {
+            let choices = map.segments.get(&id).map(|segment| improvements(map, segment));
+            match choices.and_then(|choices| choices.into_iter().map(|candidate| candidate.0).max())
+            {
                 Some(why) => self.misplaced.insert(id, why),
                 None => self.misplaced.remove(&id),
             };
@@ -135,17 +137,17 @@ impl Spreading {
         is_busy: bool,
     ) -> Option<ServerId> {
         let segment = map.segments.get(&id)?;
-        let may_move = match segment.closed_everywhere {
-            true => !is_busy && !syncing.unsynced().contains(&id),
-            false => {
-                now >= self.head_cooldown_until
-                    && segment.open_on_all(map.config.replicas)
-                    && slow.may_change_backups(now, map)
-            }
+        let may_leave = if segment.closed_everywhere {
+            !is_busy && !syncing.unsynced().contains(&id)
+        } else {
+            now >= self.head_cooldown_until
+                && segment.open_on_all(map.config.replicas)
+                && slow.may_change_backups(now, map)
         };
-        let is_ready = |to| map.backups.takes_relocation(now, to);
-        let moves = may_move.then(|| improvements(map, segment))?.into_iter();
-        let best = moves.filter(|(.., to)| is_ready(*to)).max_by_key(|candidate| candidate.0);
+        let choices = may_leave.then(|| improvements(map, segment))?.into_iter();
+        let best = choices
+            .filter(|(.., to)| map.backups.takes_relocation(now, *to))
+            .max_by_key(|candidate| candidate.0);
         best.map(|(_, from, _)| from)
     }
 }
@@ -161,32 +163,30 @@ pub(super) fn head_blocks_drain(map: &ReplicaMap, head: SegmentId) -> bool {
         && map.segments.get(&head).is_some_and(is_settled)
 }
 
-/// Each move that would improve a segment: why, from which backup, and to which.
+/// Each relocation that would improve a segment: why, from which backup, and to which.
 fn improvements(
     map: &ReplicaMap,
     segment: &ReplicatedSegment,
 ) -> Vec<(Misplaced, ServerId, ServerId)> {
     let copyset = &map.backups.copyset;
-    let mut moves = Vec::new();
-    let holders = || segment.replicas.iter().map(|replica| replica.backup);
-    for from in holders() {
-        let beside =
-            |server| copyset.copies_in_domain(server, holders().filter(|backup| *backup != from));
-        let now = beside(from);
+    let mut choices = Vec::new();
+    for from in segment.holders() {
+        let beside = |server| copyset.copies_in_domain(server, segment.holders_except(from));
+        let here = beside(from);
         let is_left_out = segment.closed_everywhere && copyset.excludes(from);
-        if now == 0 && !is_left_out && !copyset.drains(from) {
+        if here == 0 && !is_left_out && !copyset.drains(from) {
             continue;
         }
         for to in copyset.members().iter().filter(|to| !segment.is_on(**to)) {
             match beside(*to) {
-                there if there < now => moves.push((Misplaced::SharesDomain, from, *to)),
-                there if there == now && is_left_out => {
-                    moves.push((Misplaced::LeftOut, from, *to));
+                there if there < here => choices.push((Misplaced::SharesDomain, from, *to)),
+                there if there == here && is_left_out => {
+                    choices.push((Misplaced::LeftOut, from, *to));
                 }
-                _ if copyset.drains(from) => moves.push((Misplaced::LeftOut, from, *to)),
+                _ if copyset.drains(from) => choices.push((Misplaced::LeftOut, from, *to)),
                 _ => {}
             }
         }
     }
-    moves
+    choices
 }

@@ -32,9 +32,7 @@ impl StandbySupply {
         let Some(standby) = map.backups.standby.filter(|_| self.is_due(now, map)) else {
             return;
         };
-        let is_paced =
-            |id: &SegmentId| map.segments.get(id).is_some_and(ReplicatedSegment::is_paced);
-        if map.active.iter().any(is_paced) {
+        if map.copies().any(ReplicatedSegment::is_paced) {
             return;
         }
         let is_ready = map.lacking.is_idle()
@@ -65,11 +63,8 @@ fn next_for_standby(
             && !syncing.unsynced().contains(id)
     });
     lacking.find_map(|(id, segment)| {
-        let holders = || segment.replicas.iter().map(|replica| replica.backup);
-        let beside = |server, from| {
-            copyset.copies_in_domain(server, holders().filter(|backup| *backup != from))
-        };
-        let from = holders().min_by_key(|from| beside(standby, *from))?;
+        let beside = |server, from| copyset.copies_in_domain(server, segment.holders_except(from));
+        let from = segment.holders().min_by_key(|from| beside(standby, *from))?;
         (beside(standby, from) <= beside(from, from)).then_some((*id, from))
     })
 }

@@ -50,9 +50,10 @@ impl Replication {
     pub(crate) fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {
         let (id, head) = self.map.heads().next()?;
         let synced = self.syncing.position(&self.map).segment();
-        match synced < id && !mutants::FLOOR_ABOVE_SYNCED.is_planted() {
-            true => self.map.segments.get(&synced).map(|head| (synced, head.epoch)),
-            false => Some((id, head.epoch)),
+        if synced < id && !mutants::FLOOR_ABOVE_SYNCED.is_planted() {
+            self.map.segments.get(&synced).map(|head| (synced, head.epoch))
+        } else {
+            Some((id, head.epoch))
         }
     }
 

@@ -43,11 +43,10 @@ impl StepRules<'_> {
         let all = self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum());
         let window = all.window.min(all.taken + all.window / copies);
         let limits = SendLimits { window, message: all.message / copies, ..all };
-        match self.is_slice_due.is_some() && !self.paths.is_distant(to) {
-            true => {
-                SendLimits { message: limits.message.min(2 * SURVIVOR_SLICE), pieces: 1, ..limits }
-            }
-            false => limits,
+        if self.is_slice_due.is_some() && !self.paths.is_distant(to) {
+            SendLimits { message: limits.message.min(2 * SURVIVOR_SLICE), pieces: 1, ..limits }
+        } else {
+            limits
         }
     }
 }
@@ -94,7 +93,6 @@ impl Replication {
         let Some(segment) = self.map.segments.get_mut(&id) else {
             return;
         };
-
         let rules = StepRules {
             id,
             info: *info,

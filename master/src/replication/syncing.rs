@@ -211,9 +211,7 @@ impl Syncing {
                 let lacks = LogPosition::new(*id, replica.queried_length) < position;
                 let has_more = replica.has_disk && replica.queried_length < replica.sent.certified;
                 if lacks && has_more && replica.begin_sync_query(now) {
-                    let to = replica.backup;
-                    let message = sync_query(*id, SegmentKind::Head, replica);
-                    send(ReplicationOutput::Replicate { to, message });
+                    send(sync_query(*id, SegmentKind::Head, replica));
                 }
             }
         }
@@ -334,9 +332,10 @@ impl Syncing {
         let wanted = self.wanted.max(LogPosition::new(id, 1));
         for replica in segment.replicas.iter_mut().filter(|replica| replica.acked.opened) {
             let state = map.backups.disk(replica.backup);
-            let is_awaited = match replica.acked.closed {
-                true => self.closed.contains(&id),
-                false => LogPosition::new(id, replica.synced.length) < wanted,
+            let is_awaited = if replica.acked.closed {
+                self.closed.contains(&id)
+            } else {
+                LogPosition::new(id, replica.synced.length) < wanted
             };
             // Only a reply can show that a throttled backup accepts data again.
             let is_behind = state > DiskState::Good || replica.is_overdue();
@@ -346,9 +345,7 @@ impl Syncing {
             }
             waits = true;
             if replica.begin_sync_query(now) {
-                let to = replica.backup;
-                let message = sync_query(id, info.kind, replica);
-                send(ReplicationOutput::Replicate { to, message });
+                send(sync_query(id, info.kind, replica));
             }
         }
         waits
@@ -390,9 +387,8 @@ impl ReplicatedSegment {
     }
 
     fn length_on_disks(&self, backups: &Backups) -> u32 {
-        let length = |replica: &Replica, synced| match synced {
-            true => replica.synced.length,
-            false => replica.acked.certified,
+        let length = |replica: &Replica, synced| {
+            if synced { replica.synced.length } else { replica.acked.certified }
         };
         self.on_disks(backups, length).unwrap_or(0)
     }
@@ -424,8 +420,8 @@ fn abandon_silent(now: Micros, map: &mut ReplicaMap, id: SegmentId) {
     }
 }
 
-fn sync_query(segment: SegmentId, kind: SegmentKind, replica: &Replica) -> Replicate<'static> {
-    Replicate {
+fn sync_query(segment: SegmentId, kind: SegmentKind, replica: &Replica) -> ReplicationOutput {
+    let message = Replicate {
         segment,
         epoch: replica.sent.epoch,
         offset: replica.sent.length,
@@ -434,5 +430,6 @@ fn sync_query(segment: SegmentId, kind: SegmentKind, replica: &Replica) -> Repli
         flags: flags::ON_DISK,
         certificate: Certificate::NONE,
         bytes: &[],
-    }
+    };
+    ReplicationOutput::Replicate { to: replica.backup, message }
 }

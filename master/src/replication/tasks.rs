@@ -123,7 +123,7 @@ impl Replication {
         match task {
             Task::SendSegmentLists => self.lists.run(map, syncing, log, send),
             Task::AddHeads => {
-                log.open_heads().into_iter().flatten().for_each(|id| map.add_head(id))
+                log.open_heads().into_iter().flatten().for_each(|id| map.add_head(id));
             }
             Task::DetectLocalPause => detect_local_pause(now, map, syncing),
             Task::ReplaceSlow => self.slow.run(now, map),

@@ -40,9 +40,10 @@ impl ClusterTime {
         let origin_us = self.origin_us.load(Ordering::Relaxed);
         let expected = now.0.saturating_add_signed(origin_us);
         let is_close = u128::from(wall.0.abs_diff(expected)) <= CLOCK_TOLERANCE.as_micros();
-        match is_close || origin_us == UNSET || mutants::TRUST_WALL_CLOCK.is_planted() {
-            true => wall,
-            false => WallTime(expected),
+        if is_close || origin_us == UNSET || mutants::TRUST_WALL_CLOCK.is_planted() {
+            wall
+        } else {
+            WallTime(expected)
         }
     }
 

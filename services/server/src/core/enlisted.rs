@@ -230,9 +230,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.forward_requests(now, plane.master(), outbox);
         self.surveys.begin(now, plane.master().store(), &self.list);
         self.recover(now, plane.master(), outbox);
-        if self.pulls.advance(now, plane.master(), outbox) {
-            outbox.request_pump();
-        }
+        self.pulls.advance(now, plane.master(), outbox);
         if self.next_healing().is_some_and(|due| due <= now) {
             self.pumped = now;
             outbox.request_pump();
@@ -323,11 +321,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let links = &self.links;
         let are_up = backups.iter().all(|(server, _)| links.is_up(server));
         self.connected = are_up.then_some(version);
-        let is_current = |server: &ServerId, number| {
-            let connection = links.connection(server);
-            connection.is_some_and(|connection| connection.number == number)
+        let is_over = |server, number| {
+            links.connection(&server).is_none_or(|current| current.number != number)
         };
-        let is_over = |server, number| !is_current(&server, number);
         plane.links().remove(plane.master(), is_over);
     }
 
@@ -339,9 +335,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             && *due <= now
         {
             *due = now + REQUEST_TIMEOUT;
-            let server = self.me;
-            let name = name.clone();
-            let request = Request::SetDomain { server, name };
+            let request = Request::SetDomain { server: self.me, name: name.clone() };
             // If the queue is full, a later tick retries.
             let _ = outbox.leader.ask(now, RequestPurpose::Domain, request, Some(*due));
         }
@@ -367,12 +361,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if had_claims || self.has_claims {
             let request = Request::Standbys { by: self.me, masters };
             // If the queue is full, the heartbeat is not sent either.
-            let _ = outbox.leader.ask(
-                now,
-                RequestPurpose::Standbys,
-                request,
-                Some(now + REQUEST_TIMEOUT),
-            );
+            let until = Some(now + REQUEST_TIMEOUT);
+            let _ = outbox.leader.ask(now, RequestPurpose::Standbys, request, until);
         }
     }
 
@@ -391,10 +381,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         plane.links().return_leases(self.me);
         let request = Request::Leaving { server: self.me };
-        outbox
-            .leader
-            .ask(now, RequestPurpose::Leaving, request, Some(now + SUSPICION_TIMEOUT))
-            .is_ok()
+        let until = Some(now + SUSPICION_TIMEOUT);
+        outbox.leader.ask(now, RequestPurpose::Leaving, request, until).is_ok()
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {
@@ -450,9 +438,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             RequestPurpose::Master => {}
         }
         if let Some(plane) = &self.plane {
-            let sent = answered.sent;
-            let asked = &answered.request;
-            plane.master().handle_answer(now, sent, asked, response);
+            plane.master().handle_answer(now, answered.sent, &answered.request, response);
             outbox.request_pump();
         }
     }
@@ -487,37 +473,24 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         peer: Party,
         carrier: impl FnOnce() -> Option<C>,
     ) {
-        match purpose {
-            OutboundPurpose::Control => {}
-            OutboundPurpose::Probes => {
-                self.probes.calls().handle_up(connection, local, peer);
+        let server = match purpose {
+            OutboundPurpose::Control => return,
+            OutboundPurpose::CoordinatorChecks => {
+                return self.coordinator_checks.handle_up(connection);
             }
-            OutboundPurpose::Fetches => {
-                self.fetches.calls().handle_up(connection, local, peer);
-            }
-            OutboundPurpose::Pulls => {
-                self.pulls.calls().handle_up(connection, local, peer);
-            }
-            OutboundPurpose::Votes => {
-                self.resolver.calls().handle_up(connection, local, peer);
-            }
-            OutboundPurpose::Standby => {
-                self.standby_calls.calls().handle_up(connection, local, peer);
-            }
-            OutboundPurpose::Surveys => {
-                self.surveys.calls().handle_up(connection, local, peer);
-            }
-            OutboundPurpose::CoordinatorChecks => self.coordinator_checks.handle_up(connection),
-            OutboundPurpose::Links => {
-                let up = self.links.handle_up(connection, local, peer);
-                if let (Some(server), Some(plane)) = (up, &self.plane)
-                    && let Some(carrier) = carrier()
-                {
-                    let master = plane.master();
-                    plane.links().add(master, server, connection.number, carrier);
-                    outbox.request_pump();
-                }
-            }
+            OutboundPurpose::Probes => self.probes.calls.handle_up(connection, local, peer),
+            OutboundPurpose::Fetches => self.fetches.calls().handle_up(connection, local, peer),
+            OutboundPurpose::Pulls => self.pulls.calls.handle_up(connection, local, peer),
+            OutboundPurpose::Votes => self.resolver.calls.handle_up(connection, local, peer),
+            OutboundPurpose::Standby => self.standby_calls.calls.handle_up(connection, local, peer),
+            OutboundPurpose::Surveys => self.surveys.calls.handle_up(connection, local, peer),
+            OutboundPurpose::Links => self.links.handle_up(connection, local, peer),
+        };
+        if let (OutboundPurpose::Links, Some(server), Some(plane)) = (purpose, server, &self.plane)
+            && let Some(carrier) = carrier()
+        {
+            plane.links().add(plane.master(), server, connection.number, carrier);
+            outbox.request_pump();
         }
     }
 
@@ -529,37 +502,29 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
-        match purpose {
-            OutboundPurpose::Control
-            | OutboundPurpose::Links
-            | OutboundPurpose::CoordinatorChecks => {}
-            OutboundPurpose::Votes => self.resolver.handle_received(connection, envelope),
-            OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
-            OutboundPurpose::Surveys => {
-                if let Some(plane) = &self.plane {
-                    self.surveys.handle_received(plane.master().store(), connection, envelope);
-                }
+        match (purpose, self.master().cloned().as_deref()) {
+            (
+                OutboundPurpose::Control
+                | OutboundPurpose::Links
+                | OutboundPurpose::CoordinatorChecks,
+                _,
+            ) => {}
+            (OutboundPurpose::Votes, _) => self.resolver.handle_received(connection, envelope),
+            (OutboundPurpose::Probes, _) => self.probes.handle_received(connection, envelope),
+            // Only a master opens the other connections.
+            (_, None) => {}
+            (OutboundPurpose::Surveys, Some(master)) => {
+                self.surveys.handle_received(master.store(), connection, envelope);
             }
-            OutboundPurpose::Standby => {
-                if let Some(plane) = &self.plane {
-                    self.standby_calls.handle_received(now, plane.master(), connection, envelope);
-                }
+            (OutboundPurpose::Standby, Some(master)) => {
+                self.standby_calls.handle_received(now, master, connection, envelope);
             }
-            OutboundPurpose::Pulls => {
-                if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
-                    self.pulls.handle_received(now, master, connection, envelope);
-                    if self.pulls.advance(now, master, outbox) {
-                        outbox.request_pump();
-                    }
-                }
+            (OutboundPurpose::Pulls, Some(master)) => {
+                self.pulls.handle_received(now, master, connection, envelope);
+                self.pulls.advance(now, master, outbox);
             }
-            OutboundPurpose::Fetches => {
-                let Some(plane) = self.plane.clone() else {
-                    return;
-                };
-                let master = plane.master();
-                let found = self.fetches.handle_received(now, master, connection, envelope);
-                if found {
+            (OutboundPurpose::Fetches, Some(master)) => {
+                if self.fetches.handle_received(now, master, connection, envelope) {
                     outbox.request_pump();
                 }
                 self.recover(now, master, outbox);
@@ -576,39 +541,29 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         end: &OutboundEnd,
     ) {
         self.idle_until = None;
-        match purpose {
-            OutboundPurpose::Control => {}
-            OutboundPurpose::Probes => self.probes.handle_down(now, connection, end),
-            OutboundPurpose::Fetches => {
-                let Some(plane) = self.plane.clone() else {
-                    return;
-                };
-                let master = plane.master();
+        match (purpose, self.master().cloned().as_deref()) {
+            (OutboundPurpose::Probes, _) => self.probes.handle_down(now, connection, end),
+            (OutboundPurpose::Votes, _) => self.resolver.handle_down(now, connection, end),
+            (OutboundPurpose::Links, _) => self.backup_lost(outbox, now, connection, end),
+            (OutboundPurpose::CoordinatorChecks, _) => {
+                self.coordinator_checks.outbound.handle_down(now, connection);
+            }
+            (OutboundPurpose::Control, _) | (_, None) => {}
+            (OutboundPurpose::Fetches, Some(master)) => {
                 if self.fetches.handle_down(now, master, connection, end) {
                     outbox.request_pump();
                 }
                 self.recover(now, master, outbox);
             }
-            OutboundPurpose::Pulls => {
-                if let Some(plane) = &self.plane {
-                    self.pulls.handle_down(now, plane.master(), connection, end);
-                }
+            (OutboundPurpose::Pulls, Some(master)) => {
+                self.pulls.handle_down(now, master, connection, end);
             }
-            OutboundPurpose::Votes => self.resolver.handle_down(now, connection, end),
-            OutboundPurpose::Standby => {
-                if let Some(plane) = &self.plane {
-                    self.standby_calls.handle_down(now, plane.master(), connection, end);
-                }
+            (OutboundPurpose::Standby, Some(master)) => {
+                self.standby_calls.handle_down(now, master, connection, end);
             }
-            OutboundPurpose::Surveys => {
-                if let Some(plane) = &self.plane {
-                    self.surveys.handle_down(now, plane.master().store(), connection, end);
-                }
+            (OutboundPurpose::Surveys, Some(master)) => {
+                self.surveys.handle_down(now, master.store(), connection, end);
             }
-            OutboundPurpose::CoordinatorChecks => {
-                self.coordinator_checks.outbound.handle_down(now, connection);
-            }
-            OutboundPurpose::Links => self.backup_lost(outbox, now, connection, end),
         }
     }
 
@@ -637,12 +592,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 
     pub(super) fn poll_outbound(&mut self) -> Option<OutboundAction> {
         let links = self.links.poll_output();
-        let probes = links.or_else(|| self.probes.calls().outbound().poll_output());
+        let probes = links.or_else(|| self.probes.calls.outbound().poll_output());
         let fetches = probes.or_else(|| self.fetches.calls().outbound().poll_output());
-        let pulls = fetches.or_else(|| self.pulls.calls().outbound().poll_output());
-        let votes = pulls.or_else(|| self.resolver.calls().outbound().poll_output());
-        let surveys = votes.or_else(|| self.surveys.calls().outbound().poll_output());
+        let pulls = fetches.or_else(|| self.pulls.calls.outbound().poll_output());
+        let votes = pulls.or_else(|| self.resolver.calls.outbound().poll_output());
+        let surveys = votes.or_else(|| self.surveys.calls.outbound().poll_output());
         let checks = surveys.or_else(|| self.coordinator_checks.outbound.poll_output());
-        checks.or_else(|| self.standby_calls.calls().outbound().poll_output())
+        checks.or_else(|| self.standby_calls.calls.outbound().poll_output())
     }
 }

@@ -50,9 +50,10 @@ impl Joining {
             name: name.map(str::to_owned),
         };
         // Only a cluster of version 16 gives a server a mirror.
-        let request = match published == DecisionId::default() {
-            true => Request::Enlist(request),
-            false => Request::EnlistAfter { request, published },
+        let request = if published == DecisionId::default() {
+            Request::Enlist(request)
+        } else {
+            Request::EnlistAfter { request, published }
         };
         Self { request: Some(Box::new(request)), next_check: Micros(0), logged: Vec::new() }
     }
@@ -86,7 +87,7 @@ impl Joining {
 }
 
 /// Builds the enlisted server from the leader's answer.
-pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
+pub(super) fn enlist<S: FrameStore, C: LinkCarrier>(
     now: Micros,
     config: &ServerConfig,
     backup: Option<SharedBackup<S>>,

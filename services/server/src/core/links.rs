@@ -54,7 +54,7 @@ pub struct BackupLink<C> {
     pub carrier: C,
 }
 
-/// A snapshot of the connections, ordered by their numbers.
+/// The connections at one time, ordered by their numbers.
 #[derive(Debug)]
 pub struct LinkTable<C> {
     links: Vec<BackupLink<C>>,
@@ -138,7 +138,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         self.links.load().numbered(link.number).is_some()
     }
 
-    /// A snapshot of the current connections.
+    /// The current connections. Later changes do not show in the result.
     pub fn all(&self) -> Guard<Arc<LinkTable<C>>> {
         self.links.load()
     }

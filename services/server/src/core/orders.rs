@@ -6,7 +6,6 @@ use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::inspect::InspectResponse;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -25,7 +24,7 @@ use super::standby;
 use crate::mutants;
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
-    /// Answers the envelopes of [`super::CONTROL_KINDS`] in a batch, as many as there is room for:
+    /// Answers the envelopes of [`super::CONTROL_KINDS`] in a batch, up to its output limit, and
     /// appends the replies to `out`.
     ///
     /// # Errors
@@ -64,7 +63,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let header = &envelope.header;
         // After a loss of the coordinators, a server that restarts gets no id until they are rescued.
         if header.kind == Kind::MirrorRequest {
-            return self.handle_mirror_request(envelope, out);
+            let offset = postcards::decode(envelope.payload).map_err(malformed)?;
+            let report = postcards::encode(&self.mirror_report(offset));
+            envelope::append(out, header.reply(Kind::MirrorResponse), &report);
+            return Ok(());
         }
         let leader_ballot = self.outbox.leader.conversation().peers().ballot();
         let enlisted = match &mut self.phase {
@@ -109,18 +111,6 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.finish_input(now);
         Ok(())
     }
-
-    fn handle_mirror_request(
-        &self,
-        envelope: &Envelope<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        let offset = postcards::decode(envelope.payload);
-        let offset = offset.map_err(|error| Refusal::Malformed(error.to_string()))?;
-        let report = postcards::encode(&self.mirror_report(offset));
-        envelope::append(out, envelope.header.reply(Kind::MirrorResponse), &report);
-        Ok(())
-    }
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
@@ -137,31 +127,25 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 (Kind::StatusResponse, encode(&self.status(table)))
             }
             Kind::InspectRequest => {
-                (Kind::InspectResponse, encode(&self.handle_inspect(now, envelope)?))
+                let request = postcards::decode(envelope.payload).map_err(malformed)?;
+                let response = DataPlane::inspect(self.plane.as_deref(), now, request);
+                (Kind::InspectResponse, encode(&response))
             }
             Kind::Extract => (Kind::ExtractReply, encode(&self.handle_extract(envelope)?)),
             Kind::Follow => (Kind::FollowReply, encode(&self.handle_listing(now, envelope)?)),
             Kind::QuotaSurvey => {
                 (Kind::QuotaSurveyReply, encode(&self.handle_quota_survey(envelope)?))
             }
-            other => return Err(Refusal::Malformed(format!("{other:?} is not a control request"))),
+            other => {
+                let why = format!("message kind {} is not a control request", other as u8);
+                return Err(Refusal::Malformed(why));
+            }
         })
-    }
-
-    fn handle_inspect(
-        &self,
-        now: Micros,
-        envelope: &Envelope<'_>,
-    ) -> Result<InspectResponse, Refusal> {
-        let request = postcards::decode(envelope.payload);
-        let request = request.map_err(|error| Refusal::Malformed(error.to_string()))?;
-        Ok(DataPlane::inspect(self.plane.as_deref(), now, request))
     }
 
     /// Decodes and checks an order. Changes of the server list become the whole list.
     fn read_order(&self, leader_ballot: Ballot, envelope: &Envelope<'_>) -> Result<Order, Refusal> {
-        let order = postcards::decode(envelope.payload);
-        let mut order: Order = order.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let mut order: Order = postcards::decode(envelope.payload).map_err(malformed)?;
         if let OrderCommand::ChangeServers(changes) = &order.command
             && let Some(list) = changes.applied_to(&self.list)
         {
@@ -218,8 +202,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let pull = Pull::read(envelope.payload);
-        let pull = pull.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let pull = Pull::read(envelope.payload).map_err(malformed)?;
         let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
             return Err(Refusal::Malformed("only masters move tablets".into()));
         };
@@ -258,8 +241,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     fn handle_listing(&self, now: Micros, envelope: &Envelope<'_>) -> Result<FollowReply, Refusal> {
-        let listing = postcards::decode(envelope.payload);
-        let listing = listing.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let listing = postcards::decode(envelope.payload).map_err(malformed)?;
         let Some(from) = envelope.header.from.as_server() else {
             return Err(Refusal::Malformed("only masters have standbys".into()));
         };
@@ -289,8 +271,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let request = postcards::decode(envelope.payload);
-        let request = request.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let request = postcards::decode(envelope.payload).map_err(malformed)?;
         // Resume regular ticks, which end an overdue pause and renew an idle lease.
         self.idle_until = None;
         let start = envelope::begin(out, envelope.header.reply(Kind::SnapshotResponse));
@@ -347,4 +328,8 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
             OrderReply::CannotRecover("this server has no master".into())
         }
     }
+}
+
+fn malformed(error: impl std::fmt::Display) -> Refusal {
+    Refusal::Malformed(error.to_string())
 }

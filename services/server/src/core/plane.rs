@@ -213,10 +213,7 @@ impl<C: LinkCarrier> DataPlane<C> {
         }
         // Each tombstone is also work for two backups, a standby and the cleaner.
         let pauses = step.may_pause && self.master.priority().defers_maintenance(now);
-        match (step.is_urgent && !pauses) || evicted.is_urgent {
-            true => now,
-            false => now + EXPIRY_INTERVAL,
-        }
+        if (step.is_urgent && !pauses) || evicted.is_urgent { now } else { now + EXPIRY_INTERVAL }
     }
 
     /// Registers `wake` to be called once when more is durable. The caller must check again

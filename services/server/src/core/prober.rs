@@ -134,7 +134,7 @@ impl Prober {
     fn probe(&mut self, now: Micros) {
         // Add jitter, so that the probes of a cluster that started at once spread out.
         let interval = PROBE_INTERVAL * 3 / 4;
-        let spread = self.random.below(micros(PROBE_INTERVAL / 2));
+        let spread = self.random.below((PROBE_INTERVAL / 2).as_micros() as u64);
         self.next = now + interval + Duration::from_micros(spread);
         // Round-robin bounds the time until a failing link is noticed.
         let turn = self.last.checked_rem(self.peers.len().min(MAX_PROBED) as u64);
@@ -182,10 +182,6 @@ impl Prober {
             }));
         }
     }
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -333,9 +329,8 @@ mod tests {
         let mut prober = prober();
         let (_, probed) = run(&mut prober, Micros(0), TICK, |_, _, _| ());
         let dead = probed[0];
-        let state = |id| match ServerId(id) == dead {
-            true => (id, ServerState::Crashed),
-            false => (id, ServerState::Up),
+        let state = |id| {
+            if ServerId(id) == dead { (id, ServerState::Crashed) } else { (id, ServerState::Up) }
         };
         prober.take_list(&list(2, &[1, 2, 3, 4].map(state)));
         prober.take_list(&list(1, &[1, 2, 3, 4].map(|id| (id, ServerState::Up))));

@@ -29,7 +29,7 @@ const CALLS: CallRules = CallRules { timeout: CALL_TIMEOUT, max_in_flight: 1 };
 pub(super) struct Probes {
     prober: Prober,
     /// The probes in flight. Each has the prober's number, except extra probes of silent peers.
-    calls: Calls<ServerId, Option<u64>>,
+    pub(super) calls: Calls<ServerId, Option<u64>>,
     silences: Silences,
 }
 
@@ -40,10 +40,6 @@ impl Probes {
             calls: Calls::new(id_space, OUTBOUND, CALLS),
             silences: Silences::default(),
         }
-    }
-
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Option<u64>> {
-        &mut self.calls
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -24,7 +24,7 @@ const CALLS: CallRules = CallRules { timeout: MAX_RESPONSE_TIMEOUT, max_in_fligh
 /// The pulls in flight, and their connection.
 #[derive(Debug)]
 pub(super) struct Pulls {
-    calls: Calls<ServerId, Pull>,
+    pub(super) calls: Calls<ServerId, Pull>,
     /// The source that there is a connection to, and its move.
     source: Option<(ServerId, MoveId)>,
     silence: AdaptiveTimeout,
@@ -36,15 +36,10 @@ impl Pulls {
         Self { calls, source: None, silence: AdaptiveTimeout::default() }
     }
 
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Pull> {
-        &mut self.calls
-    }
-
-    /// Replays the received data, and pulls more. Returns whether the master needs a pump.
-    pub(super) fn advance(&mut self, now: Micros, master: &Master, outbox: &Outbox) -> bool {
+    /// Replays the received data, and pulls more.
+    pub(super) fn advance(&mut self, now: Micros, master: &Master, outbox: &mut Outbox) {
         if !master.moves() {
-            self.disconnect(now, master);
-            return false;
+            return self.disconnect(now, master);
         }
         let late = self.calls.handle_tick(now);
         if !late.is_empty() || self.silence.is_overdue(now, SILENCE_TIMEOUT) {
@@ -53,14 +48,15 @@ impl Pulls {
         for (_, pull) in late {
             master.handle_pulled(now, &pull, None);
         }
-        let mut pump = master.drive_move(now);
+        if master.drive_move(now) {
+            outbox.request_pump();
+        }
         let version = outbox.leader.conversation().peers().cluster_version();
         while let Some((from, pull)) = master.poll_pull(now, version) {
             self.send(now, master, from, pull);
             // The pull may have asked the backups for a sync.
-            pump = true;
+            outbox.request_pump();
         }
-        pump
     }
 
     fn send(&mut self, now: Micros, master: &Master, from: ServerId, pull: Pull) {

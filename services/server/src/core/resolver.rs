@@ -86,7 +86,7 @@ struct KnownMap {
 /// Collects the votes for stale locks and commit records, and decides them.
 #[derive(Debug)]
 pub(super) struct Resolver {
-    calls: Calls<ServerId, Vec<VoteQuery>>,
+    pub(super) calls: Calls<ServerId, Vec<VoteQuery>>,
     /// The servers that there is a connection to, and whether each owes an answer.
     requested: BTreeMap<ServerId, bool>,
     unconfirmed: BTreeMap<ServerId, UnconfirmedVotes>,
@@ -172,10 +172,6 @@ impl Resolver {
             warned_at: Micros(0),
             map: KnownMap::default(),
         }
-    }
-
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Vec<VoteQuery>> {
-        &mut self.calls
     }
 
     /// Decides what it can, and asks for the votes that are missing. The master needs a pump

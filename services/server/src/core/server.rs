@@ -399,7 +399,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let Ok(response) = &answered.outcome else {
             return;
         };
-        match joining::adopt(now, &self.config, self.backup.clone(), response, &self.outbox) {
+        match joining::enlist(now, &self.config, self.backup.clone(), response, &self.outbox) {
             Err(end) => self.end(end),
             Ok(enlisted) => {
                 let server = enlisted.me;

@@ -34,7 +34,7 @@ pub(super) enum StandbyCall {
 /// The listing and the fetch in flight, and their connections.
 #[derive(Debug)]
 pub(super) struct StandbyCalls {
-    calls: Calls<ServerId, StandbyCall>,
+    pub(super) calls: Calls<ServerId, StandbyCall>,
     /// The servers that got the last listing and the last fetch. Their connections are kept.
     peers: [ServerId; MAX_IN_FLIGHT],
 }
@@ -42,10 +42,6 @@ pub(super) struct StandbyCalls {
 impl StandbyCalls {
     pub(super) fn new(id_space: u8) -> Self {
         Self { calls: Calls::new(id_space, OUTBOUND, CALLS), peers: Default::default() }
-    }
-
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, StandbyCall> {
-        &mut self.calls
     }
 
     /// Sends what is due. `standby_from` is the size at which the master wants a standby, if it may

@@ -30,7 +30,7 @@ struct OpenSurvey {
 #[derive(Debug)]
 pub(super) struct QuotaSurveys {
     me: ServerId,
-    calls: Calls<ServerId, ()>,
+    pub(super) calls: Calls<ServerId, ()>,
     open: Option<OpenSurvey>,
 }
 
@@ -41,10 +41,6 @@ fn live_masters(list: &ServerList) -> impl Iterator<Item = &ServerEntry> {
 impl QuotaSurveys {
     pub(super) fn new(id_space: u8, me: ServerId) -> Self {
         Self { me, calls: Calls::new(id_space, OUTBOUND, CALLS), open: None }
-    }
-
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, ()> {
-        &mut self.calls
     }
 
     /// Whether [`QuotaSurveys::begin`] has work.

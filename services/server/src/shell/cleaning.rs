@@ -55,9 +55,10 @@ pub(super) fn clean(
             }
             let pause = master.priority().maintenance_pause(now);
             let cleaned = master.clean(None);
-            steps = match pause != Pause::None && cleaned == Cleaned::Worked {
-                true => (steps + 1) % STEPS_PER_EXPIRY,
-                false => 0,
+            steps = if pause != Pause::None && cleaned == Cleaned::Worked {
+                (steps + 1) % STEPS_PER_EXPIRY
+            } else {
+                0
             };
             match cleaned {
                 Cleaned::Worked => pace.end_step(now, pause),

@@ -5,9 +5,10 @@ use std::fs;
 /// A field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes; `None` if unavailable.
 pub fn memory_of(pid: u32, name: &str) -> Option<u64> {
     // /proc may belong to an outer PID namespace, where this process has another number.
-    let path = match pid == std::process::id() {
-        true => "/proc/self/status".to_owned(),
-        false => format!("/proc/{pid}/status"),
+    let path = if pid == std::process::id() {
+        "/proc/self/status".to_owned()
+    } else {
+        format!("/proc/{pid}/status")
     };
     parse(&fs::read_to_string(path).ok()?, name)
 }

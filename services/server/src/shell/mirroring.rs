@@ -18,9 +18,12 @@ const NEW_MIRROR: &str = "mirror.new";
 /// server from starting, because the leader sends a new one.
 pub(super) fn read(directory: &Path) -> Vec<u8> {
     let path = directory.join(MIRROR);
-    let read = fs::symlink_metadata(&path).and_then(|found| match found.is_file() {
-        true => fs::read(&path),
-        false => Err(io::Error::other("it is not a regular file")),
+    let read = fs::symlink_metadata(&path).and_then(|found| {
+        if found.is_file() {
+            fs::read(&path)
+        } else {
+            Err(io::Error::other("it is not a regular file"))
+        }
     });
     read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {

@@ -58,11 +58,17 @@ fn replay(
     let master = plane.master();
     let store = plane.master().store();
     let mut sent = LogPosition::ZERO;
-    let mut spent = ReplayTimes::new();
+    let begun = Instant::now();
+    let mut lap_began = begun;
+    let mut lap = || std::mem::replace(&mut lap_began, Instant::now()).elapsed();
+    // The time spent on replaying, on waiting for backups, and on waiting for segments.
+    let mut working = Duration::ZERO;
+    let mut durable = Duration::ZERO;
+    let mut fetching = Duration::ZERO;
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
         send_if_enough(plane, &mut sent);
         let driven = replayer.drive(clock::now(), id, store, || master.recoveries());
-        spent.add(|spent| &mut spent.working);
+        working += lap();
         match driven {
             ReplayerStatus::Worked => {}
             ReplayerStatus::Reported => {
@@ -73,17 +79,18 @@ fn replay(
             ReplayerStatus::WaitsForBackups => {
                 plane.unsent().wake();
                 std::thread::park_timeout(DURABLE_WAIT);
-                spent.add(|spent| &mut spent.durable);
+                durable += lap();
             }
             ReplayerStatus::WaitsForSegments => {
                 plane.unsent().wake();
                 std::thread::park_timeout(IDLE_WAIT);
-                spent.add(|spent| &mut spent.fetching);
+                fetching += lap();
             }
             ReplayerStatus::Finished(_) => {
                 shell.timer.wake();
                 plane.unsent().wake();
-                return spent.log();
+                let whole = begun.elapsed();
+                return tracing::info!(?whole, ?working, ?durable, ?fetching, "a replay is done");
             }
             ReplayerStatus::Ended => return shell.timer.wake(),
         }
@@ -96,48 +103,5 @@ fn send_if_enough(plane: &DataPlane<Link>, sent: &mut LogPosition) {
     if appended.bytes_since(*sent) >= SEND_BATCH_BYTES {
         *sent = appended;
         plane.unsent().wake();
-    }
-}
-
-/// A breakdown of a replay thread's time.
-#[derive(Clone, Copy, Debug)]
-struct ReplayTimes {
-    since: Instant,
-    begun: Instant,
-    /// Verifying and replaying.
-    working: Duration,
-    /// Waiting for the backups.
-    durable: Duration,
-    /// Waiting for segments.
-    fetching: Duration,
-}
-
-impl ReplayTimes {
-    fn new() -> Self {
-        let now = Instant::now();
-        Self {
-            since: now,
-            begun: now,
-            working: Duration::ZERO,
-            durable: Duration::ZERO,
-            fetching: Duration::ZERO,
-        }
-    }
-
-    /// Adds the time since the last call to the field that `to` selects.
-    fn add(&mut self, to: impl FnOnce(&mut Self) -> &mut Duration) {
-        let now = Instant::now();
-        let passed = now - std::mem::replace(&mut self.since, now);
-        *to(self) += passed;
-    }
-
-    fn log(&self) {
-        tracing::info!(
-            whole = ?self.begun.elapsed(),
-            working = ?self.working,
-            durable = ?self.durable,
-            fetching = ?self.fetching,
-            "a replay is done"
-        );
     }
 }
