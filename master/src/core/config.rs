@@ -9,9 +9,7 @@ use ramkeep_wire::{ClusterId, Secrets, ServerId};
 pub struct MasterConfig {
     /// Issued at enlistment.
     pub me: ServerId,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The cluster's random secrets.
     pub secrets: Secrets,
     /// Certifies this master's replicas.
     pub key: CertificateKey,

@@ -42,6 +42,7 @@ impl CopyHashes {
         let Some(certifier) = self.0.get_mut(&name) else {
             return true;
         };
+        // With a gap, the hash would report intact memory as corrupt.
         if certifier.length() != message.offset {
             self.0.remove(&name);
             return true;

@@ -215,7 +215,6 @@ impl Master {
         })
     }
 
-    /// This master's id.
     #[must_use]
     pub fn me(&self) -> ServerId {
         self.config.me
@@ -276,11 +275,12 @@ impl Master {
 
     fn set_gate(&self, now: Micros, control: &mut ControlPlane) {
         let Replication { shortage, map, .. } = &control.replication;
+        // Without backups, nothing else would stop the writes of a master that was replaced.
         let lacks_lease = self.config.settings.replicas == 0 && now >= control.granted;
         let gate = if self.is_fenced() || lacks_lease {
             Gate::NotReady
         } else if shortage.too_few_backups(now, map) {
-            // With `NotReady`, writes wait. The other two make them fail.
+            // While the shortage may end by itself, clients should retry instead of failing.
             if shortage.may_degrade_soon(now, map) {
                 Gate::NotReady
             } else if !map.runs_short_of_frames() {
@@ -416,6 +416,7 @@ impl Master {
     fn update_lease_renewal(&self, now: Micros, control: &mut ControlPlane) {
         let settings = &self.config.settings;
         let length = Duration::from_micros(settings.lease_us.into());
+        // Only acknowledgements show that frames are free again, and renewals bring them.
         let awaits_frames = control.replication.map.runs_short_of_frames();
         if self.lease.take_used() || awaits_frames || !self.is_quiescent() || settings.replicas == 0
         {

@@ -88,6 +88,7 @@ impl Master {
         if !is_due {
             return None;
         }
+        // The control lock comes first in the lock order, so the mover is locked and checked again.
         let replication = &mut self.control.lock().replication;
         let Some((order, Side::Target(target))) = &mut self.mover.lock().current else {
             return None;

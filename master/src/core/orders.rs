@@ -147,6 +147,7 @@ impl Master {
         match take(given) {
             Ok(positions) => OrderReply::Taken(positions.into_iter().map(Some).collect()),
             Err(NotTaken::Sweeping(_) | NotTaken::Unmarked) => OrderReply::NotReady,
+            // One tablet that cannot be taken must not block the others.
             Err(_) => OrderReply::Taken(take_one_by_one(given, take, |why| {
                 tracing::error!(%why, "cannot take a tablet from the coordinator");
             })),
@@ -194,6 +195,7 @@ impl Master {
             if let (None, Some(old)) = (known, entry.replaces) {
                 replication.inherited(entry.server, old);
             }
+            // Each crash is handled once, although later lists repeat it.
             if is_crashed && known.is_none_or(|known| known.state != ServerState::Crashed) {
                 replication.crashed(entry.server);
             }
@@ -229,6 +231,7 @@ impl Master {
         let largest = domains.into_values().max().unwrap_or(1);
         let units = if 2 * largest <= masters { masters / largest } else { masters };
         let backups = list.servers.iter().filter(|entry| list.takes_replicas(entry)).count();
+        // The crashed server and the recovery master are no backups for the recovered data.
         let survives_crash = backups > min_replicas + 1;
         let recovers = list.servers.iter().any(waits_for_recovery);
         self.store.keep_room_for_recovery(match (recovers, survives_crash) {

@@ -1,5 +1,16 @@
 //! The pump: derives the messages to backups, certifies the head, and sends.
 //!
+//! Three layers take part. `Replication::reconcile` decides what to send, and sees no bytes. This
+//! module adds the locks, the bytes and their certificate. The server's `DataPlane::pump` adds the
+//! connections, and wakes the clients whose replies are ready.
+//!
+//! ```text
+//!              reconcile    hash the new bytes    publish the lease, send
+//!  control    |===========================================================|
+//!  writer     |===========|
+//!  certifier             |=====================|
+//! ```
+//!
 //! # Invariants
 //! 1. The writer is locked only while messages are derived. Appended bytes never change, so the
 //!    pump hashes and sends them while other workers append.
@@ -46,6 +57,8 @@ impl Master {
         writer.update_frame_budget(is_short, ends_soon);
         let guard = self.complete(writer, outputs);
         let until = if self.has_backups() { replication.lease_until() } else { control.granted };
+        // A message may give the head to a backup that has granted no lease yet. Readers must see
+        // the shorter lease before that backup can serve a recovery.
         self.publish(now, until);
         if let Some(guard) = guard {
             self.send(&guard, control, sink);
@@ -99,6 +112,7 @@ impl Master {
                 && message.has(flags::COMPLETE)
             {
                 message.certificate = *made.get_or_insert_with(|| {
+                    // The hash is incremental, so each byte of the head is hashed once.
                     let range = certifier.length() as usize..message.length as usize;
                     let appended = self.store.memory().slice(guard, *slot, range);
                     certifier.update(appended.expect("a complete message ends where the head did"));

@@ -87,6 +87,8 @@ impl Master {
                 control.clients.took(ended);
                 self.recoveries().end_obsolete(&self.store, over);
                 if *lease_us > 0 {
+                    // Counted from the request, so the lease ends here before it does at the
+                    // coordinator.
                     let until = sent + Duration::from_micros((*lease_us).into());
                     control.granted = control.granted.max(until);
                     if self.config.settings.replicas == 0 {
@@ -101,7 +103,6 @@ impl Master {
         }
     }
 
-    /// Builds the next heartbeat.
     #[must_use]
     pub fn heartbeat(&self) -> Heartbeat {
         let (mut damaged, tries) = {

@@ -66,11 +66,9 @@ struct ScrubRead {
 enum ScrubVerdict {
     /// More is to be read.
     Continue,
-    /// The replica is intact.
     Intact,
     /// The answer allows no verdict.
     Unknown,
-    /// The backup did not answer.
     NoReply,
     /// The replica is missing or does not match its certificate.
     Mismatch,
@@ -151,9 +149,7 @@ impl ScrubRead {
 /// A request to a backup. The shell always calls [`Master::handle_scrubbed`] afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubRequest {
-    /// The backup.
     pub to: ServerId,
-    /// The request.
     pub request: BackupRequest,
 }
 
@@ -262,6 +258,7 @@ impl Master {
         };
         let verdict = reading.evaluate(answer);
         let is_damaged = verdict == ScrubVerdict::Mismatch && reading.is_retry;
+        // The replacement would be copied from memory, so that must be intact first (invariant 1).
         if is_damaged && !self.is_intact_in_memory(&reading) {
             self.store.mark_corrupt(reading.claim.segment);
             return false;
@@ -273,6 +270,7 @@ impl Master {
         let control = &mut *self.control.lock();
         let segment = reading.claim.segment;
         let backup = reading.from;
+        // The replica may have been freed meanwhile, which looks like damage.
         if !control.replication.map.is_closed_on(segment, backup) {
             return false;
         }

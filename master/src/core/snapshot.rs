@@ -1,5 +1,13 @@
 //! Answers the operator who takes a snapshot (`docs/design/snapshots.md`).
 //!
+//! All masters pause their writes at once, and each notes where its log ends: its *cut*. Writes then
+//! continue while the segments of the cut are exported. The operator's requests drive the phases:
+//!
+//! ```text
+//!  Prepare           Pause         Resume          List              End
+//!  ------> Prepared ------> Paused ------> Resumed -----> Exporting -----> no attempt
+//! ```
+//!
 //! # Invariants
 //! 1. A master takes part in one attempt at a time.
 //! 2. Nothing of a cut is shown before its pause is confirmed, it is durable, and the master has
@@ -49,7 +57,6 @@ struct WriteStall {
 pub(super) struct SnapshotAttempt {
     cut: CutId,
     phase: SnapshotPhase,
-    /// When the last request came.
     last_request: Micros,
     /// Maximum duration of one write stall.
     write_delay: Duration,
@@ -87,6 +94,7 @@ impl SnapshotAttempt {
         is_cause: bool,
     ) -> Option<Duration> {
         let were_refused = self.waits.replace(waits).is_some_and(|known| waits > known);
+        // A new head shows that the writes have got their memory.
         let is_over =
             |wait: &mut WriteStall| wait.head != head || now >= wait.last + WRITE_STALL_GAP;
         self.waiting.take_if(is_over);

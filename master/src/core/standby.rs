@@ -38,6 +38,7 @@ impl Master {
         if !control.appointer.is_due(now) {
             return None;
         }
+        // It stays set, so a master whose size hovers around `from` keeps its standby.
         control.appointer.is_wanted =
             control.appointer.is_wanted || self.store.stats().live >= from;
         if !control.appointer.is_wanted {

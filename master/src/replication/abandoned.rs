@@ -33,6 +33,7 @@ impl AbandonedReplicas {
     /// Records that a backup may hold a replica that it should not keep.
     pub(super) fn add(&mut self, server: ServerId, id: SegmentId) {
         self.left.entry(server).or_default().insert(id);
+        // A replica that is abandoned a second time may be incomplete.
         self.relocated.take_if(|replica| *replica == (id, server));
     }
 
@@ -87,6 +88,7 @@ impl AbandonedReplicas {
         }
         self.due = false;
         self.left.retain(|to, ids| {
+            // A backup that was chosen again has a replica that counts, which must not be freed.
             ids.retain(|id| !segments.get(id).is_some_and(|segment| segment.is_on(*to)));
             if backups.is_connected(*to) {
                 let due: Vec<SegmentId> = ids.iter().filter(|id| whole(id)).copied().collect();

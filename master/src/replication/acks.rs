@@ -24,6 +24,7 @@ impl Replication {
             return self.handle_notice(from, ack);
         }
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
+        // The shortage is timed from its first report, so the map must not have this one yet.
         if has_few {
             self.shortage.handle_few_frames(now, &self.map);
         }
@@ -31,6 +32,7 @@ impl Replication {
         self.apply_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);
         if self.map.backups.set_disk(now, from, disk) {
+            // A late disk may have to hold the heads back, which the fast path does not check.
             self.syncing.check_immediately();
             if disk == DiskState::Failed {
                 leave_failed_disk(now, &mut self.map, from);
@@ -60,6 +62,7 @@ impl Replication {
         let Some(replica) = segment.replicas.iter_mut().find(|r| r.backup == from) else {
             return;
         };
+        // Backups answer in order, so this answers the oldest message.
         let sent = replica.in_flight.pop_front();
         if let Some(sent) = &sent {
             self.map.paths.answered(now, from, sent, class);
@@ -75,6 +78,7 @@ impl Replication {
             }
             return;
         }
+        // The restarted backup lacks the offered replica. It is healthy, and may get a copy.
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
             return self.map.abandon_replica(ack.segment, from);
         }
@@ -97,6 +101,7 @@ impl Replication {
             _ => Health::Suspect { until },
         };
         self.links.prepare_stand_ins(&mut self.map, &mut self.spreading, from, health);
+        // Without a pause, the next pump could choose the same backup again.
         self.map.backups.set_if_connected(from, health);
         self.map.abandon_replica(ack.segment, from);
     }

@@ -72,7 +72,6 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    /// Starts without backups.
     pub(super) fn new(me: ServerId, replicas: usize, seed: u64) -> Self {
         Self {
             copyset: Copyset::new(me, replicas),
@@ -185,6 +184,8 @@ impl Backups {
             let all = self.health.keys().filter(connected).count();
             (all, self.nearly_full.iter().filter(connected).count())
         });
+        // With too few connected backups, servers are missing and not frames. Cleaning would not
+        // help.
         few > 0 && all >= replicas && all - few < replicas
     }
 
@@ -205,6 +206,8 @@ impl Backups {
             let disk = self.disk(id);
             let holders = holders.iter().copied();
             let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
+            // The first place treats good and late disks alike, so a better domain outweighs a disk
+            // that is only late.
             (disk.max(DiskState::Late), self.copyset.copies_in_domain(id, holders), disk, is_other)
         };
         let Some(best) = self.spares(now, taken).map(rank).min() else {

@@ -62,6 +62,7 @@ impl Copyset {
         draining: &[ServerId],
     ) -> bool {
         let before = (self.layout(), std::mem::take(&mut self.draining));
+        // Placement compares domains often, so their names become numbers.
         let mut numbers = BTreeMap::new();
         let mut number_of = |server| {
             let next = numbers.len();
@@ -112,6 +113,7 @@ impl Copyset {
         let start = position(self.me);
         let mut ring: Vec<ServerId> = self.live.keys().copied().collect();
         ring.retain(|server| !self.drains(*server));
+        // The distance on the ring, counted from this master.
         ring.sort_by_cached_key(|server| position(*server).wrapping_sub(start));
         // No domain may crowd the others out, and the master's own comes last (invariant 1).
         let max = self.size / self.replicas.max(1);
@@ -128,6 +130,7 @@ impl Copyset {
         counts.entry(self.own.unwrap_or(usize::MAX)).or_insert(0);
         let is_shared =
             |(domain, count): (&usize, &usize)| *count + usize::from(Some(*domain) == self.own) > 1;
+        // If all servers share one domain, or each has its own, any choice is as good as another.
         self.placement_matters =
             self.is_bounded() || (counts.len() > 1 && counts.iter().any(is_shared));
     }

@@ -61,6 +61,7 @@ fn complete_holders(
         }
     };
     let complete = segment.replicas.iter().filter(is_complete);
+    // A replica that is being relocated has left the set, but stays complete on its backup.
     let relocated = map.abandoned.relocated(id).filter(|backup| !segment.is_on(*backup));
     let all = complete.map(|replica| replica.backup).chain(relocated);
     all.take(map.config.replicas)
@@ -94,6 +95,7 @@ fn drain_obstacle(map: &ReplicaMap, draining: ServerId) -> Option<DrainObstacle>
         let members = map.backups.copyset.members().iter();
         let mut spares = members.filter(|backup| !segment.is_on(**backup));
         let first = relocation_obstacle(map, *spares.next()?)?;
+        // One backup that can take the copy is enough.
         spares.all(|backup| relocation_obstacle(map, *backup).is_some()).then_some(first)
     })
 }

@@ -13,7 +13,6 @@ use super::ReplicationOutput;
 use super::backups::Backups;
 use super::segment::ReplicatedSegment;
 
-/// Damaged replicas.
 #[derive(Debug, Default)]
 pub(super) struct DamagedReplicas {
     all: BTreeSet<(ServerId, SegmentId)>,
@@ -67,6 +66,7 @@ impl DamagedReplicas {
         send: &mut impl FnMut(ReplicationOutput),
     ) {
         self.due.retain(|(to, id)| {
+            // The request names only the segment, so it would free the new replica (invariant 2).
             if segments.get(id).is_some_and(|segment| segment.is_on(*to)) {
                 return false;
             }

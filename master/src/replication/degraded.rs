@@ -1,5 +1,16 @@
 //! Decides how many backups a segment needs while servers are missing (`docs/design/machines.md`).
 //!
+//! With three servers and k = 2, one crash leaves each master a single backup. If the cluster's
+//! minimum is 1, writes continue on that one:
+//!
+//! ```text
+//!  event                                 live   target   recorded   a write needs
+//!  a backup is declared crashed          1      2        2          2, and waits
+//!  the delay has passed                  1      1        2          2, and waits
+//!  the coordinators record one backup    1      1        1          1
+//!  a server joins                        2      2        1          2
+//! ```
+//!
 //! # Invariants
 //! 1. Only the server list lowers the number, and never below the cluster's minimum. Writes wait for a
 //!    full or unreachable backup until the leader has taken it out (SAFETY 112).
@@ -58,6 +69,7 @@ impl BackupTarget {
         if mutants::SHORT_HEAD_UNRECORDED.is_planted() {
             self.target
         } else {
+            // A higher target applies at once, and a lower one only after its record (invariant 2).
             self.target.max(self.recorded)
         }
     }
@@ -91,6 +103,7 @@ impl BackupTarget {
     pub(super) fn take_list(&mut self, me: ServerId, list: &ServerList) {
         let live = list.servers.iter().filter(|entry| list.takes_replicas(entry));
         let live = live.filter(|entry| entry.server != me).count();
+        // Servers are still coming or going, so the delay starts again.
         if std::mem::replace(&mut self.live, live) != live {
             self.short_since = None;
         }

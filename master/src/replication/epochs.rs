@@ -22,7 +22,7 @@ use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
 use crate::mutants;
 
-/// A head's first set of backups needs no record, unless it is short (SAFETY 113).
+/// A head's first set of backups needs no record, unless it has fewer than k (SAFETY 113).
 pub(super) fn require_records_of_short_heads(map: &mut ReplicaMap) {
     if map.target.of_heads() == map.config.replicas || mutants::SHORT_HEAD_UNRECORDED.is_planted() {
         return;

@@ -1,12 +1,20 @@
 //! Healing: re-replicates closed segments that lack a replica, throttled in favour of clients.
 //!
+//! After a crash, every master has replicas to replace. At full speed those copies would compete with
+//! all writes, although each segment usually still has a replica. If a piece takes 1 ms:
+//!
+//! ```text
+//!  ms   0     1                   6     7                   12
+//!       |piece|     cooldown      |piece|     cooldown      |
+//! ```
+//!
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
 //! 2. Paced copies have at most one message in flight. After its answer they pause
 //!    `COOLDOWN_FACTOR` times as long as the answer took, so healing slows down on a loaded
-//!    machine. Copies to a distant backup follow a window instead (`paths.rs`), because their time
-//!    is not work.
+//!    machine. Copies to a distant backup follow a window instead (`paths.rs`), because their round
+//!    trips are spent in the network, and say nothing about load.
 //! 3. A backup that does not answer holds up others for [`STALL_TIMEOUT`] at most, and gets no further
 //!    copy.
 //! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
@@ -229,6 +237,7 @@ fn begin(
     urgent: bool,
     mut vacancies: usize,
 ) {
+    // A segment for which no backup is free stays in the queue, so the attempts need a limit.
     let candidates = MAX_COPY_CANDIDATES.min(map.lacking.queue(urgent).waiting.len());
     for _ in 0..candidates {
         let next = map.lacking.queue(urgent).next().filter(|_| vacancies > 0);

@@ -34,7 +34,6 @@ pub(crate) trait ReplicatedLog {
 /// The log's description of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogSegment {
-    /// Head or survivor.
     pub(crate) kind: SegmentKind,
     /// Bytes appended.
     pub(crate) length: u32,
@@ -42,7 +41,6 @@ pub(crate) struct LogSegment {
     pub(crate) sealed: Option<Certificate>,
 }
 
-/// Constants of replication.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicationConfig {
     /// This master: never its own backup.
@@ -74,22 +72,15 @@ pub(crate) struct ReplicationConfig {
 pub(crate) enum ReplicationOutput {
     /// Send a replication message; its bytes are `offset..length` of the segment.
     Replicate {
-        /// The receiving backup.
         to: ServerId,
         /// The message, without its bytes. A complete message of the newest head also lacks its
         /// certificate, which the caller makes after it has unlocked the log.
         message: Replicate<'static>,
     },
     /// Ask a backup to free its replicas of these segments.
-    Free {
-        /// The receiving backup.
-        to: ServerId,
-        /// The segments to free.
-        segments: Vec<SegmentId>,
-    },
+    Free { to: ServerId, segments: Vec<SegmentId> },
     /// Tell a backup which segments the log has.
     Keep {
-        /// The receiving backup.
         to: ServerId,
         /// All segments, in ascending order.
         segments: Vec<SegmentId>,
@@ -97,11 +88,9 @@ pub(crate) enum ReplicationOutput {
     /// Ask the coordinator to record a head's replication epoch, then call
     /// `ReplicaMap::epoch_recorded`.
     RecordEpoch {
-        /// The head.
         segment: SegmentId,
         /// The epoch that all its backups hold.
         epoch: ReplicationEpoch,
-        /// Those backups.
         backups: Vec<ServerId>,
     },
 }

@@ -1,5 +1,15 @@
 //! The master lease: until when this master may answer reads.
 //!
+//! A read asks no backup, so a master that was replaced would not notice, and would return old
+//! values. Therefore each acknowledgement carries a *grant*: the backup promises to help no recovery
+//! for a while. With grants of 100 ms:
+//!
+//! ```text
+//!  backup   asked at   answered at   the master counts until
+//!  B        20 ms      21 ms         120 ms
+//!  C        10 ms      45 ms         110 ms   <- the end of the lease
+//! ```
+//!
 //! # Invariants
 //! 1. A grant counts from when the request that it answers was *sent*, by the master's own clock.
 //!    The margin for the rates of two clocks is on the side of the backup, which waits longer than
@@ -73,6 +83,8 @@ impl Leases {
 
     /// Records a grant of `lease_us` for the request sent at `sent`.
     pub(super) fn granted(&mut self, now: Micros, backup: ServerId, sent: Micros, lease_us: u32) {
+        // The backup counts from its receipt of the request. The time of sending is certainly no
+        // later, so the master's lease ends first.
         let from = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { sent };
         if let Some(grant) = self.grants.get_mut(&backup)
             && lease_us > 0

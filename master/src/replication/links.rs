@@ -110,6 +110,7 @@ impl Links {
         let outside: Vec<_> = kept.filter(|id| map.backups.copyset.excludes(*id)).collect();
         for server in outside {
             let is_idle = map.backups.is_connected(server) && !needs_link_to(map, lists, server);
+            // Two idle checks in a row give the last request to free a replica time to arrive.
             if self.kept.insert(server, is_idle) == Some(true) && is_idle {
                 self.used.remove(&map.backups.frames(server));
                 self.kept.remove(&server);

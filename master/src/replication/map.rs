@@ -170,6 +170,7 @@ impl ReplicaMap {
             return;
         };
         self.backups.expect_late_acks(server, id, replica.in_flight.len());
+        // An active segment needs no turn: the next pump fills up its set.
         if segment.closed_everywhere && !self.active.contains(&id) {
             self.lacking.put(id, segment.is_urgent());
         }
@@ -192,6 +193,7 @@ impl ReplicaMap {
 
     /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
     pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
+        // Once the replica has left the set, its progress is forgotten.
         let is_complete = self.is_closed_on(id, from);
         self.abandon_replica(id, from);
         if is_complete {

@@ -75,12 +75,15 @@ impl Replication {
         }
         self.disconnect(server, "it was declared crashed");
         self.map.backups.set(server, Health::Crashed);
+        // Closed replicas outlast a broken connection, but not a crash.
         let held = self.map.segments.iter().filter(|(_, s)| s.is_on(server));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
         for id in held {
+            // First, because it looks at the replica's progress.
             self.reattaching.remember(&self.map, server, id);
             self.map.abandon_replica(id, server);
         }
+        // A crashed backup can free nothing. If it restarts, `inherited` finds its replicas again.
         self.map.abandoned.forget(server);
     }
 

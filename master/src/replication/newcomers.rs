@@ -85,6 +85,7 @@ impl Newcomers {
             let choices = choices.filter(|(_, segment, from)| {
                 let beside =
                     |server| copyset.copies_in_domain(server, segment.holders_except(*from));
+                // An even load must not cost a failure domain.
                 count(*from) > share && beside(to) <= beside(*from)
             });
             // The fullest backup mostly has a replica to give, which ends the search early.

@@ -1,5 +1,9 @@
 //! RTT estimation, congestion windows and timeouts for the network path to each backup.
 //!
+//! All messages to a backup share one connection. At 100 Mbit/s, 2 MiB in flight take 170 ms, and a
+//! lease renewal behind them would be that late. So windows apply backpressure, and follow the
+//! measured round-trip time (RTT).
+//!
 //! # Invariants
 //! 1. A head's bytes wait in the log and not in the network, where they would delay leases,
 //!    heartbeats and probes. Its window shrinks only for delays that matter to those.
@@ -182,7 +186,9 @@ impl BackupPaths {
             silence = silence.min(now.since(path.answered_at));
         }
         let min = Duration::from_micros(min_timeout_us);
+        // After a pause TCP starts slowly, so a large message needs several round trips.
         let rounds = (oldest.bytes / SLOW_START_BYTES + 1).ilog2();
+        // A backup that gets slower and slower must not keep extending its own timeout.
         let own = path.timeout(now, rounds).min(2 * min);
         let others = self.paths.iter().filter(|(backup, _)| **backup != replica.backup);
         let timeout = others.map(|(_, path)| path.timeout(now, rounds)).fold(own, Duration::max);

@@ -68,6 +68,7 @@ impl Reattaching {
                 self.by_frames.retain(|_, segments| !segments.is_empty());
                 continue;
             };
+            // Healing may have replaced the replica while its backup was away.
             if let Some(segment) = map.segments.get_mut(&id)
                 && segment.replicas.len() < map.config.replicas
                 && !segment.is_on(heir)

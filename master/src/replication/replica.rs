@@ -44,11 +44,9 @@ pub(super) struct Progress {
     pub(super) opened: bool,
     /// Its length in bytes.
     pub(super) length: u32,
-    /// Its replication epoch.
     pub(super) epoch: ReplicationEpoch,
     /// Bytes under its certificate.
     pub(super) certified: u32,
-    /// Whether the replica is closed.
     pub(super) closed: bool,
 }
 
@@ -66,7 +64,6 @@ pub(super) struct SyncedProgress {
 pub(super) struct ReplicaGoal {
     /// The segment's bytes.
     pub(super) length: u32,
-    /// The replication epoch.
     pub(super) epoch: ReplicationEpoch,
     /// Whether to close it: the segment is sealed, and a newer head is open on all its backups.
     pub(super) close: bool,
@@ -90,7 +87,6 @@ pub(super) struct SendLimits {
 /// A message in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Unacknowledged {
-    /// When it was sent.
     pub(super) sent_at: Micros,
     /// Where its bytes start.
     pub(super) offset: u32,
@@ -114,13 +110,10 @@ pub(super) struct NextMessage {
 /// One copy of a segment on a backup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
-    /// The backup.
     pub(super) backup: ServerId,
     /// Whether its bytes were sent to a predecessor of the backup.
     pub(super) is_reattached: bool,
-    /// The state that was sent.
     pub(super) sent: Progress,
-    /// The state that was acknowledged.
     pub(super) acked: Progress,
     /// The state that is synced. Without a disk, this follows the acknowledged state.
     pub(super) synced: SyncedProgress,
@@ -145,7 +138,6 @@ impl Replica {
         Self { backup, ..Self::default() }
     }
 
-    /// The bytes in flight.
     #[inline]
     pub(super) fn bytes_in_flight(&self) -> u32 {
         self.in_flight.front().map_or(0, |oldest| self.sent.length - oldest.offset)
@@ -178,6 +170,8 @@ impl Replica {
             return None;
         }
         let length = sent.length + bytes;
+        // Only a message that reaches the segment's end carries a certificate. So a recovery never
+        // takes a half-copied replica for the end of the log.
         let whole = length == wanted.length;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         Some(NextMessage {
@@ -227,6 +221,7 @@ impl Replica {
     }
 
     fn record_in_flight(&mut self, now: Micros, bytes: u32, taken: u32) {
+        // Further messages must not restart the timeout of a silent backup.
         if self.in_flight.is_empty() {
             self.waiting_since = now;
         }
@@ -245,6 +240,7 @@ impl Replica {
     pub(super) fn acknowledged(&mut self, now: Micros, ack: &ReplicateAck) {
         self.waiting_since = now;
         self.record_synced(ack);
+        // The answer to a sync query describes the disk, and not the memory.
         if ack.flags & flags::ON_DISK != 0 {
             self.is_query_in_flight = false;
             return;

@@ -15,7 +15,6 @@ pub(super) struct BackupChange {
     pub(super) recording: bool,
 }
 
-/// One segment's replication.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplicatedSegment {
     /// The epoch recorded at the coordinator, or the first, which needs no record.
@@ -98,6 +97,7 @@ impl ReplicatedSegment {
     pub(super) fn reattach(&mut self, backup: ServerId) {
         let mut replica = Replica::new(backup);
         replica.is_reattached = true;
+        // With all bytes counted as sent, only the closing message remains.
         replica.sent.opened = true;
         replica.sent.length = self.max_sent;
         self.replicas.push(replica);
@@ -149,6 +149,7 @@ impl ReplicatedSegment {
     }
 
     fn new_attempt(&mut self) {
+        // A backup of a failed attempt may keep a short replica with that attempt's epoch.
         if !(mutants::REUSE_EPOCH.is_planted() && self.max_epoch > FIRST_EPOCH) {
             self.max_epoch = ReplicationEpoch(self.max_epoch.0 + 1);
         }
@@ -176,6 +177,7 @@ impl ReplicatedSegment {
     /// The epoch to record now, if any. The new set must have `min` or more backups, and each
     /// must hold all durable bytes under that epoch.
     pub(super) fn due_record(&mut self, min: usize) -> Option<ReplicationEpoch> {
+        // Even if nothing is durable yet, each backup must have a certified replica.
         let durable = self.durable.max(1);
         let change = self.change.as_mut()?;
         let held = self.replicas.len() >= min
@@ -189,6 +191,7 @@ impl ReplicatedSegment {
 
     /// The coordinator recorded `epoch`. Returns whether that completes the current change.
     pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) -> bool {
+        // The answer may be for an attempt that has lost a backup since.
         let is_current =
             self.change.is_some_and(|change| change.epoch == epoch && change.recording);
         if is_current {
@@ -205,6 +208,7 @@ impl ReplicatedSegment {
         if self.change.is_none_or(|change| change.epoch != epoch) {
             return;
         }
+        // An earlier request may have been recorded although its answer was lost.
         if too_low {
             self.new_attempt();
         } else if let Some(change) = &mut self.change {
@@ -243,15 +247,19 @@ impl ReplicatedSegment {
         active_end: Option<u32>,
         publish: impl FnOnce(u32),
     ) -> bool {
+        // Until the new set is recorded, a recovery may use the replica of a replaced backup. That
+        // one lacks all later writes.
         if self.change.is_some() || self.replicas.len() < k {
             return false;
         }
         let counts = |r: &Replica| r.acked.closed || r.acked.epoch >= self.epoch;
         let acked = |r: &Replica| if counts(r) { r.acked.certified } else { 0 };
+        // A recovery may find any one replica, so the shortest decides.
         let mut held = self.replicas.iter().map(acked).min().unwrap_or(0);
         if mutants::ONE_ACK_IS_ENOUGH.is_planted() {
             held = self.replicas.iter().map(|r| r.acked.certified).max().unwrap_or(0);
         }
+        // Without the active mark, a recovery may end the log at the previous head.
         if active_end.is_none_or(|end| held < end) || held <= self.durable {
             return false;
         }

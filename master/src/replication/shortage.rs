@@ -47,7 +47,7 @@ impl Shortage {
     /// that instead of failing, also beyond `--backup-wait`.
     pub(crate) fn may_degrade_soon(&self, now: Micros, map: &ReplicaMap) -> bool {
         let since = match map.runs_short_of_frames() {
-            // It takes out nobody if all disks are full.
+            // If even the minimum of backups lacks frames, taking one out would not help.
             true if map.backups.run_short_of_frames(map.target.minimum()) => None,
             true => Some(self.had_frames_at),
             false => self.short_since,

@@ -115,6 +115,7 @@ pub(super) fn detect_local_pause(now: Micros, map: &mut ReplicaMap, syncing: &Sy
 fn find_slow(now: Micros, map: &ReplicaMap) -> Option<(ServerId, String)> {
     map.active.iter().find_map(|id| {
         let segment = map.segments.get(id)?;
+        // Clients wait for a head, but not for a copy.
         let limit = if segment.closed_everywhere {
             map.config.slow_copy_us
         } else {

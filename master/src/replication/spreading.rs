@@ -121,6 +121,7 @@ impl Spreading {
                 }
                 map.relocate(id, from);
             }
+            // No delay, so that the next relocation begins as soon as this copy ends.
             None if is_busy && map.is_healing() => {}
             None => self.next_check = now + CHECK_INTERVAL,
         }
@@ -183,6 +184,7 @@ fn improvements(
                 there if there == here && is_left_out => {
                     choices.push((Misplaced::LeftOut, from, *to));
                 }
+                // A drain must finish, even at the cost of a failure domain.
                 _ if copyset.drains(from) => choices.push((Misplaced::LeftOut, from, *to)),
                 _ => {}
             }

@@ -16,6 +16,7 @@ impl Replication {
         let of = |head: &ReplicatedSegment| {
             let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
             let grantors = head.grantors.iter().filter(|backup| !gone(**backup));
+            // A recovery needs only one of them, so the first grant to expire ends the lease.
             grantors.map(|backup| self.leases.until(*backup)).min()
         };
         // A head is always active. So this is the only head, and no search is needed.
@@ -57,8 +58,8 @@ impl Replication {
         }
     }
 
-    /// Whether the newest head should close before it is full. The coordinators treat one that was short as
-    /// short until then.
+    /// Whether the newest head should close before it is full. A head that once had fewer than k
+    /// backups counts as such at the coordinators until it closes.
     pub(crate) fn wants_new_head(&self, head: SegmentId) -> bool {
         self.map.target.has_regained_backups(head) || head_blocks_drain(&self.map, head)
     }

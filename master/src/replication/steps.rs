@@ -117,6 +117,7 @@ impl Replication {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
+        // A head whose backups have changed gets no further until the coordinators know them.
         record_backups(now, &mut self.map, &self.leases, id, send);
         let replicas = self.map.target.required();
         let Some(segment) = self.map.segments.get_mut(&id) else {
@@ -137,8 +138,10 @@ impl Replication {
         if info.sealed.is_some() && segment.closed_on_all(replicas) {
             let first_time = !segment.closed_everywhere;
             segment.closed_everywhere = true;
+            // A closed segment cannot be the log's end, so reads need no lease from its backups.
             segment.grantors = Vec::new();
             self.map.active.remove(&id);
+            // It has closed while servers were missing. It is healed when one returns.
             if segment.replicas.len() < self.map.config.replicas
                 && !mutants::SHORT_SEGMENT_IS_WHOLE.is_planted()
             {
@@ -168,6 +171,8 @@ fn may_close(map: &ReplicaMap, id: SegmentId) -> bool {
     if segment.closed_everywhere {
         return true;
     }
+    // A log must always have an open head. Otherwise a recovery could not tell whether its newest
+    // segment is missing.
     let next = map.heads().find(|(head, _)| *head > id);
     segment.change.is_none()
         && next.is_some_and(|(_, next)| {
@@ -237,6 +242,8 @@ impl ReplicatedSegment {
                 if wanted.lease {
                     leases.requested(now, to);
                     let whole = step.flags & flags::COMPLETE != 0;
+                    // Not only when it answers: it may have the replica although its answer is
+                    // lost.
                     if whole && !self.grantors.contains(&to) {
                         self.grantors.push(to);
                     }

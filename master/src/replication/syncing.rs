@@ -1,12 +1,23 @@
 //! Tracks how much of the log is on the backups' disks, and the work that waits for it.
 //!
+//! A durable write is only in memory. A power failure takes the log back to what the disks have, so
+//! that older log must stay complete. Say that the cleaner has copied segment 3 into survivor 8:
+//!
+//! ```text
+//!  event                                      a power failure would need
+//!  8 is in the memory of its backups          3
+//!  8 is on their disks                        3
+//!  head 9 opens; its digest names 8, not 3    3, because the older digest counts
+//!  that digest is on the disks                8; the replicas of 3 are freed
+//! ```
+//!
 //! # Invariants
 //! 1. The log is *synced* up to a position when all heads before it are closed on disks, and its
 //!    own head is on disks that far. A power failure leaves the log complete up to there.
 //! 2. A segment is on disks when each of its backups has synced it. A backup whose disk is slow or
 //!    has failed is not waited for, unless no other backup has synced the segment. A head that has
 //!    lost a backup waits for the replacement, as long as a write would (SAFETY 48).
-//! 3. Nothing that is on a disk is given up for what is not (SAFETY 46). A digest names a survivor
+//! 3. No synced replica is freed before its successor is synced (SAFETY 46). A digest names a survivor
 //!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
 //!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
 //!    once it is synced, because the digests until then name it.
@@ -165,6 +176,7 @@ impl Syncing {
         let is_short =
             oldest.is_some_and(|(_, head)| head.is_short_of_disks(map.target.required()));
         let limit = Duration::from_micros(map.config.backup_wait_us);
+        // The clock runs from the first pump that finds the oldest unsynced head short.
         self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
         self.is_degraded = self.short_since.is_some_and(|since| now.since(since) >= limit);
     }
@@ -374,6 +386,7 @@ impl ReplicatedSegment {
     ) -> Option<T> {
         let below = |state| self.held().filter(move |replica| backups.disk(replica.backup) < state);
         let synced = |replica| progress(replica, true);
+        // All healthy disks must have the bytes. If there is none, the best slow one decides.
         let healthy = below(DiskState::Slow).map(synced).min();
         let slow = || below(DiskState::Failed).map(synced).max();
         // Where all disks have failed, waiting would only stop the master.

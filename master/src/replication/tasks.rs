@@ -73,6 +73,7 @@ impl Replication {
         if self.map.config.replicas == 0 {
             return reconcile_without_backups(log);
         }
+        // These two steps can make a task due, so they precede the fast path.
         self.take_cleaner_changes(log);
         if self.map.target.update(now) {
             self.map
@@ -157,6 +158,7 @@ impl Replication {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) -> Option<bool> {
+        // During a roll over, the old head must be closed.
         let [None, Some(id)] = log.open_heads() else {
             return None;
         };
@@ -165,6 +167,7 @@ impl Replication {
         }
         let renew_us = self.leases.renew_us(&self.map);
         let newest = self.map.segments.last_entry();
+        // A head that the map does not have yet needs backups first.
         let head = newest.filter(|newest| *newest.key() == id)?.into_mut();
         let config = &self.map.config;
         let required = self.map.target.required();

@@ -35,6 +35,7 @@ impl AdaptiveTimeout {
     pub(super) fn is_overdue(&self, now: Micros, min_timeout: Duration) -> bool {
         let timeout =
             (self.last_latency * LATENCY_MULTIPLIER).clamp(min_timeout, MAX_RESPONSE_TIMEOUT);
+        // A request waits behind the earlier ones, so each response restarts the clock.
         self.open.front().is_some_and(|sent| now.since(self.answered_at.max(*sent)) >= timeout)
     }
 }

@@ -33,7 +33,6 @@ use super::standby::StandbyCalls;
 use super::surveys::QuotaSurveys;
 use crate::mutants;
 
-/// The interval between ticks.
 const TICK: Duration = Duration::from_millis(10);
 /// The interval between ticks while idle. Waking up is most of an idle server's work.
 const IDLE_TICK: Duration = Duration::from_millis(50);
@@ -46,7 +45,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for reporting a suspicion to the leader. By then a lasting symptom has recurred.
 const SUSPICION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The state of a server that has enlisted.
 #[derive(Debug)]
 pub(super) struct Enlisted<S, C> {
     pub(super) cluster: ClusterId,
@@ -158,6 +156,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 
     /// Whether an answer, a server list or a backup says that this server was declared crashed.
     pub(super) fn is_over(&self) -> bool {
+        // A server that leaves has fenced its own master, and must still tell the leader.
         let is_fenced = !self.is_leaving && self.master().is_some_and(|master| master.is_fenced());
         (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()
     }
@@ -300,6 +299,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let pull = self.master().and_then(|master| master.move_timeout());
         let is_survey_due = self.master().is_some_and(|master| self.surveys.is_due(master.store()));
         let survey = is_survey_due.then_some(self.pumped);
+        // These cannot wait for the next tick.
         let sooner = [self.next_healing(), self.fetches.next_timeout(), pull, survey];
         sooner.into_iter().flatten().fold(due, Micros::min)
     }
@@ -320,6 +320,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         let links = &self.links;
         let are_up = backups.iter().all(|(server, _)| links.is_up(server));
+        // While a connection is missing, each tick tries again.
         self.connected = are_up.then_some(version);
         let is_over = |server, number| {
             links.connection(&server).is_none_or(|current| current.number != number)
@@ -358,6 +359,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn claim_standbys(&mut self, now: Micros, outbox: &mut Outbox) {
         let masters = self.master().map(|master| master.standby_claims()).unwrap_or_default();
         let had_claims = std::mem::replace(&mut self.has_claims, !masters.is_empty());
+        // One empty list withdraws the earlier claims.
         if had_claims || self.has_claims {
             let request = Request::Standbys { by: self.me, masters };
             // If the queue is full, the heartbeat is not sent either.
@@ -376,6 +378,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return false;
         };
         self.is_leaving = true;
+        // Reads must stop first: once the leases are back, another master may take writes.
         if !mutants::LEAVE_WITHOUT_FENCE.is_planted() {
             plane.master().fence();
         }
@@ -454,6 +457,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Starts new replays, and sends the fetches that are due.
     fn recover(&mut self, now: Micros, master: &Master, outbox: &mut Outbox) {
         loop {
+            // A statement of its own, so that the lock is released at once.
             let started = master.recoveries().poll_started();
             let Some((id, replayer)) = started else { break };
             let start = ServerOutput::StartReplay(id, Box::new(replayer));
@@ -578,6 +582,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return;
         };
         self.connected = None;
+        // The master never heard of a connection that did not come up.
         if !was_up {
             return;
         }

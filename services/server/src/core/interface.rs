@@ -85,7 +85,6 @@ impl OutboundPurpose {
     }
 }
 
-/// The configuration of a server's core.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// Master, backup, or both.
@@ -127,10 +126,7 @@ pub enum ServerOutput {
         theirs: ClusterId,
     },
     /// The process is enlisted. New connections carry this id.
-    Adopt {
-        /// The server.
-        server: ServerId,
-    },
+    Adopt { server: ServerId },
     /// Drive this replayer.
     StartReplay(RecoveryId, Box<Replayer>),
     /// Call [`DataPlane::pump`](super::DataPlane::pump).

@@ -45,12 +45,10 @@ pub trait LinkCarrier: Clone {
     fn close(&self);
 }
 
-/// A connection to a backup.
 #[derive(Clone, Debug)]
 pub struct BackupLink<C> {
     pub(super) server: ServerId,
     number: u64,
-    /// The transport.
     pub carrier: C,
 }
 
@@ -90,7 +88,6 @@ impl<C> Deref for LinkTable<C> {
     }
 }
 
-/// All connections to backups.
 #[derive(Debug)]
 pub struct BackupLinks<C> {
     links: ArcSwap<LinkTable<C>>,
@@ -111,6 +108,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         let mut links = self.links.load().to_vec();
         links.push(BackupLink { server, number, carrier });
         self.links.store(LinkTable::of(links));
+        // Last, because another worker may send to the backup as soon as the master knows of it.
         master.link_up(server);
     }
 
@@ -127,6 +125,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
             return;
         }
         let (over, left): (Vec<_>, Vec<_>) = before.iter().cloned().partition(over);
+        // First, so that no acknowledgement of these connections counts after `link_down`.
         self.links.store(LinkTable::of(left));
         for link in over {
             link.carrier.close();

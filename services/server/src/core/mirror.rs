@@ -36,7 +36,6 @@ pub struct MirrorWrite {
 #[derive(Debug)]
 pub(super) struct Diverged;
 
-/// A server's mirror.
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     bytes: Vec<u8>,
@@ -108,6 +107,7 @@ impl Mirror {
             _ if self.id == Some(part.id) => &mut self.bytes,
             _ => return 0,
         };
+        // A repeated part overlaps, and only its rest is new. A part after a gap adds nothing.
         let known = (bytes.len() as u64).checked_sub(part.offset);
         let new = known.and_then(|known| part.bytes.get(known as usize..));
         if let Some(new) = new.filter(|new| bytes.len() + new.len() <= MAX_MIRROR) {
@@ -160,6 +160,7 @@ impl Mirror {
     /// broken disk, and the mirror can still be read from memory.
     pub(super) fn handle_written(&mut self, write: &MirrorWrite, is_ok: bool) {
         self.saved = write.through;
+        // The file's contents are unknown, so the next write replaces all of it.
         if !is_ok {
             self.written = None;
         }

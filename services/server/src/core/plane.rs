@@ -84,7 +84,6 @@ impl<C: LinkCarrier> DataPlane<C> {
         }
     }
 
-    /// The master.
     #[must_use]
     pub fn master(&self) -> &Arc<Master> {
         &self.master
@@ -96,7 +95,6 @@ impl<C: LinkCarrier> DataPlane<C> {
         &self.time
     }
 
-    /// The master's traffic statistics.
     #[must_use]
     pub fn traffic(&self) -> TrafficReport {
         let failover = self.master.failover_report(self.may_have_standby.load(Ordering::Relaxed));
@@ -125,7 +123,6 @@ impl<C: LinkCarrier> DataPlane<C> {
         }
     }
 
-    /// Its connections to backups.
     #[must_use]
     pub fn links(&self) -> &BackupLinks<C> {
         &self.links
@@ -171,6 +168,8 @@ impl<C: LinkCarrier> DataPlane<C> {
         if !lost.is_empty() {
             self.links.remove(&self.master, |_, number| lost.contains(&number));
         }
+        // A reply that waits for the lease can go when that is renewed, or fail when it is given
+        // up. The plain load spares most pumps an atomic write.
         let decided = self.lease_wanted.load(Ordering::Acquire)
             && self.master.lease(now) != MasterLease::Lost
             && self.lease_wanted.swap(false, Ordering::AcqRel);

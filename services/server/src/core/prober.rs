@@ -26,9 +26,7 @@ pub enum ProbeStep {
     Probe {
         /// Identifies this probe.
         number: u64,
-        /// The server to probe.
         server: ServerId,
-        /// Where it listens.
         addresses: Vec<String>,
     },
     /// Send this to the coordinators' leader. It may be lost, because the symptom will recur.

@@ -60,6 +60,7 @@ impl Pulls {
     }
 
     fn send(&mut self, now: Micros, master: &Master, from: ServerId, pull: Pull) {
+        // Pulls of an earlier move must not take this move's places in flight.
         if self.source != Some((from, pull.id)) {
             self.disconnect(now, master);
             self.source = Some((from, pull.id));

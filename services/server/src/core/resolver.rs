@@ -2,6 +2,19 @@
 //! each stale lock or commit record, and decides only this master's records
 //! (`docs/design/transactions.md`).
 //!
+//! Say that a client locks keys on masters A and B, with the primary on A, and then dies. After 150 to
+//! 300 ms, both masters find their locks stale:
+//!
+//! ```text
+//!  record              asks   the vote    decision
+//!  B's lock            A      Locked      none: it asks again
+//!  A's lock            B      Locked      commit, which leaves a commit record
+//!  B's lock            A      Committed   commit
+//!  A's commit record   B      Gone        forget the record
+//! ```
+//!
+//! If the client had died before it locked the key on B, A would hear `Gone`, and abort.
+//!
 //! # Invariants
 //! 1. A vote counts only once a later answer of its master says that it is durable. The master
 //!    says so only under its lease, so it had not been replaced when it voted (SAFETY 67).
@@ -134,9 +147,12 @@ impl StaleRecord {
             RecordKind::Lock if has(Some(Vote::Committed)) => Some(Decision::Commit),
             RecordKind::Lock if has(Some(Vote::Gone)) => Some(Decision::Abort),
             _ if has(None) => None,
+            // All peers are locked. Only the primary may turn that into a commit.
             RecordKind::Lock => (is_primary_lock && own_yes_counts).then_some(Decision::Commit),
+            // A peer that is still locked needs this record to learn the outcome.
             RecordKind::Commit => (!has(Some(Vote::Locked))).then_some(Decision::Forget),
         };
+        // These records wait for their peers to be decided, so they must ask again.
         if decision.is_none() && !is_primary_lock {
             for (_, vote) in &mut self.peers {
                 vote.take_if(|vote| *vote == Vote::Locked);
@@ -241,6 +257,7 @@ impl Resolver {
         if self.watermark.is_some() {
             store.spend_grace_periods(passed);
         }
+        // Records have numbers but no times. All below the watermark are at least as old as it is.
         let (since, number) = *self.watermark.get_or_insert((now, next));
         if now.since(since) < RECORD_TIMEOUT {
             return;
@@ -283,6 +300,7 @@ impl Resolver {
                         *vote = Some(Vote::Gone);
                     }
                     Some(Some(tablet)) => all.entry(tablet.owner).or_default().push(query),
+                    // An older map may lack the table only because the table is new (invariant 2).
                     None if self.map.as_of > record.found => *vote = Some(Vote::Gone),
                     Some(None) | None => self.map.is_wanted = true,
                 }
@@ -312,6 +330,7 @@ impl Resolver {
         if server == master.me() {
             return self.handle_votes(server, all, &votes_of(master, now, &peers));
         }
+        // That master still owes the answer to the last request.
         if self.requested.insert(server, true) == Some(true) {
             return;
         }
@@ -422,6 +441,7 @@ impl Resolver {
         let map = &mut self.map;
         map.is_requested = false;
         match &answer {
+            // Only a complete map proves that a table is gone.
             None | Some(Some(TabletMap { more: true, .. })) => map.is_wanted = true,
             Some(_) => map.as_of = requested,
         }

@@ -25,7 +25,6 @@ use super::links::LinkCarrier;
 use super::mirror::{Mirror, MirrorWrite};
 use super::plane::DataPlane;
 
-/// The phases of a server's lifecycle.
 #[derive(Debug)]
 pub(super) enum ServerPhase<S, C> {
     /// The server does not listen yet.
@@ -313,13 +312,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         Ok(DataConnection::new(plane, peer, address, accepted, wake, timer))
     }
 
-    /// The server's master, if it has one.
     #[must_use]
     pub fn master(&self) -> Option<&Arc<Master>> {
         self.plane().map(|plane| plane.master())
     }
 
-    /// The server's backup, if it has one.
     #[must_use]
     pub fn backup(&self) -> Option<&SharedBackup<S>> {
         self.backup.as_ref()

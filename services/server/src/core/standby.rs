@@ -24,7 +24,6 @@ const OUTBOUND: OutboundRules =
 const CALLS: CallRules =
     CallRules { timeout: Duration::from_secs(2), max_in_flight: MAX_IN_FLIGHT };
 
-/// The purpose of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StandbyCall {
     Listing,

@@ -67,6 +67,7 @@ pub(super) fn clean(
                     pace.end_step(now, pause);
                 }
                 Cleaned::Waits => {
+                    // Register first, so that a quick answer of the backups is not missed.
                     threads.enter();
                     plane.unsent().wake();
                     thread::park_timeout(DURABLE_WAIT);

@@ -52,6 +52,7 @@ impl ServerShell {
                     std::thread::park();
                     continue;
                 };
+                // Without the core's lock, which heartbeats and orders need meanwhile.
                 let result = save(&directory, &mut file, &write);
                 if let (Err(error), true) = (&result, was_ok) {
                     tracing::warn!(directory = %directory.display(), %error,
@@ -84,6 +85,7 @@ fn save(directory: &Path, file: &mut Option<File>, write: &MirrorWrite) -> io::R
         write_pieces(&made, write).and_then(|()| fs::rename(&new, directory.join(MIRROR)));
     replaced.inspect_err(|_| drop(fs::remove_file(&new)))?;
     *file = Some(made);
+    // The new name survives a power failure only once the directory is synced.
     File::open(directory)?.sync_all()
 }
 

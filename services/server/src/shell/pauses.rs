@@ -69,6 +69,7 @@ impl ThreadPace {
         } else if pause == Pause::None && now >= self.yields_at {
             thread::yield_now();
             let after = clock::now();
+            // Work for as long as the others have had the core.
             self.yields_at = after + MIN_TIME_SLICE.max(after.since(now));
         }
     }

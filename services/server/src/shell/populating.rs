@@ -42,6 +42,7 @@ pub(super) fn populate_ahead(
                 .min(store.recently_filled_segments(now, POPULATE_INTERVAL) as usize);
             let has_more = store.populate_ahead(now, filled);
             let is_quiescent = plane.master().is_quiescent();
+            // A sleeping thread must not keep the master's memory alive.
             drop(plane);
             match (has_more, is_quiescent) {
                 (true, _) => std::thread::yield_now(),

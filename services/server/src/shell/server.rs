@@ -33,7 +33,6 @@ use crate::core::{
 /// How often the resident memory of the process is measured.
 const RESIDENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The options of a server.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
     /// Master, backup, or both.
@@ -52,7 +51,6 @@ pub struct ServerOptions {
     pub standby_from: Option<u64>,
 }
 
-/// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The system has no boot id.
@@ -294,6 +292,7 @@ impl ServerShell {
             }
             result
         };
+        // Outside the core's lock, because a pump hashes and sends.
         if pump && let Some(plane) = self.plane.get() {
             plane.pump(clock::now());
         }
@@ -382,6 +381,7 @@ impl OutboundHandler for ServerShell {
         if let Some(plane) = self.plane.get()
             && plane.handle_received(clock::now(), connection.number, envelope)
         {
+            // One pump in `received_all` serves all acknowledgements that have arrived together.
             self.acknowledged.store(true, Ordering::Relaxed);
         }
     }
