@@ -200,10 +200,8 @@ impl ReplicatedSegment {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) {
-        let id = rules.id;
-        let info = &rules.info;
+        let StepRules { id, ref info, mut may_copy, .. } = *rules;
         let paced = self.is_paced();
-        let mut may_copy = rules.may_copy;
         let wanted = ReplicaGoal {
             length: info.length,
             epoch: self.wanted_epoch(),

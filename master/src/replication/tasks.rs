@@ -47,7 +47,7 @@ tasks! {
     FreeDamaged,
     // Before healing, which would copy what a restarted backup still has.
     Reattach,
-    // These three only abandon a replica. Healing then chooses the new backup.
+    // These three only abandon a replica. `Heal` or `Replicate` then chooses the new backup.
     Spread,
     ServeStandby,
     ServeNewcomers,
@@ -90,7 +90,8 @@ impl Replication {
         moved
     }
 
-    /// Whether a task has work that must not wait for a later pump.
+    /// Whether a task has work that must not wait for a later pump. The fast path itself checks
+    /// that the head is known, has its backups, and waits for none too long.
     #[inline(always)]
     fn is_due(&self, task: Task, now: Micros) -> bool {
         match task {

@@ -36,9 +36,9 @@ pub trait LinkCarrier: Clone {
     /// Sends one envelope, which `build` appends. False: nothing more can be sent.
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool;
     /// Sends one envelope that consists of two buffers.
-    fn send_parts(&self, front: &[u8], back: &[u8]) -> bool {
+    fn send_parts(&self, prefix: &[u8], rest: &[u8]) -> bool {
         self.send(|out| {
-            [front, back].iter().for_each(|part| out.extend_from_slice(part));
+            [prefix, rest].iter().for_each(|part| out.extend_from_slice(part));
         })
     }
     /// Closes the connection. The transport then reports the end to the core.
@@ -229,11 +229,11 @@ impl<C: LinkCarrier> Sink for LinkSink<'_, C> {
         }
         let sum = self.sum(message);
         self.send_with(Kind::Replicate, to, |carrier, header| {
-            let mut front = Vec::with_capacity(HEADER_LEN + Replicate::HEADER_LEN);
-            envelope::begin(&mut front, header);
-            message.write_header(&mut front);
-            envelope::seal_front(&mut front, Some(sum));
-            carrier.send_parts(&front, message.bytes)
+            let mut prefix = Vec::with_capacity(HEADER_LEN + Replicate::HEADER_LEN);
+            envelope::begin(&mut prefix, header);
+            message.write_header(&mut prefix);
+            envelope::seal_front(&mut prefix, Some(sum));
+            carrier.send_parts(&prefix, message.bytes)
         });
     }
 

@@ -101,8 +101,8 @@ impl LinkCarrier for Link {
         Self::send(self, build).is_ok()
     }
 
-    fn send_parts(&self, front: &[u8], back: &[u8]) -> bool {
-        Self::send_parts(self, front, back).is_ok()
+    fn send_parts(&self, prefix: &[u8], rest: &[u8]) -> bool {
+        Self::send_parts(self, prefix, rest).is_ok()
     }
 
     fn close(&self) {
