@@ -249,16 +249,10 @@ pub(super) async fn require_transactions(
     feature: &'static str,
     time: Duration,
 ) -> Result<(), Error> {
-    let number = {
-        let mut state = shard.lock_own()?;
-        if state.session.has_transactions() {
-            return Ok(());
-        }
-        let number = state.session.refresh_map();
-        Shard::release(state);
-        number
-    };
-    wait_for_map(shard, number, time).await?;
+    if shard.lock_own()?.session.has_transactions() {
+        return Ok(());
+    }
+    refresh_map(shard, time).await?;
     let has = shard.lock().session.has_transactions();
     has.then_some(()).ok_or(Error::NeedsUpgrade { feature })
 }
@@ -367,6 +361,17 @@ pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
     }
     results.resize_with(count, || shard.check_process().and(Err(DEADLINE_EXCEEDED)));
     results
+}
+
+/// Waits until the shard's map has every change that was decided before this call.
+pub(super) async fn refresh_map(shard: &Shard, time: Duration) -> Result<(), Error> {
+    let number = {
+        let mut state = shard.lock_own()?;
+        let number = state.session.refresh_map();
+        Shard::release(state);
+        number
+    };
+    wait_for_map(shard, number, time).await
 }
 
 /// Waits until the refresh of this number was answered.

@@ -10,7 +10,7 @@ use ramkeep_wire::limits::is_table_name;
 use ramkeep_wire::{KeyHasher, ProtocolVersion, TableId};
 
 use super::builder::Builder;
-use super::call::{ask, wait_for_map};
+use super::call::{ask, refresh_map};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::table::Table;
@@ -254,13 +254,7 @@ impl Client {
         inspect: impl FnOnce(&ClientSession<Link>) -> T,
     ) -> Result<T, Error> {
         let shard = self.shards.next();
-        let number = {
-            let mut state = shard.lock_own()?;
-            let number = state.session.refresh_map();
-            Shard::release(state);
-            number
-        };
-        wait_for_map(&shard, number, self.deadline).await?;
+        refresh_map(&shard, self.deadline).await?;
         Ok(inspect(&shard.lock().session))
     }
 

@@ -55,12 +55,12 @@ pub async fn set_eviction(table: &Table, policy: EvictionPolicy) -> Result<(), E
 
 /// Changes a key in a transaction without copying any bytes.
 pub fn put_shared(transaction: &mut Transaction, table: &Table, key: Bytes, change: PendingChange) {
-    transaction.attempt.put_shared(table.id(), key, change);
+    transaction.runner.attempt.put_shared(table.id(), key, change);
 }
 
 /// Removes a key from the transaction's read set.
 pub fn ignore_read(transaction: &mut Transaction, table: &Table, key: Bytes) {
-    transaction.attempt.ignore_read(table.id(), key);
+    transaction.runner.attempt.ignore_read(table.id(), key);
 }
 
 /// Reads a key that the transaction has not changed, and returns its stamp.
@@ -73,22 +73,22 @@ pub async fn stamp(
     key: &[u8],
 ) -> Result<Stamp, Error> {
     transaction.read(table, key).await?;
-    transaction.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
+    transaction.runner.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
 }
 
 /// Makes the transaction validate even a single read, because other reads depend on it.
 pub fn check_every_read(transaction: &mut Transaction) {
-    transaction.attempt.check_every_read();
+    transaction.runner.attempt.check_every_read();
 }
 
 /// Declares that the transaction frees more than it adds, so masters admit it with full memory.
 pub fn declare_shrinking(transaction: &mut Transaction) {
-    transaction.attempt.declare_shrinking();
+    transaction.runner.attempt.declare_shrinking();
 }
 
 /// Extends the transaction's deadline, which also covers its commit.
 pub fn extend_deadline(transaction: &mut Transaction, deadline: Micros) {
-    transaction.attempt.extend_deadline(deadline);
+    transaction.runner.attempt.extend_deadline(deadline);
 }
 
 /// Runs a [wait](EncodedOperation::wait).
@@ -122,7 +122,7 @@ pub async fn finish_locks(table: &Table) {
 
 /// The current attempt of a transaction.
 pub fn attempt_of(transaction: &mut Transaction) -> &mut Attempt {
-    &mut transaction.attempt
+    &mut transaction.runner.attempt
 }
 
 /// The master that the client's map names for a key.

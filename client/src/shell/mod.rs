@@ -34,6 +34,7 @@ mod shards;
 mod spin;
 mod table;
 mod transaction;
+mod transaction_runner;
 mod turn;
 #[cfg(feature = "serde")]
 mod typed;

@@ -16,10 +16,10 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::{ClusterId, Micros, TableId, Version};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
-use super::Transaction;
 use super::call::{require_transactions, run_commit, run_single, sleep};
 use super::keeper::{CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
 use super::shard::Shard;
+use super::transaction_runner::TransactionRunner;
 use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
 use crate::transaction::{Ending, Prepares};
 use crate::{Error, Operation, Outcome};
@@ -98,7 +98,7 @@ pub(super) fn try_permits(
 
 /// Commits or validates an attempt, provided that all `locks` are held.
 pub(super) async fn end_under(
-    transaction: &mut Transaction,
+    transaction: &mut TransactionRunner,
     locks: &[Arc<LockView>],
 ) -> Result<(), Error> {
     // Keys that have had a conflict are likely to have another, which would fail a whole group.
@@ -133,7 +133,7 @@ pub(super) async fn end_under(
 }
 
 async fn try_commit(
-    transaction: &Transaction,
+    transaction: &TransactionRunner,
     prepares: Prepares,
     locks: &Arc<[RequiredLock]>,
     max_group: usize,

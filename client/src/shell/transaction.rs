@@ -1,25 +1,16 @@
 //! Transactions over any keys.
-//!
-//! # Invariants
-//! 1. At most one attempt of a transaction commits: another follows only after a conflict.
-//! 2. All attempts share one deadline.
-//! 3. However a transaction ends, its reservations are released at once.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_rpc::clock;
 use ramkeep_wire::TableId;
 
-use super::call::{require_transactions, run_batch, run_commit, run_single};
-use super::required_lock::{LockView, end_under};
-use super::shard::Shard;
 use super::shards::Shards;
+use super::transaction_runner::TransactionRunner;
 use super::{Client, LockGuard, Table};
-use crate::encoded::EncodedOperation;
 use crate::error::Error;
-use crate::transaction::{Attempt, Ending};
-use crate::types::{NewObject, NewValue, Object, Outcome};
+use crate::transaction::Attempt;
+use crate::types::{NewObject, NewValue, Object};
 
 /// Reads and changes of any keys that take effect together, at one instant, or not at all.
 ///
@@ -30,28 +21,7 @@ use crate::types::{NewObject, NewValue, Object, Outcome};
 /// Reads take no locks, so two of them may be inconsistent. Such a transaction never commits.
 #[must_use = "a transaction changes nothing until it is committed"]
 pub struct Transaction {
-    pub(super) shards: Arc<Shards>,
-    pub(super) shard: Arc<Shard>,
-    pub(super) attempt: Attempt,
-    /// The locks that the current attempt requires.
-    locks: Vec<Arc<LockView>>,
-}
-
-impl Drop for Transaction {
-    fn drop(&mut self) {
-        if !self.attempt.has_reservations() {
-            return;
-        }
-        let Ok(mut state) = self.shard.lock_own() else {
-            return;
-        };
-        let now = clock::now();
-        self.attempt.release_reservations(&mut state.session, now);
-        // This may be the last handle of its client, whose driver then stops.
-        self.shard.pump(&mut state, now);
-        state.wake_driver();
-        Shard::release(state);
-    }
+    pub(super) runner: TransactionRunner,
 }
 
 impl std::fmt::Debug for Transaction {
@@ -99,38 +69,26 @@ impl Client {
         // With `AsyncFnMut` the compiler cannot prove that the future is `Send`.
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
-        self.transaction().retry(body).await
-    }
-
-    /// Begins a transaction that the caller commits, and repeats if it wants. Dropping it changes
-    /// nothing. The client's deadline counts from now. [`Client::transact`] suits most programs better.
-    pub fn transaction(&self) -> Transaction {
-        let mut transaction =
-            Transaction::new(self.shards.clone(), self.shards.next(), self.deadline);
-        transaction.attempt.set_kind(self.commits);
-        transaction
-    }
-}
-
-impl Transaction {
-    pub(super) fn new(shards: Arc<Shards>, shard: Arc<Shard>, time: Duration) -> Self {
-        let now = clock::now();
-        Self { shards, shard, attempt: Attempt::new(now).until(now + time), locks: Vec::new() }
-    }
-
-    /// Runs `body` until an attempt ends without a conflict.
-    pub(super) async fn retry<T, E: From<Error>>(
-        mut self,
-        body: impl AsyncFnOnce(&mut Self) -> Result<T, E> + Clone,
-    ) -> Result<T, E> {
+        let mut transaction = self.transaction();
         loop {
-            let result = body.clone()(&mut self).await;
-            if self.settle(result.is_ok()).await? {
+            let result = body.clone()(&mut transaction).await;
+            if transaction.runner.settle(result.is_ok()).await? {
                 return result;
             }
         }
     }
 
+    /// Begins a transaction that the caller commits, and repeats if it wants. Dropping it changes
+    /// nothing. The client's deadline counts from now. [`Client::transact`] suits most programs better.
+    pub fn transaction(&self) -> Transaction {
+        let mut runner =
+            TransactionRunner::new(self.shards.clone(), self.shards.next(), self.deadline);
+        runner.attempt.set_kind(self.commits);
+        Transaction { runner }
+    }
+}
+
+impl Transaction {
     /// Lets the transaction commit only while `guard` holds its lock. Otherwise it fails with
     /// [`Error::LockLost`]. The lock's master checks that as part of the commit, so a holder that has stalled
     /// changes nothing after the next one has begun.
@@ -139,13 +97,13 @@ impl Transaction {
     /// transactions require one lock, the client merges their commits.
     pub fn require_lock(&mut self, guard: &LockGuard) {
         if guard.process.is_inherited() {
-            self.attempt.refuse(Error::Forked);
-        } else if guard.handle.view.cluster != self.shard.identity.cluster() {
-            self.attempt.refuse(Error::Config(
+            self.runner.attempt.refuse(Error::Forked);
+        } else if guard.handle.view.cluster != self.runner.shard.identity.cluster() {
+            self.runner.attempt.refuse(Error::Config(
                 "the lock is of another cluster than the transaction".to_owned(),
             ));
         } else {
-            self.locks.push(guard.handle.view.clone());
+            self.runner.locks.push(guard.handle.view.clone());
         }
     }
 
@@ -162,14 +120,8 @@ impl Transaction {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<Object>, Error> {
         let table = self.id_of(table)?;
-        loop {
-            let fetch = match self.attempt.read(clock::now(), table, key.as_ref())? {
-                Ok(known) => return Ok(known),
-                Err(fetch) => fetch,
-            };
-            let result = run_single(&self.shard, (&fetch).into(), self.time_to_read()).await;
-            self.attempt.fetched(&fetch, result)?;
-        }
+        let key = key.as_ref();
+        self.runner.read(table, key).await
     }
 
     /// Reads many keys in one round trip. The results are in the order of the keys.
@@ -185,7 +137,7 @@ impl Transaction {
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error> {
         let table = self.id_of(table)?;
-        self.read_each(keys.len(), |at| (table, keys[at].as_ref())).await
+        self.runner.read_each(keys.len(), |at| (table, keys[at].as_ref())).await
     }
 
     /// Reads keys of any tables in one round trip. The results are in the order of the keys.
@@ -201,32 +153,7 @@ impl Transaction {
     ) -> Result<Vec<Option<Object>>, Error> {
         let tables =
             keys.iter().map(|(table, _)| self.id_of(table)).collect::<Result<Vec<_>, _>>()?;
-        self.read_each(keys.len(), |at| (tables[at], keys[at].1.as_ref())).await
-    }
-
-    async fn read_each<'k>(
-        &mut self,
-        count: usize,
-        key_at: impl Fn(usize) -> (TableId, &'k [u8]),
-    ) -> Result<Vec<Option<Object>>, Error> {
-        loop {
-            let now = clock::now();
-            let mut known = Vec::new();
-            let mut fetches = Vec::new();
-            for (table, key) in (0..count).map(&key_at) {
-                match self.attempt.read(now, table, key)? {
-                    Ok(object) => known.push(object),
-                    Err(fetch) => fetches.push(fetch),
-                }
-            }
-            if fetches.is_empty() {
-                return Ok(known);
-            }
-            let results = self.run(&fetches, self.time_to_read()).await;
-            for (fetch, result) in fetches.iter().zip(results) {
-                self.attempt.fetched(fetch, result)?;
-            }
-        }
+        self.runner.read_each(keys.len(), |at| (tables[at], keys[at].1.as_ref())).await
     }
 
     /// Sets a key's value. The new object is plain bytes and does not expire.
@@ -348,50 +275,7 @@ impl Transaction {
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.
     pub async fn commit(mut self) -> Result<(), Error> {
-        self.end().await
-    }
-
-    /// Ends an attempt, with or without its changes. Returns false if the next attempt has begun.
-    pub(super) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
-        if !commits {
-            self.attempt.discard_changes();
-            self.locks.clear();
-        }
-        let ended = self.end().await;
-        let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
-        let Some(fetches) = self.attempt.settle(clock::now(), commits, ended, draw)? else {
-            return Ok(true);
-        };
-        let results = self.run(&fetches, self.time_to_read()).await;
-        self.attempt.handle_reservations(clock::now(), &fetches, results)?;
-        Ok(false)
-    }
-
-    async fn end(&mut self) -> Result<(), Error> {
-        self.shard.check_process()?;
-        let locks = std::mem::take(&mut self.locks);
-        let ended = if locks.is_empty() {
-            self.finish(self.attempt.ending(clock::now())?).await
-        } else {
-            Box::pin(end_under(self, &locks)).await
-        };
-        if ended == Err(Error::Conflict) {
-            self.shard.lock_own()?.session.count_conflict();
-        }
-        ended
-    }
-
-    pub(super) async fn finish(&self, ending: Ending) -> Result<(), Error> {
-        match ending {
-            Ending::Validate(checks) => {
-                let mut results = checks.iter().zip(self.run(&checks, self.left()).await);
-                results.try_for_each(|(check, result)| self.attempt.validate(check, result))
-            }
-            Ending::Commit(prepares) => {
-                require_transactions(&self.shard, "a transaction", self.left()).await?;
-                run_commit(&self.shard, &prepares, self.left()).await
-            }
-        }
+        self.runner.end().await
     }
 
     async fn set_ttl(
@@ -409,17 +293,17 @@ impl Transaction {
 
     fn change(&mut self, table: &Table, change: impl FnOnce(&mut Attempt, TableId)) {
         match self.id_of(table) {
-            Ok(id) => change(&mut self.attempt, id),
-            Err(error) => self.attempt.refuse(error),
+            Ok(id) => change(&mut self.runner.attempt, id),
+            Err(error) => self.runner.attempt.refuse(error),
         }
     }
 
     /// Returns a table's id. Fails if the table belongs to another cluster.
     fn id_of(&self, table: &Table) -> Result<TableId, Error> {
-        self.shard.check_process()?;
+        self.runner.shard.check_process()?;
         let cluster = |shards: &Shards| shards.all[0].identity.cluster();
-        match Arc::ptr_eq(&self.shards, &table.shards)
-            || cluster(&self.shards) == cluster(&table.shards)
+        match Arc::ptr_eq(&self.runner.shards, &table.shards)
+            || cluster(&self.runner.shards) == cluster(&table.shards)
         {
             true => Ok(table.id()),
             false => Err(Error::Config(format!(
@@ -427,18 +311,5 @@ impl Transaction {
                 table.name()
             ))),
         }
-    }
-
-    async fn run(&self, all: &[EncodedOperation], time: Duration) -> Vec<Result<Outcome, Error>> {
-        run_batch(&self.shard, all.len(), |at| &all[at], |result| result, time).await
-    }
-
-    pub(super) fn left(&self) -> Duration {
-        self.attempt.deadline().since(clock::now())
-    }
-
-    fn time_to_read(&self) -> Duration {
-        let now = clock::now();
-        self.attempt.read_deadline(now).since(now)
     }
 }

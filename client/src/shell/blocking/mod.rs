@@ -116,7 +116,7 @@ impl BlockingClient {
         let mut transaction = self.transaction();
         loop {
             let result = body(&mut transaction);
-            if block_on(transaction.0.settle(result.is_ok()))? {
+            if block_on(transaction.0.runner.settle(result.is_ok()))? {
                 return result;
             }
         }

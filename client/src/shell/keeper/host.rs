@@ -13,9 +13,9 @@ use super::listing::RosterEditors;
 use crate::shell::call::run_single;
 use crate::shell::shard::Shard;
 use crate::shell::shards::Shards;
-use crate::shell::{Table, Transaction};
+use crate::shell::transaction_runner::TransactionRunner;
 use crate::waiting::{LockHost, WaitingHost};
-use crate::{AnyOperation, Error, Outcome};
+use crate::{AnyOperation, Error, NewObject, NewValue, Outcome};
 
 /// Interval at which a write past its deadline checks whether it blocks other writes.
 const GRACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,7 +23,9 @@ const GRACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The caller's table, and the keeper's shard for one lock.
 #[derive(Clone)]
 pub(super) struct KeeperHost {
-    pub(super) table: Table,
+    pub(super) client: Arc<Shards>,
+    pub(super) table: TableId,
+    pub(super) timeout: Duration,
     pub(super) own: Arc<Shards>,
     pub(super) alarm: Arc<AlarmClock>,
     pub(super) rosters: Arc<RosterEditors>,
@@ -44,7 +46,7 @@ impl KeeperHost {
     /// The first shard that has a client lease. Only the coordinators can give the keeper its own, so it
     /// writes through its client until then.
     fn leased_shard(&self) -> Option<&Arc<Shard>> {
-        let mut shards = self.own.all.iter().chain(&self.table.shards.all);
+        let mut shards = self.own.all.iter().chain(&self.client.all);
         shards.find(|shard| shard.lock().session.has_lease())
     }
 
@@ -84,7 +86,7 @@ impl KeeperHost {
 
 impl WaitingHost for KeeperHost {
     fn table(&self) -> TableId {
-        self.table.id()
+        self.table
     }
 
     fn now(&self) -> Micros {
@@ -92,7 +94,7 @@ impl WaitingHost for KeeperHost {
     }
 
     fn operation_timeout(&self) -> Duration {
-        self.table.deadline
+        self.timeout
     }
 
     async fn run(&self, operation: AnyOperation<'_>, deadline: Micros) -> Result<Outcome, Error> {
@@ -115,18 +117,26 @@ impl LockHost for KeeperHost {
         ttl: Duration,
         change: impl Fn(&[u8]) -> Vec<u8>,
     ) -> Result<(), Error> {
-        let table = &self.table;
-        let transaction =
-            Transaction::new(table.shards.clone(), self.writing_shard().clone(), table.deadline);
-        let edited = transaction.retry(async |transaction| {
-            let old = transaction.read(table, key).await?.map(|old| old.value).unwrap_or_default();
-            match change(&old) {
-                new if new == old => {}
-                new if new.is_empty() => transaction.remove(table, key),
-                new => transaction.write_for(table, key, new, ttl),
+        let edited = async {
+            let mut runner = TransactionRunner::new(
+                self.client.clone(),
+                self.writing_shard().clone(),
+                self.timeout,
+            );
+            loop {
+                let edit = runner.read(self.table, key).await.map(|old| {
+                    let old = old.map(|old| old.value).unwrap_or_default();
+                    let new = change(&old);
+                    if new != old {
+                        let object = NewObject { value: NewValue::Bytes(&new), ttl: Some(ttl) };
+                        runner.attempt.put(self.table, key, (!new.is_empty()).then_some(object));
+                    }
+                });
+                if runner.settle(edit.is_ok()).await? {
+                    return edit;
+                }
             }
-            Ok(())
-        });
+        };
         // Boxed, so that the many locks that never edit do not pay for the size of this future.
         Box::pin(edited).await
     }

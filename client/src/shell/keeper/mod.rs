@@ -12,8 +12,10 @@ mod listing;
 mod request;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ramkeep_rpc::clock;
+use ramkeep_wire::TableId;
 use ramkeep_wire::limits::MAX_WAITS;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, watch};
@@ -28,7 +30,6 @@ pub(super) use self::host::unless;
 pub(super) use self::listing::{KeeperReply, KeptListing};
 use self::request::{LockDuties, LockRequest};
 pub(super) use self::request::{LockState, ValueChange};
-use super::Table;
 use super::driver::drive_on_runtime;
 use super::required_lock::LockView;
 use super::shard::Shard;
@@ -127,19 +128,23 @@ impl LockKeeper {
 
     /// Submits a lock request to the client's keeper. Without `waits`, it makes a single attempt.
     pub(super) fn submit(
-        table: &Table,
+        client: &Arc<Shards>,
+        table: TableId,
+        timeout: Duration,
         contender: Contender,
         queue: LockQueue,
         waits: bool,
         listing: Option<KeptListing>,
     ) -> Result<LockHandle, Error> {
-        table.shard.check_process()?;
-        let mut known = table.shards.keeper.lock();
+        client.all[0].check_process()?;
+        let mut known = client.keeper.lock();
         let running = known.take().filter(|keeper| !keeper.tasks.is_closed());
         let keeper = known.insert(running.map_or_else(Self::start, Ok)?);
-        let own = keeper.shard_with_capacity(&table.shards)?;
+        let own = keeper.shard_with_capacity(client)?;
         let host = KeeperHost {
-            table: table.clone(),
+            client: client.clone(),
+            table,
+            timeout,
             own,
             alarm: keeper.alarm.clone(),
             rosters: keeper.rosters.clone(),
@@ -149,8 +154,8 @@ impl LockKeeper {
         let gate = Arc::new(CommitGate::new());
         let (commits, arrivals) = mpsc::unbounded_channel();
         let view = Arc::new(LockView {
-            cluster: table.shard.identity.cluster(),
-            table: table.id(),
+            cluster: client.all[0].identity.cluster(),
+            table,
             key: contender.key.clone(),
             state: state.subscribe(),
             gate: gate.clone(),

@@ -129,7 +129,15 @@ impl Table {
         let key = Bytes::copy_from_slice(key);
         let contender = Contender::new(key.clone(), Bytes::copy_from_slice(value), ttl);
         let queue = LockQueue::new(key, ttl, random_number()?);
-        let handle = LockKeeper::submit(self, contender, queue, waits, listing)?;
+        let handle = LockKeeper::submit(
+            &self.shards,
+            self.id,
+            self.deadline,
+            contender,
+            queue,
+            waits,
+            listing,
+        )?;
         let is_decided = |state: &LockState| !matches!(state, LockState::Wanted);
         let state = handle.view.state.clone().wait_for(is_decided).await.map(|state| state.clone());
         match state {
