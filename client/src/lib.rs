@@ -67,6 +67,7 @@
 //! Calls that overlap sleep, and a background task sends them in batches. No call depends on another
 //! call's future, so a program may leave futures unpolled, as `buffered` and `select!` do.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod counters;
 mod encoded;
@@ -79,7 +80,7 @@ pub mod mutants;
 mod operations;
 mod position;
 mod range;
-// The pure state machine, which the simulator runs too. `shell` drives it with sockets and a clock.
+// The pure state machine, which the simulator runs too. `runtime` drives it with sockets and a clock.
 #[doc(hidden)]
 pub mod session;
 mod transaction;
@@ -88,8 +89,17 @@ mod usage;
 mod waiting;
 
 #[cfg(feature = "shell")]
-mod shell;
+mod api;
+#[cfg(feature = "shell")]
+mod runtime;
 
+#[cfg(feature = "shell")]
+pub use api::{
+    Bounds, Builder, Client, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader,
+    LeaderWatch, LockGuard, Membership, Range, Scan, Table, TableInfo, Transaction, blocking,
+};
+#[cfg(feature = "serde")]
+pub use api::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
 pub use bytes::Bytes;
 pub use counters::Counters;
 pub use error::Error;
@@ -104,13 +114,6 @@ pub use ramkeep_wire::coordinator::{
 };
 pub use ramkeep_wire::{ServerId, TableId, Version};
 pub use range::RangePosition;
-#[cfg(feature = "shell")]
-pub use shell::{
-    Bounds, Builder, Client, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader,
-    LeaderWatch, LockGuard, Membership, Range, Scan, Table, TableInfo, Transaction, blocking,
-};
-#[cfg(feature = "serde")]
-pub use shell::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
 pub use waiting::Member;
 

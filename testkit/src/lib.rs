@@ -20,6 +20,7 @@
 //! it survives a stop in a debugger. Starting it raises the process's soft limit of open files to
 //! the hard limit, because a cluster needs about a hundred.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod members;
 mod supervisor;

@@ -20,7 +20,7 @@ const HIDDEN: [&str; 7] = [
     "client/src/encoded.rs",
     "client/src/internal.rs",
     "client/src/range",
-    "client/src/shell/front.rs",
+    "client/src/api/internal.rs",
     "client/src/transaction",
     "client/src/usage.rs",
     "client/src/waiting",

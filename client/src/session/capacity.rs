@@ -1,5 +1,5 @@
 //! Capacity: the limits on a client's pending work, and the share that an operation needs.
-#![cfg_attr(not(feature = "shell"), allow(dead_code, reason = "only the shell queues callers"))]
+#![cfg_attr(not(feature = "shell"), allow(dead_code, reason = "only the runtime queues callers"))]
 
 use ramkeep_wire::data::{self, Item};
 use ramkeep_wire::limits::MAX_PAYLOAD;

@@ -1,4 +1,4 @@
-//! The pure part of a transaction: its attempts, and the plan of its commit. The shell and the
+//! The pure part of a transaction: its attempts, and the plan of its commit. The runtime and the
 //! simulator both drive it.
 
 mod attempt;

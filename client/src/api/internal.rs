@@ -1,0 +1,138 @@
+//! Internal API for the Redis front and the command line. Any release may change it.
+
+use bytes::Bytes;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::eviction::EvictionPolicy;
+use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::limits::MAX_WAIT_TIME;
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+
+use super::{Client, Table, Transaction};
+use crate::encoded::EncodedOperation;
+use crate::error::Error;
+use crate::operations::AnyOperation;
+use crate::runtime::call::{ask, run_batch, run_single};
+use crate::transaction::{Attempt, PendingChange, Stamp};
+use crate::types::Outcome;
+use crate::usage::UsageOfMasters;
+
+/// Runs operations of any kinds at once, with the deadline of a table. They take effect in any order.
+pub async fn run_all<'o, O: Into<AnyOperation<'o>>>(
+    table: &Table,
+    count: usize,
+    operation: impl Fn(usize) -> O,
+) -> Vec<Result<Outcome, Error>> {
+    run_batch(&table.shard, count, operation, |result| result, table.deadline).await
+}
+
+/// The cluster's version, as far as the client knows it.
+#[must_use]
+pub fn cluster_version(client: &Client) -> ProtocolVersion {
+    let state = client.shards.all[0].lock_own();
+    state.map(|state| state.session.cluster_version()).unwrap_or_default()
+}
+
+/// Asks the masters of a table for their counts.
+///
+/// # Errors
+/// Those of a read, and [`Error::NeedsUpgrade`].
+pub async fn table_usage(table: &Table) -> Result<UsageOfMasters, Error> {
+    let run = async |query: &EncodedOperation| {
+        run_single(&table.shard, query.into(), table.deadline).await
+    };
+    UsageOfMasters::ask(table.id(), |_| None, run).await
+}
+
+/// Sets a table's eviction policy. Only operators may do that.
+///
+/// # Errors
+/// Those of a request to the coordinators.
+pub async fn set_eviction(table: &Table, policy: EvictionPolicy) -> Result<(), Error> {
+    ask(&table.shard, Request::SetEviction { table: table.id(), policy }, table.deadline)
+        .await
+        .map(drop)
+}
+
+/// Changes a key in a transaction without copying any bytes.
+pub fn put_shared(transaction: &mut Transaction, table: &Table, key: Bytes, change: PendingChange) {
+    transaction.runner.attempt.put_shared(table.id(), key, change);
+}
+
+/// Removes a key from the transaction's read set.
+pub fn ignore_read(transaction: &mut Transaction, table: &Table, key: Bytes) {
+    transaction.runner.attempt.ignore_read(table.id(), key);
+}
+
+/// Reads a key that the transaction has not changed, and returns its stamp.
+///
+/// # Errors
+/// As [`Transaction::read`].
+pub async fn stamp(
+    transaction: &mut Transaction,
+    table: &Table,
+    key: &[u8],
+) -> Result<Stamp, Error> {
+    transaction.read(table, key).await?;
+    transaction.runner.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
+}
+
+/// Makes the transaction validate even a single read, because other reads depend on it.
+pub fn check_every_read(transaction: &mut Transaction) {
+    transaction.runner.attempt.check_every_read();
+}
+
+/// Declares that the transaction frees more than it adds, so masters admit it with full memory.
+pub fn declare_shrinking(transaction: &mut Transaction) {
+    transaction.runner.attempt.declare_shrinking();
+}
+
+/// Extends the transaction's deadline, which also covers its commit.
+pub fn extend_deadline(transaction: &mut Transaction, deadline: Micros) {
+    transaction.runner.attempt.extend_deadline(deadline);
+}
+
+/// Runs a [wait](EncodedOperation::wait).
+///
+/// # Errors
+/// Those of a read.
+pub async fn run_wait(table: &Table, wait: &EncodedOperation) -> Result<Outcome, Error> {
+    run_single(
+        &table.shards.for_waits()?.all[0],
+        wait.into(),
+        table.deadline.saturating_add(MAX_WAIT_TIME),
+    )
+    .await
+}
+
+/// Makes an index with exactly this definition, as a snapshot has it.
+///
+/// # Errors
+/// As [`Table::create_index`].
+pub async fn restore_index(table: &Table, name: &str, by: SortedBy) -> Result<(), Error> {
+    table.set_index(name, Some(by)).await
+}
+
+/// Waits until all locks of a table's client are released, and its waiters have left their queues.
+pub async fn finish_locks(table: &Table) {
+    let running = table.shards.keeper.lock().take().map(|keeper| keeper.running);
+    if let Some(running) = running {
+        running.closed().await;
+    }
+}
+
+/// The current attempt of a transaction.
+pub fn attempt_of(transaction: &mut Transaction) -> &mut Attempt {
+    &mut transaction.runner.attempt
+}
+
+/// The master that the client's map names for a key.
+#[must_use]
+pub fn master_of(table: &Table, key: &[u8]) -> Option<ServerId> {
+    table.shard.lock_own().ok()?.session.master_of(table.id(), key)
+}
+
+/// Whether the client's map has the whole table on one master.
+#[must_use]
+pub fn is_on_one_master(table: &Table) -> bool {
+    table.shard.lock_own().is_ok_and(|state| state.session.is_on_one_master(table.id()))
+}

@@ -1,0 +1,142 @@
+//! The operations of a table on many keys at a time.
+
+use ramkeep_wire::Version;
+
+use super::{Table, read_outcome, removed_outcome, sum_outcome, written_outcome};
+use crate::error::Error;
+use crate::operations::{AnyOperation, RestoredObject};
+use crate::runtime::call::run_batch;
+use crate::types::{NewObject, Object, Operation, Outcome, Reject};
+
+impl Table {
+    /// Reads many keys, batched per server. The results are in the order of the keys. They are not
+    /// a snapshot: each key is read separately.
+    ///
+    /// All keys have one type, and byte literals of different lengths do not. Write `&["k", "key"]`
+    /// or `&[&b"k"[..], b"key"]`.
+    ///
+    /// # Errors
+    /// The first error of any read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn multi_read<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Read { table, key: keys[index].as_ref() };
+        let results = self.run_each(keys.len(), operation, read_outcome);
+        results.await.into_iter().collect()
+    }
+
+    /// Writes many objects, batched per server, and returns one result for each, in order. Not
+    /// atomic: each write may fail separately. Writes to the same key are applied in any order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &self,
+        items: &[(K, V)],
+    ) -> Vec<Result<Version, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Write {
+            table,
+            key: items[index].0.as_ref(),
+            value: items[index].1.as_ref(),
+            reject: Reject::never(),
+        };
+        self.run_each(items.len(), operation, written_outcome).await
+    }
+
+    /// Like [`Table::multi_write`], with a kind and a time to live for each object.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_put<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, NewObject<'_>)],
+    ) -> Vec<Result<Version, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Put {
+            table,
+            key: items[index].0.as_ref(),
+            object: items[index].1,
+            reject: Reject::never(),
+        };
+        self.run_each(items.len(), operation, written_outcome).await
+    }
+
+    /// Like [`Table::multi_put`], but each object keeps the version and deadline that it brings.
+    /// Only operators may restore. Keys that a master creates later get higher versions.
+    ///
+    /// An item is written only if its key has not reached its version, so a restore that was
+    /// interrupted can be repeated.
+    ///
+    /// # Errors
+    /// For each item, those of [`Table::write`] and [`Error::NeedsUpgrade`], and:
+    /// - [`Error::Rejected`]: the key has reached the version already. It has the version in the
+    ///   error, or its object was removed.
+    /// - [`Error::BelowRemoval`]: the key is absent, and it is not known whether it has reached the
+    ///   version. This does not happen in a table from which nothing was removed or overwritten.
+    /// - [`Error::InvalidVersion`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_restore<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, RestoredObject<'_>)],
+    ) -> Vec<Result<Version, Error>> {
+        let table = self.id;
+        let operation = |index: usize| AnyOperation::Restore {
+            table,
+            key: items[index].0.as_ref(),
+            object: items[index].1,
+        };
+        self.run_each(items.len(), operation, written_outcome).await
+    }
+
+    /// Removes many objects, batched per server: one result for each, in order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_remove<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+    ) -> Vec<Result<Option<Version>, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Remove {
+            table,
+            key: keys[index].as_ref(),
+            reject: Reject::never(),
+        };
+        self.run_each(keys.len(), operation, removed_outcome).await
+    }
+
+    /// Runs [`Table::increment`] for many keys, batched per server, and returns each sum, in order. Not
+    /// atomic: each increment may fail separately. Those of the same key all count, in any order.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.
+    pub async fn multi_increment<K: AsRef<[u8]>>(
+        &self,
+        items: &[(K, i64)],
+    ) -> Vec<Result<i64, Error>> {
+        let table = self.id;
+        let operation = |index: usize| Operation::Increment {
+            table,
+            key: items[index].0.as_ref(),
+            delta: items[index].1,
+        };
+        self.run_each(items.len(), operation, sum_outcome).await
+    }
+
+    fn run_each<'o, O: Into<AnyOperation<'o>>, T>(
+        &self,
+        count: usize,
+        operation: impl Fn(usize) -> O,
+        convert: impl Fn(Result<Outcome, Error>) -> Result<T, Error>,
+    ) -> impl Future<Output = Vec<Result<T, Error>>> {
+        run_batch(&self.shard, count, operation, convert, self.deadline)
+    }
+}

@@ -1,0 +1,154 @@
+//! Groups, which tell who is alive.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_rpc::clock;
+use tokio::sync::{mpsc, oneshot};
+
+use super::lock::random_number;
+use super::{GroupWatch, LockGuard, Table};
+use crate::limits::{MAX_GROUP_MEMBERS, MAX_GROUP_NAME};
+use crate::runtime::keeper::{KeeperReply, KeptListing};
+use crate::waiting::{GroupKeys, Listing, MemberView};
+use crate::{Error, Member};
+
+/// A named set of living programs, each with a value such as its address. Cheap to clone.
+///
+/// Its keys begin with its name and a zero byte. Members need the rights to read and to write, and watchers the
+/// right to read.
+#[derive(Clone, Debug)]
+pub struct Group {
+    pub(super) table: Table,
+    pub(super) keys: GroupKeys,
+}
+
+/// A place in a [`Group`]. A thread of the client renews it.
+///
+/// Dropping it leaves the group in the background. If the program ends first, the member stays for its time to
+/// live, so prefer [`Membership::leave`].
+#[derive(Debug)]
+#[must_use = "dropping the membership leaves the group"]
+pub struct Membership {
+    id: u64,
+    guard: LockGuard,
+    announcements: mpsc::UnboundedSender<KeeperReply>,
+}
+
+impl Table {
+    /// The group of this name. This sends nothing.
+    #[must_use]
+    pub fn group(&self, name: impl AsRef<[u8]>) -> Group {
+        Group { table: self.clone(), keys: GroupKeys(Bytes::copy_from_slice(name.as_ref())) }
+    }
+}
+
+impl Group {
+    /// Becomes a member. If the program dies, it is gone after `ttl`. The membership survives an outage of
+    /// half that time.
+    ///
+    /// # Errors
+    /// As [`Table::lock`], because a membership counts as a lock. [`Error::LimitReached`] if the group has
+    /// [`MAX_GROUP_MEMBERS`]. After any error, the caller is no member, or leaves in the background.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: a member that has just joined leaves again.
+    pub async fn join(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Membership, Error> {
+        if self.keys.0.len() > MAX_GROUP_NAME {
+            return Err(Error::Config(format!(
+                "a group's name has at most {MAX_GROUP_NAME} bytes"
+            )));
+        }
+        let id = random_number()?;
+        let (announcements, requests) = mpsc::unbounded_channel();
+        let listing = KeptListing { listing: Listing { keys: self.keys.clone(), id }, requests };
+        let key = self.keys.member(id);
+        let guard = self.table.contend(&key, value.as_ref(), ttl, false, Some(listing)).await?;
+        // Nobody else knows the key, so only an answer that came after its expiry gives no guard.
+        let guard = guard.ok_or(Error::Timeout { maybe_applied: false })?;
+        let membership = Membership { id, guard, announcements };
+        match membership.announce().await {
+            Ok(()) => Ok(membership),
+            Err(Error::TooLarge) => {
+                Err(Error::LimitReached(format!("a group has at most {MAX_GROUP_MEMBERS} members")))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The members, in the order in which they joined. It has each that is a member during the whole call.
+    ///
+    /// # Errors
+    /// As [`Table::read`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn members(&self) -> Result<Vec<Member>, Error> {
+        let mut view = MemberView::default();
+        view.handle_roster(self.table.read(self.keys.roster()).await?.as_ref());
+        self.read_due(&mut view).await?;
+        Ok(view.members())
+    }
+
+    /// Follows the list of members.
+    pub fn watch(&self) -> GroupWatch {
+        GroupWatch::new(self)
+    }
+
+    pub(super) async fn read_due(&self, view: &mut MemberView) -> Result<(), Error> {
+        let asked = clock::now();
+        let keys = Vec::from_iter(view.due(asked).map(|id| self.keys.member(id)));
+        view.handle_reads(asked, self.table.multi_read(&keys).await?);
+        Ok(())
+    }
+}
+
+impl Membership {
+    /// The [`Member::id`] that others see.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Changes the member's value.
+    ///
+    /// # Errors
+    /// As [`LockGuard::set_value`]. After `Timeout { maybe_applied: true }`, watchers may see the new value only
+    /// within the time to live.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: dropping the future is like such a timeout.
+    pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.guard.set_value(value).await?;
+        // The value is stored, so no error may say that nothing was changed.
+        self.announce().await.map_err(|_| Error::Timeout { maybe_applied: true })
+    }
+
+    /// Whether this program is still a member, as far as it knows. Once false, it stays false.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.guard.is_held()
+    }
+
+    /// Waits until the membership is lost, as [`LockGuard::lost`] does. The program may then join again.
+    pub async fn lost(&self) {
+        self.guard.lost().await;
+    }
+
+    /// Leaves the group at once. Returns false if the membership was lost before.
+    ///
+    /// # Errors
+    /// As [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: leaving goes on in the background.
+    pub async fn leave(self) -> Result<bool, Error> {
+        self.guard.release().await
+    }
+
+    async fn announce(&self) -> Result<(), Error> {
+        let (reply, replied) = oneshot::channel();
+        drop(self.announcements.send(reply));
+        self.guard.await_keeper(replied).await
+    }
+}

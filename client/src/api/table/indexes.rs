@@ -1,0 +1,166 @@
+//! Making, listing and dropping the indexes of a table.
+
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::indexes::{BY_KEY, Indexes, NESTING, SortedBy, check_index, dotted};
+use ramkeep_wire::limits::MAX_FIELD_DEPTH;
+
+use super::Table;
+use crate::api::Client;
+use crate::error::Error;
+use crate::runtime::call::{ask, require_transactions};
+
+/// The feature name that [`Error::NeedsUpgrade`] shows for these requests.
+const FEATURE: &str = "an ordered table or an index";
+
+/// An index of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexInfo {
+    /// The index's name.
+    pub name: String,
+    /// The field of the values that it sorts by.
+    pub field: String,
+    /// Whether it was made by [`Table::create_numeric_index`].
+    pub is_numeric: bool,
+    /// Whether the dots in `field` lead into nested objects.
+    pub is_nested: bool,
+}
+
+impl Client {
+    /// Makes a table that has [`Table::range`], or finds the one of that name. A table that exists is
+    /// ordered from now on; its masters sort it while they serve, and ranges wait for that.
+    ///
+    /// # Errors
+    /// As [`Client::create_table`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the table may be made, and be ordered or not.
+    pub async fn create_ordered_table(&self, name: &str) -> Result<Table, Error> {
+        require_transactions(&self.shards.next(), FEATURE, self.deadline).await?;
+        let table = self.create_table(name).await?;
+        table.set_index(BY_KEY, Some(SortedBy::Key)).await?;
+        Ok(table)
+    }
+}
+
+impl Table {
+    /// Makes an index for [`Table::find`], unless the same one exists. It sorts the objects whose
+    /// values are JSON objects by their `field`, and changes together with each object. The masters
+    /// build it while they serve, and a `find` waits for that.
+    ///
+    /// `b.c` names the field `c` of the object `b`, unless the value has a top-level field `b.c`. An index
+    /// that was made below cluster version 14 has only top-level fields.
+    ///
+    /// Numbers come first, by their size. Then come strings, `true` and `false`, by the bytes of their
+    /// text. A bound matches numbers if it is the text of a number, and always matches texts. Objects
+    /// without such a field are left out.
+    ///
+    /// # Errors
+    /// [`Error::InvalidIndex`], [`Error::LimitReached`], [`Error::Denied`] without the right to
+    /// administer the table, [`Error::NeedsUpgrade`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be made.
+    pub async fn create_index(&self, name: &str, field: &str) -> Result<(), Error> {
+        self.index_field(name, field, false).await
+    }
+
+    /// Like [`Table::create_index`], but a string that holds a number counts as that number, and bounds
+    /// that are numbers match only numbers.
+    ///
+    /// # Errors
+    /// As [`Table::create_index`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be made.
+    pub async fn create_numeric_index(&self, name: &str, field: &str) -> Result<(), Error> {
+        self.index_field(name, field, true).await
+    }
+
+    /// Drops an index. The objects stay.
+    ///
+    /// # Errors
+    /// [`Error::IndexNotFound`], and those of [`Table::create_index`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be dropped.
+    pub async fn drop_index(&self, name: &str) -> Result<(), Error> {
+        match name {
+            BY_KEY => Err(Error::IndexNotFound),
+            _ => self.set_index(name, None).await,
+        }
+    }
+
+    /// The table's indexes, by name.
+    ///
+    /// # Errors
+    /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn indexes(&self) -> Result<Vec<IndexInfo>, Error> {
+        let info = |(name, by): (&str, &SortedBy)| match by {
+            SortedBy::Key => None,
+            SortedBy::Field { name: field, is_numeric } => Some(IndexInfo {
+                name: name.to_owned(),
+                field: dotted(field),
+                is_nested: by.is_nested(),
+                is_numeric: *is_numeric,
+            }),
+        };
+        Ok(self.all_indexes().await?.of(self.id).filter_map(info).collect())
+    }
+
+    /// Whether the table has [`Table::range`].
+    ///
+    /// # Errors
+    /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn is_ordered(&self) -> Result<bool, Error> {
+        Ok(self.all_indexes().await?.get(self.id, BY_KEY).is_some())
+    }
+
+    async fn all_indexes(&self) -> Result<Indexes, Error> {
+        match self.ask(Request::Indexes).await {
+            Ok(Answer::Indexes(all)) => Ok(all),
+            Ok(other) => Err(Error::Protocol(format!("the indexes are {other:?}"))),
+            Err(Error::NeedsUpgrade { .. }) => Ok(Indexes::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn index_field(&self, name: &str, field: &str, is_numeric: bool) -> Result<(), Error> {
+        let mut by =
+            SortedBy::Field { name: field.replacen('.', NESTING, MAX_FIELD_DEPTH - 1), is_numeric };
+        if by.is_nested() {
+            // The leader reports the cluster version before it answers.
+            self.all_indexes().await?;
+            if self.shard.lock_own()?.session.cluster_version() < ProtocolVersion::V14 {
+                tracing::warn!(
+                    field,
+                    "nested fields need cluster version 14, so this index has only top-level fields"
+                );
+                by = by.flat();
+            }
+        }
+        self.set_index(name, Some(by)).await
+    }
+
+    pub(in crate::api) async fn set_index(
+        &self,
+        name: &str,
+        by: Option<SortedBy>,
+    ) -> Result<(), Error> {
+        check_index(name, by.as_ref()).map_err(Error::InvalidIndex)?;
+        let request = Request::SetIndex { table: self.id, name: name.to_owned(), by, once: None };
+        self.ask(request).await.map(drop)
+    }
+
+    async fn ask(&self, request: Request) -> Result<Answer, Error> {
+        require_transactions(&self.shard, FEATURE, self.deadline).await?;
+        ask(&self.shard, request, self.deadline).await
+    }
+}

@@ -1,0 +1,235 @@
+//! Locks and elections.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_rpc::platform::{ProcessMark, host_name};
+use tokio::sync::oneshot;
+
+use super::Table;
+use crate::limits::{LEAST_LOCK_TTL, MAX_LOCK_KEY};
+use crate::runtime::call::sleep;
+use crate::runtime::keeper::{KeptListing, LockHandle, LockKeeper, LockState, ValueChange, unless};
+use crate::session::MAYBE_APPLIED;
+use crate::waiting::{Contender, LockQueue, Tenure};
+use crate::{Error, Version};
+
+/// A lock that is held. A thread of the client renews it.
+///
+/// A holder can stall until another client takes the lock, and then continue without knowing. So
+/// pass [`LockGuard::token`] to the guarded resource, which must refuse lower tokens than it has
+/// seen. For data in Ramkeep, use [`Transaction::require_lock`](crate::Transaction::require_lock).
+///
+/// Dropping the guard releases the lock in the background. If the program ends first, the lock stays until
+/// it expires, so prefer [`LockGuard::release`].
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    token: Version,
+    table: Table,
+    /// The term of an election, which stays in front of each value.
+    pub(super) value_prefix: String,
+    pub(in crate::api) handle: LockHandle,
+    pub(in crate::api) process: ProcessMark,
+}
+
+// The keeper's thread has all the state, so a panic beside a guard leaves none half changed.
+impl std::panic::UnwindSafe for LockGuard {}
+impl std::panic::RefUnwindSafe for LockGuard {}
+
+fn keeper_has_failed() -> Error {
+    Error::Unavailable { reason: "the thread for locks could not start its runtime".to_owned() }
+}
+
+pub(super) fn random_number() -> Result<u64, Error> {
+    getrandom::u64().map_err(|error| Error::Unavailable { reason: error.to_string() })
+}
+
+/// The value of a lock's key: the holder's process id and host name.
+fn holder_name() -> String {
+    let pid = std::process::id();
+    host_name().map_or_else(|| format!("pid {pid}"), |host| format!("pid {pid} on {host}"))
+}
+
+impl Table {
+    /// Waits for a lock, for as long as that takes. Waiters get it in the order in which they came. If the
+    /// holder dies, the lock is free after `ttl`. It needs the rights to read and to write. The key's value
+    /// names the holder's process and host.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn once(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let guard = table.lock("job", Duration::from_secs(10)).await?;
+    /// println!("working with token {}", guard.token());
+    /// guard.release().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::NeedsUpgrade`]. [`Error::Config`] if `ttl` is below
+    /// [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`]. A caller that has found the lock taken
+    /// outlasts any outage. [`Error::LimitReached`] if the client has [`MAX_LOCKS`](crate::limits::MAX_LOCKS).
+    /// If the cluster grants the lock after a timeout, the client releases it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the caller loses its place in the queue, and a lock that was just taken is released.
+    pub async fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<LockGuard, Error> {
+        self.campaign(key, holder_name(), ttl).await
+    }
+
+    /// Takes a lock only if nobody holds it or waits for it.
+    ///
+    /// # Errors
+    /// As [`Table::lock`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: a lock that was just taken is released.
+    pub async fn try_lock(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<LockGuard>, Error> {
+        self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false, None).await
+    }
+
+    /// Waits until this caller is the leader. That is a lock whose key has the leader's `value`, such as its
+    /// address. Others read the key, or use [`Table::watch_leader`].
+    ///
+    /// # Errors
+    /// As [`Table::lock`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe, as [`Table::lock`] is.
+    pub async fn campaign(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<LockGuard, Error> {
+        self.contend(key.as_ref(), value.as_ref(), ttl, true, None)
+            .await?
+            .ok_or_else(keeper_has_failed)
+    }
+
+    pub(super) async fn contend(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Duration,
+        waits: bool,
+        listing: Option<KeptListing>,
+    ) -> Result<Option<LockGuard>, Error> {
+        if ttl < LEAST_LOCK_TTL {
+            return Err(Error::Config(format!(
+                "the time to live of a lock or a member is at least {LEAST_LOCK_TTL:?}"
+            )));
+        } else if key.len() > MAX_LOCK_KEY {
+            return Err(Error::Config(format!("a lock's key has at most {MAX_LOCK_KEY} bytes")));
+        }
+        let key = Bytes::copy_from_slice(key);
+        let contender = Contender::new(key.clone(), Bytes::copy_from_slice(value), ttl);
+        let queue = LockQueue::new(key, ttl, random_number()?);
+        let handle = LockKeeper::submit(
+            &self.shards,
+            self.id,
+            self.deadline,
+            contender,
+            queue,
+            waits,
+            listing,
+        )?;
+        let is_decided = |state: &LockState| !matches!(state, LockState::Wanted);
+        let state = handle.view.state.clone().wait_for(is_decided).await.map(|state| state.clone());
+        match state {
+            Ok(
+                LockState::Held(Tenure { token, .. }) | LockState::Over { token: Some(token), .. },
+            ) => Ok(Some(LockGuard {
+                token,
+                table: self.clone(),
+                value_prefix: String::new(),
+                handle,
+                process: ProcessMark::current(),
+            })),
+            Ok(LockState::Over { end, .. }) => end.map(|_| None),
+            _ => Err(keeper_has_failed()),
+        }
+    }
+}
+
+impl LockGuard {
+    /// The fencing token. Each holder of this lock has a higher one than all before it.
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.token.0
+    }
+
+    /// Whether the lock is held, as far as this process knows. Once false, it stays false.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        !self.process.is_inherited() && self.handle.view.state.borrow().tenure().is_some()
+    }
+
+    /// Waits until the lock is lost: its key was changed, its table was dropped, or no renewal has succeeded
+    /// in time. Unless this process stalls or a server's clock jumps, it returns before the lock expires.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn lost(&self) {
+        if self.is_held() {
+            let mut state = self.handle.view.state.clone();
+            let _ = state.wait_for(|state| matches!(state, LockState::Over { .. })).await;
+        }
+    }
+
+    /// Changes the value of the lock's key, such as a leader's address. The lock and its token stay.
+    /// Transactions that require the lock wait meanwhile.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::LockLost`]. A value that is refused does not cost the lock.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied.
+    pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.table.shard.check_process()?;
+        let value = [self.value_prefix.as_bytes(), value.as_ref()].concat();
+        let (reply, replied) = oneshot::channel();
+        if !self.is_held()
+            || self.handle.values.send(Box::new(ValueChange { value, reply })).is_err()
+        {
+            return Err(Error::LockLost);
+        }
+        self.await_keeper(replied).await
+    }
+
+    /// Waits for the result of a request, at most until the table's deadline.
+    pub(super) async fn await_keeper(
+        &self,
+        replied: oneshot::Receiver<Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let ended = unless(sleep(&self.table.shard, self.table.deadline), replied).await;
+        ended.and_then(Result::ok).unwrap_or(Err(MAYBE_APPLIED))
+    }
+
+    /// Frees the lock. Returns false if it was lost before.
+    ///
+    /// # Errors
+    /// As [`Table::remove`]. After a timeout the release goes on in the background. Otherwise the lock expires.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the release goes on in the background.
+    pub async fn release(self) -> Result<bool, Error> {
+        if self.process.is_inherited() {
+            return Err(Error::Forked);
+        }
+        let mut state = self.handle.view.state.clone();
+        drop(self.handle);
+        // After a success, this also waits until the keeper has left the queue.
+        let has_failed =
+            |state: &LockState| matches!(state, LockState::Over { end, .. } if *end != Ok(true));
+        drop(state.wait_for(has_failed).await);
+        match &*state.borrow() {
+            LockState::Over { end, .. } => end.clone(),
+            _ => Err(keeper_has_failed()),
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! A table, and its operations on one key.
+
+mod batches;
+mod bounds;
+mod election;
+mod group;
+mod group_watch;
+mod indexes;
+mod lock;
+mod range;
+mod scan;
+mod update;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_wire::{TableId, Version};
+
+pub use self::bounds::{Bounds, IndexBounds};
+pub use self::election::{Election, Leader, LeaderWatch};
+pub use self::group::{Group, Membership};
+pub use self::group_watch::GroupWatch;
+pub use self::indexes::IndexInfo;
+pub use self::lock::LockGuard;
+pub use self::range::Range;
+pub use self::scan::Scan;
+pub use self::watch::KeyWatch;
+use crate::error::Error;
+use crate::operations::AnyOperation;
+use crate::runtime::call::{run_single, unexpected};
+use crate::runtime::shard::Shard;
+use crate::runtime::shards::Shards;
+use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
+
+/// A table of a cluster. Cheap to clone, and usable from any task and thread.
+///
+/// Every call ends by the client's deadline, and hands nothing to a connection after it. Dropping
+/// its future cancels the call, but a mutation may still be applied. When more is under way than
+/// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
+pub struct Table {
+    pub(super) shards: Arc<Shards>,
+    pub(super) shard: Arc<Shard>,
+    id: TableId,
+    name: Arc<str>,
+    pub(super) deadline: Duration,
+}
+
+impl Clone for Table {
+    fn clone(&self) -> Self {
+        let shards = self.shards.clone();
+        let name = self.name.clone();
+        Self::new(shards, self.id, name, self.deadline)
+    }
+}
+
+impl std::fmt::Debug for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Table")
+            .field("id", &self.id)
+            .field("name", &self.name)
+            .field("deadline", &self.deadline)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Table {
+    pub(super) fn new(
+        shards: Arc<Shards>,
+        id: TableId,
+        name: Arc<str>,
+        deadline: Duration,
+    ) -> Self {
+        let shard = shards.next();
+        Self { shards, shard, id, name, deadline }
+    }
+
+    /// The table's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The table's id.
+    #[must_use]
+    pub fn id(&self) -> TableId {
+        self.id
+    }
+
+    /// A clone of this table whose operations have another deadline.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self { deadline, ..self.clone() }
+    }
+
+    /// The object of a key; `None` if there is none.
+    ///
+    /// # Errors
+    /// [`Error::TableNotFound`], [`Error::TooLarge`], [`Error::EmptyKey`], [`Error::Timeout`] and
+    /// [`Error::Unavailable`], as all operations.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        read_outcome(self.run(Operation::Read { table, key }).await)
+    }
+
+    /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
+    /// It needs the rights to read and to write, costs a write of the object, and makes a new
+    /// version.
+    ///
+    /// The renewal happens exactly once. If its answer is lost, the client returns the object as it
+    /// is when the client asks again: a change by another client after the renewal may show in it.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the renewal may still be applied, at most once.
+    pub async fn touch(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Object>, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        read_outcome(self.run(AnyOperation::Touch { table, key, ttl }).await)
+    }
+
+    /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
+    /// durable on all backups. The new object is plain bytes and does not expire.
+    ///
+    /// # Errors
+    /// Also [`Error::OutOfMemory`], [`Error::QuotaExceeded`] and [`Error::NotEnoughBackups`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Version, Error> {
+        self.write_with(key, value, Reject::never()).await
+    }
+
+    /// Sets a key's value unless `reject` applies.
+    ///
+    /// # Errors
+    /// Also [`Error::Rejected`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        reject: Reject,
+    ) -> Result<Version, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        let value = value.as_ref();
+        let operation = Operation::Write { table, key, value, reject };
+        written_outcome(self.run(operation).await)
+    }
+
+    /// Sets a key's value for the time `ttl`, which the wall clocks of the servers measure. Once
+    /// any client has found the object expired, no client sees it again.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Version, Error> {
+        let value = NewValue::Bytes(value.as_ref());
+        let ttl = Some(ttl);
+        self.put(key, NewObject { value, ttl }, Reject::never()).await
+    }
+
+    /// Sets a key's value, kind and time to live, unless `reject` applies.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        object: NewObject<'_>,
+        reject: Reject,
+    ) -> Result<Version, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        let operation = Operation::Put { table, key, object, reject };
+        written_outcome(self.run(operation).await)
+    }
+
+    /// Like [`Table::write`], but the object expires when the old one would have. It does not expire
+    /// if the key had no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn write_keeping_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Version, Error> {
+        let value = NewValue::Bytes(value.as_ref());
+        self.put_keeping_ttl(key, value, Reject::never()).await
+    }
+
+    /// Sets a key's value and kind unless `reject` applies, and keeps its time to live. With
+    /// [`Reject::absent`], an object that has just expired does not come back for good.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
+    pub async fn put_keeping_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: NewValue<'_>,
+        reject: Reject,
+    ) -> Result<Version, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        let operation = AnyOperation::PutKeepingTtl { table, key, value, reject };
+        written_outcome(self.run(operation).await)
+    }
+
+    /// Lets an object expire after `ttl`. Returns its new version; `None` if there is no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn expire(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<Version>, Error> {
+        self.expire_with(key, ttl, Reject::never()).await
+    }
+
+    /// Lets an object expire after `ttl`, unless `reject` applies. The holder of a lock renews it
+    /// with [`Reject::unless_version`], and uses the returned version for the next renewal.
+    ///
+    /// # Errors
+    /// As [`Table::write_with`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+        reject: Reject,
+    ) -> Result<Option<Version>, Error> {
+        self.set_ttl(key.as_ref(), Some(ttl), reject).await
+    }
+
+    /// Keeps an object from expiring. Returns its new version; `None` if there is no object.
+    ///
+    /// # Errors
+    /// As [`Table::write`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.
+    pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<Option<Version>, Error> {
+        self.set_ttl(key.as_ref(), None, Reject::never()).await
+    }
+
+    /// Removes a key's object and returns the version of what was removed, if anything was.
+    ///
+    /// # Errors
+    /// As all operations.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
+    pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<Option<Version>, Error> {
+        self.remove_with(key, Reject::never()).await
+    }
+
+    /// Removes a key's object unless `reject` applies.
+    ///
+    /// # Errors
+    /// Also [`Error::Rejected`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
+    pub async fn remove_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        reject: Reject,
+    ) -> Result<Option<Version>, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        removed_outcome(self.run(Operation::Remove { table, key, reject }).await)
+    }
+
+    /// Adds to a counter and returns the sum. An absent counter counts as 0. An integer in decimal
+    /// text (`5` or `-12`, but not `+5` or `05`) becomes a counter. The time to live stays.
+    ///
+    /// # Errors
+    /// Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum does not fit in an `i64`.
+    /// The counter is then unchanged.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
+    /// Calling again may therefore add `delta` a second time.
+    pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        sum_outcome(self.run(Operation::Increment { table, key, delta }).await)
+    }
+
+    /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
+    /// So the window of a rate limit begins with its first increment, and always ends.
+    ///
+    /// # Errors
+    /// As [`Table::increment`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
+    pub async fn increment_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        ttl: Duration,
+    ) -> Result<i64, Error> {
+        let table = self.id;
+        let key = key.as_ref();
+        let operation = AnyOperation::IncrementFor { table, key, delta, ttl };
+        sum_outcome(self.run(operation).await)
+    }
+
+    async fn set_ttl(
+        &self,
+        key: &[u8],
+        ttl: Option<Duration>,
+        reject: Reject,
+    ) -> Result<Option<Version>, Error> {
+        let table = self.id;
+        let operation = AnyOperation::ExpireWith { table, key, ttl, reject };
+        match self.run(operation).await? {
+            Outcome::TtlSet(version) => Ok(version),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn run<'a>(
+        &'a self,
+        operation: impl Into<AnyOperation<'a>>,
+    ) -> impl Future<Output = Result<Outcome, Error>> {
+        run_single(&self.shard, operation.into(), self.deadline)
+    }
+}
+
+fn read_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
+    match outcome? {
+        Outcome::Read(object) => Ok(object),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn written_outcome(outcome: Result<Outcome, Error>) -> Result<Version, Error> {
+    match outcome? {
+        Outcome::Written(version) => Ok(version),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn sum_outcome(outcome: Result<Outcome, Error>) -> Result<i64, Error> {
+    match outcome? {
+        Outcome::Incremented { value, .. } => Ok(value),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn removed_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Version>, Error> {
+    match outcome? {
+        Outcome::Removed(version) => Ok(version),
+        other => Err(unexpected(&other)),
+    }
+}

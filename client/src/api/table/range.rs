@@ -1,0 +1,205 @@
+//! Ranges of an ordered table or of an index, as streams.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use ramkeep_wire::indexes::{BY_KEY, prefix_end};
+use ramkeep_wire::limits::MAX_INDEXED_TEXT;
+
+use super::{Bounds, IndexBounds, Table};
+use crate::error::Error;
+use crate::range::{RangeOrigin, RangePosition, RangeReader, SortedEntry};
+use crate::runtime::call::run_batch;
+use crate::types::{Object, Outcome};
+
+type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
+
+/// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes on where
+/// it failed. The table's deadline applies to each page separately.
+///
+/// A range is no snapshot. Each object is returned as it was at some moment while the range was read,
+/// and no older than any change that had returned before. An object that keeps its place in the order
+/// during the whole range is returned once. One that is made or removed meanwhile may be returned or
+/// not. One whose indexed field changes may be returned at both places, or at neither.
+#[must_use = "streams do nothing unless polled"]
+pub struct Range {
+    table: Table,
+    reader: RangeReader,
+    ready: std::vec::IntoIter<SortedEntry>,
+    /// The two parts of the last object's position.
+    last: Option<(Bytes, Bytes)>,
+    has_begun: bool,
+    /// The error of an invalid setup, which is then the stream's only item.
+    refusal: Option<Error>,
+    fetching: Option<Pages>,
+}
+
+fn reader_of<Kind, B: IndexBounds<Kind>>(table: &Table, index: &str, bounds: B) -> RangeReader {
+    let mut reader = RangeReader::new(table.id, index, bounds.into_texts());
+    reader.wants_only_numbers = B::ARE_NUMBERS;
+    reader
+}
+
+impl Table {
+    /// The objects of an ordered table whose keys are within `bounds`, in the order of their bytes.
+    /// For any other table the stream gives [`Error::NotOrdered`].
+    ///
+    /// ```
+    /// # async fn newest(flights: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let mut page = flights.range("LH400".."LH500").reverse().limit(20);
+    /// while let Some(entry) = page.next().await {
+    ///     let (key, object) = entry?;
+    ///     println!("{key:?} {:?}", object.value);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn range(&self, bounds: impl Bounds) -> Range {
+        self.find_range(BY_KEY, bounds)
+    }
+
+    /// The objects of an ordered table whose keys begin with `prefix`, in order.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Range {
+        let first = prefix.as_ref().to_vec();
+        match prefix_end(&first) {
+            Some(end) => self.range(first..end),
+            None => self.range(first..),
+        }
+    }
+
+    /// The objects whose field in this index is `value`, in the order of their keys. A number is given
+    /// as its text. Without such an index the stream gives [`Error::IndexNotFound`].
+    pub fn find(&self, index: &str, value: impl AsRef<[u8]>) -> Range {
+        self.find_range(index, value.as_ref()..=value.as_ref())
+    }
+
+    /// The objects whose field in this index is within `bounds`, in the order of that field and then
+    /// of their keys. See [`Table::create_index`] for how fields compare.
+    /// Bounds that are numbers match only numbers.
+    pub fn find_range<Kind>(&self, index: &str, bounds: impl IndexBounds<Kind>) -> Range {
+        Range {
+            table: self.clone(),
+            reader: reader_of(self, index, bounds),
+            refusal: None,
+            ready: Vec::new().into_iter(),
+            last: None,
+            has_begun: false,
+            fetching: None,
+        }
+    }
+}
+
+impl Range {
+    /// Reverses the order of the range.
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn reverse(mut self) -> Self {
+        self.reader_mut().request.is_reversed = true;
+        self
+    }
+
+    /// Returns at most `objects` objects. The masters then send only a few more.
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn limit(mut self, objects: u64) -> Self {
+        self.reader_mut().left = Some(objects);
+        self
+    }
+
+    /// Only the objects after this position, in the range's direction. If the position is of
+    /// [another range](RangePosition), the stream gives only [`Error::InvalidPosition`].
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn after(mut self, position: &RangePosition) -> Self {
+        self.refusal = (!position.fits(self.origin())).then_some(Error::InvalidPosition);
+        self.last = Some((Bytes::new(), Bytes::copy_from_slice(position.as_bytes())));
+        self.reader_mut().request.after = Some(position.as_bytes().to_vec());
+        self
+    }
+
+    /// The position of the last object that was returned, from which [`Range::after`] goes on.
+    #[must_use]
+    pub fn position(&self) -> Option<RangePosition> {
+        let (prefix, key) = self.last.as_ref()?;
+        Some(RangePosition::new([&prefix[..], key].concat(), self.origin()))
+    }
+
+    /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the range keeps the pending pages, so no object is skipped.
+    pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    fn origin(&self) -> RangeOrigin {
+        RangeOrigin::new(self.table.name(), &self.reader.request)
+    }
+
+    fn reader_mut(&mut self) -> &mut RangeReader {
+        assert!(!self.has_begun, "a range is set up before it is read");
+        &mut self.reader
+    }
+
+    fn fetch(&mut self) -> Pages {
+        let shard = self.table.shard.clone();
+        let deadline = self.table.deadline;
+        let all = self.reader.operations(&shard.lock().session);
+        Box::pin(async move {
+            run_batch(&shard, all.len(), |at| &all[at], |result| result, deadline).await
+        })
+    }
+
+    fn explain(&self, error: Error) -> Error {
+        match (error, self.reader.request.index == BY_KEY) {
+            (Error::IndexNotFound, true) => Error::NotOrdered,
+            (Error::TooLarge, false) => Error::InvalidIndex(format!(
+                "a value to find must be shorter than {MAX_INDEXED_TEXT} bytes"
+            )),
+            (error, _) => error,
+        }
+    }
+}
+
+impl Stream for Range {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.table.shard.check_process()?;
+        self.has_begun = true;
+        if let Some(error) = self.refusal.take() {
+            self.reader.left = Some(0);
+            return Poll::Ready(Some(Err(error)));
+        }
+        loop {
+            if let Some(entry) = self.ready.next() {
+                self.last = Some((entry.prefix, entry.key.clone()));
+                return Poll::Ready(Some(Ok((entry.key, entry.object))));
+            }
+            if self.fetching.is_none() && !self.reader.is_over() {
+                self.fetching = Some(self.fetch());
+            }
+            let Some(fetching) = &mut self.fetching else {
+                return Poll::Ready(None);
+            };
+            let pages = ready!(fetching.as_mut().poll(cx));
+            self.fetching = None;
+            let entries = self.reader.take(pages);
+            self.ready = entries.map_err(|error| self.explain(error))?.into_iter();
+        }
+    }
+}
+
+impl std::fmt::Debug for Range {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Range")
+            .field("table", &self.table.id)
+            .field("index", &self.reader.request.index)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,192 @@
+//! Enumerating a table, with several pages in flight.
+
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use ramkeep_rpc::clock;
+use ramkeep_wire::{Micros, TableId};
+
+use super::Table;
+use crate::error::Error;
+use crate::position::ScanPosition;
+use crate::range::lanes::{PageRequest, ScanLanes};
+use crate::runtime::call::{run_single, unexpected};
+use crate::runtime::shard::Shard;
+use crate::runtime::shards::Shards;
+use crate::types::{Object, Operation, Outcome, Page};
+
+/// A failed page is retried if the caller has spent more than its deadline divided by this on
+/// earlier objects. The caller may have blocked the thread that receives the page.
+const CONSUMER_TIME_DIVISOR: u32 = 8;
+
+type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
+
+/// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes
+/// on where it failed.
+///
+/// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
+#[must_use = "streams do nothing unless polled"]
+pub struct Scan {
+    /// Keeps the client open.
+    shards: Arc<Shards>,
+    shard: Arc<Shard>,
+    table: TableId,
+    deadline: Duration,
+    ready: VecDeque<(Bytes, Object)>,
+    /// When the caller got the first object of `ready`.
+    ready_since: Option<Micros>,
+    lanes: ScanLanes,
+    /// The requested pages, oldest first.
+    pages: Vec<PageInFlight>,
+}
+
+struct PageInFlight {
+    request: PageRequest,
+    call: NextPage,
+    /// Set when `call` has ended.
+    result: Option<Result<Page, Error>>,
+    /// The time that the caller has spent on earlier objects since the request.
+    consumer_time: Duration,
+}
+
+impl Table {
+    /// All objects, in no particular order. An object that exists during the whole scan is returned
+    /// once. An object that is written or removed meanwhile may or may not be returned.
+    pub fn scan(&self) -> Scan {
+        self.scan_from(ScanPosition::default())
+    }
+
+    /// A partial scan that starts at a position derived from `key`. It returns half of the objects
+    /// on average.
+    pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
+        let hash = self.shards.hasher().hash(self.id, key.as_ref());
+        self.scan_from(ScanPosition::sample(hash, hash.spot()))
+    }
+
+    fn scan_from(&self, from: ScanPosition) -> Scan {
+        let first = &self.shards.all[0];
+        let has_bounds = first.lock_own().is_ok_and(|state| state.session.has_scan_bounds());
+        Scan {
+            shards: self.shards.clone(),
+            shard: self.shards.next(),
+            table: self.id,
+            deadline: self.deadline,
+            ready: VecDeque::new(),
+            ready_since: None,
+            lanes: ScanLanes::new(from, has_bounds),
+            pages: Vec::new(),
+        }
+    }
+}
+
+impl Scan {
+    /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the scan keeps the pending pages, so no object is skipped.
+    pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// Moves the objects of the oldest received page to `ready`, if there is such a page.
+    fn take_page(&mut self, now: Micros) -> Result<(), Error> {
+        if let Some(since) = self.ready_since.take() {
+            self.pages.iter_mut().for_each(|page| page.consumer_time += now.since(since));
+        }
+        let ended = self.pages.extract_if(.., |page| page.result.is_some()).next();
+        let Some(PageInFlight { request, result: Some(result), consumer_time, .. }) = ended else {
+            return Ok(());
+        };
+        match result {
+            Ok(mut page) => {
+                self.lanes.handle_page(now, request, &mut page);
+                self.ready_since = (!page.objects.is_empty()).then_some(now);
+                self.ready.extend(page.objects);
+            }
+            Err(_) if consumer_time > self.deadline / CONSUMER_TIME_DIVISOR => {
+                self.lanes.handle_failed(request);
+            }
+            Err(error) => {
+                // The other pages would repeat the error.
+                for page in self.pages.drain(..) {
+                    self.lanes.handle_failed(page.request);
+                }
+                self.lanes.handle_failed(request);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the pages that the window has room for, and polls all.
+    fn poll_pages(&mut self, now: Micros, cx: &mut Context<'_>) {
+        let before = self.pages.len();
+        while let Some(request) = self.lanes.poll_request(now) {
+            let call = self.fetch(request.position().clone());
+            self.pages.push(PageInFlight {
+                request,
+                call,
+                result: None,
+                consumer_time: Duration::ZERO,
+            });
+        }
+        for page in self.pages.iter_mut().filter(|page| page.result.is_none()) {
+            if let Poll::Ready(result) = page.call.as_mut().poll(cx) {
+                page.result = Some(result);
+            }
+        }
+        // The driver may not run until the caller has used all pages that have come.
+        if self.pages.len() > before && !self.ready.is_empty() {
+            let mut state = self.shard.lock();
+            self.shard.pump(&mut state, clock::now());
+            Shard::release(state);
+        }
+    }
+
+    fn fetch(&self, from: ScanPosition) -> NextPage {
+        let shard = self.shard.clone();
+        let table = self.table;
+        let deadline = self.deadline;
+        Box::pin(async move {
+            let operation = Operation::Scan { table, from: &from };
+            match run_single(&shard, operation.into(), deadline).await? {
+                Outcome::Page(page) => Ok(*page),
+                other => Err(unexpected(&other)),
+            }
+        })
+    }
+}
+
+impl Stream for Scan {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.shards.all[0].check_process()?;
+        loop {
+            if let Some(object) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(object)));
+            }
+            let now = clock::now();
+            self.take_page(now)?;
+            self.poll_pages(now, cx);
+            if self.ready.is_empty() && self.pages.iter().all(|page| page.result.is_none()) {
+                return if self.pages.is_empty() { Poll::Ready(None) } else { Poll::Pending };
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for Scan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scan")
+            .field("table", &self.table)
+            .field("lanes", &self.lanes)
+            .finish_non_exhaustive()
+    }
+}

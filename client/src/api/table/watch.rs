@@ -1,0 +1,158 @@
+//! The watch of a key, as a stream.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use ramkeep_rpc::clock;
+use ramkeep_wire::Micros;
+
+use super::Table;
+use crate::runtime::call::run_single;
+use crate::runtime::shards::Shards;
+use crate::waiting::{KeyFollower, WaitingHost};
+use crate::{AnyOperation, Error, Object, Outcome, TableId};
+
+type KeyState = Result<Option<Object>, Error>;
+type NextState = Pin<Box<dyn Future<Output = (KeyFollower, Option<KeyState>)> + Send>>;
+
+/// A table on a shard that may run waits.
+struct WaitingTable(Table);
+
+impl WaitingTable {
+    fn new(table: &Table, shards: Arc<Shards>) -> Self {
+        Self(Table::new(shards, table.id, table.name.clone(), table.deadline))
+    }
+}
+
+impl WaitingHost for WaitingTable {
+    fn table(&self) -> TableId {
+        self.0.id
+    }
+
+    fn now(&self) -> Micros {
+        clock::now()
+    }
+
+    fn operation_timeout(&self) -> Duration {
+        self.0.deadline
+    }
+
+    async fn run(&self, operation: AnyOperation<'_>, deadline: Micros) -> Result<Outcome, Error> {
+        run_single(&self.0.shard, operation, deadline.since(clock::now())).await
+    }
+}
+
+/// The states of a key: a [`Stream`] of `Result<Option<Object>, Error>`. The first is the present state.
+/// Each further one is the latest state after a change, so changes in quick succession can merge.
+///
+/// An outage gives [`Error::Timeout`] or [`Error::Unavailable`], each time it has lasted about the table's
+/// deadline. The watch goes on, and gives the key's state when the outage ends, changed or not. Any other
+/// error is its last item.
+#[must_use = "streams do nothing unless polled"]
+pub struct KeyWatch {
+    table: Table,
+    /// `None` after the last item.
+    follower: Option<KeyFollower>,
+    waiting: Option<NextState>,
+    skips_renewals: bool,
+    /// The last value that was returned, if it skips renewals.
+    value: Option<Bytes>,
+}
+
+impl Table {
+    /// Follows a key through writes, removals, expiry and eviction. That needs the right to read, and
+    /// cluster version 14.
+    ///
+    /// ```
+    /// # async fn follow(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let mut changes = table.watch("config");
+    /// while let Some(state) = changes.next().await {
+    ///     match state {
+    ///         Ok(object) => println!("fresh: {object:?}"),
+    ///         Err(error) if error.is_safe_to_repeat() => println!("stale: {error}"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn watch(&self, key: impl AsRef<[u8]>) -> KeyWatch {
+        let follower = Some(KeyFollower::new(Bytes::copy_from_slice(key.as_ref())));
+        KeyWatch {
+            table: self.clone(),
+            follower,
+            waiting: None,
+            skips_renewals: false,
+            value: None,
+        }
+    }
+
+    /// Follows who has won [`Table::campaign`]. It is a watch that skips changes which keep the value. So it
+    /// can miss a new leader with an equal value, which an [`Election`](crate::Election) does not.
+    pub fn watch_leader(&self, key: impl AsRef<[u8]>) -> KeyWatch {
+        KeyWatch { skips_renewals: true, ..self.watch(key) }
+    }
+}
+
+impl KeyWatch {
+    /// The next state. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the watch keeps its wait, so no state is lost.
+    pub async fn next(&mut self) -> Option<Result<Option<Object>, Error>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// As [`KeyWatch::next`], but also returns `None` when the time `until` is reached.
+    pub(in crate::api) fn poll_until(
+        &mut self,
+        until: Micros,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<KeyState>> {
+        loop {
+            if let Some(mut follower) = self.follower.take() {
+                let host = WaitingTable::new(&self.table, self.table.shards.for_waits()?);
+                self.waiting = Some(Box::pin(async move {
+                    let state = follower.next(&host, until).await;
+                    (follower, state.transpose())
+                }));
+            }
+            let Some(waiting) = &mut self.waiting else {
+                return Poll::Ready(None);
+            };
+            let (mut follower, state) = ready!(waiting.as_mut().poll(cx));
+            let is_last = matches!(&state, Some(Err(error)) if !error.is_safe_to_repeat());
+            if let Some(Err(_)) = state {
+                follower.forget();
+                self.value = None;
+            }
+            self.waiting = None;
+            self.follower = (!is_last).then_some(follower);
+            if let Some(Ok(object)) = state.as_ref().filter(|_| self.skips_renewals) {
+                let value = object.as_ref().map(|object| object.value.clone());
+                if std::mem::replace(&mut self.value, value) == self.value && object.is_some() {
+                    continue;
+                }
+            }
+            return Poll::Ready(state);
+        }
+    }
+}
+
+impl Stream for KeyWatch {
+    type Item = Result<Option<Object>, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_until(Micros::NEVER, cx)
+    }
+}
+
+impl std::fmt::Debug for KeyWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KeyWatch").field("table", &self.table.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,402 @@
+//! The futures that callers await. Dropping one cancels its operations.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use ramkeep_rpc::clock;
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::{Micros, TableId};
+use tracing::{Instrument, Span, debug_span};
+
+use super::admission::Ticket;
+use super::shard::{Shard, ShardGuard, ShardState};
+use super::turn::Turn;
+use crate::error::Error;
+use crate::operations::AnyOperation;
+use crate::session::{CallId, Capacity, DEADLINE_EXCEEDED, NotStarted, OpId, WINDOW};
+use crate::transaction::Prepares;
+use crate::types::Outcome;
+
+type OpResult = Result<Outcome, Error>;
+
+/// The state of a call that waits for admission.
+#[derive(Default)]
+struct Admission {
+    ticket: Option<Ticket>,
+    /// How often this caller has yielded while the driver was silent.
+    yields: u32,
+}
+
+impl Admission {
+    /// Calls `begin` once the caller is admitted. `begin` returns `None` if it lacks capacity.
+    #[inline]
+    fn poll<T>(
+        &mut self,
+        state: &mut ShardState,
+        now: Micros,
+        deadline: Micros,
+        cx: &Context<'_>,
+        need: impl Fn() -> Capacity,
+        mut begin: impl FnMut(&mut ShardState) -> Option<T>,
+    ) -> Poll<T> {
+        let mut is_due = self.ticket.is_none() && state.queue.is_empty();
+        loop {
+            if let Some(ticket) = self.ticket {
+                if now < deadline && state.queue.waits(ticket, cx.waker()) {
+                    state.sleep(&mut self.yields, cx.waker());
+                    return Poll::Pending;
+                }
+                state.queue.leave(ticket);
+                is_due = true;
+            }
+            // After the deadline, `begin` fails without using capacity.
+            if (is_due || now >= deadline)
+                && let Some(begun) = begin(state)
+            {
+                self.ticket = None;
+                state.wake_driver_by(deadline);
+                return Poll::Ready(begun);
+            }
+            let ticket = *self.ticket.get_or_insert_with(|| state.queue.draw());
+            state.queue.join(now, ticket, need(), deadline);
+            state.admit();
+        }
+    }
+
+    /// Leaves the admission queue.
+    #[inline]
+    fn cancel(&self, shard: &Shard) {
+        if let Some(ticket) = self.ticket
+            && let Ok(mut state) = shard.lock_own()
+        {
+            state.queue.leave(ticket);
+            Shard::release(state);
+        }
+    }
+}
+
+/// The operation of a [`SingleCall`].
+#[derive(Clone, Copy)]
+enum CallSubject<'a> {
+    Data(AnyOperation<'a>),
+    Control(&'a Request),
+    Commit(&'a Prepares),
+}
+
+impl CallSubject<'_> {
+    fn need(self) -> Capacity {
+        match self {
+            Self::Data(operation) => Capacity::of(operation),
+            Self::Control(_) => Capacity::REQUEST,
+            Self::Commit(prepares) => Capacity::of_commit(prepares),
+        }
+    }
+
+    /// Opens a call and begins the operation. Returns `None` if the session lacks capacity.
+    #[inline]
+    fn begin(
+        self,
+        state: &mut ShardState,
+        now: Micros,
+        deadline: Micros,
+    ) -> Option<Result<(OpId, Turn), Error>> {
+        let session = &mut state.session;
+        let call = session.open(false);
+        let begun = match self {
+            _ if now >= deadline => Err(DEADLINE_EXCEEDED.into()),
+            Self::Data(operation) => session
+                .begin_any(now, call, operation, deadline)
+                .map(|op| (op, Turn::sending(call))),
+            Self::Commit(prepares) => {
+                session.commit(now, call, prepares, deadline).map(|op| (op, Turn::sending(call)))
+            }
+            Self::Control(request) => {
+                session.ask(call, request.clone(), deadline).map(|op| (op, Turn::asleep(call)))
+            }
+        };
+        match begun.inspect_err(|_| session.close(call)) {
+            Ok(running) => Some(Ok(running)),
+            Err(NotStarted::Refused(error)) => Some(Err(error)),
+            Err(NotStarted::Full) => None,
+        }
+    }
+}
+
+/// A call with one operation. Dropping it cancels the operation.
+struct SingleCall<'a> {
+    shard: &'a Shard,
+    subject: CallSubject<'a>,
+    time: Duration,
+    /// Set by the first poll.
+    deadline: Option<Micros>,
+    admission: Admission,
+    running: Option<(OpId, Turn)>,
+}
+
+impl Drop for SingleCall<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.admission.cancel(self.shard);
+        if let Some((op, turn)) = self.running {
+            cancel(self.shard, turn.call, [op]);
+        }
+    }
+}
+
+fn cancel(shard: &Shard, call: CallId, operations: impl IntoIterator<Item = OpId>) {
+    let Ok(mut state) = shard.lock_own() else {
+        return;
+    };
+    for op in operations {
+        state.session.cancel(op);
+    }
+    state.session.close(call);
+    Shard::release(state);
+}
+
+/// Releases the lock, and passes `polled` on.
+fn released<T>(state: ShardGuard<'_>, polled: Poll<T>) -> Poll<T> {
+    Shard::release(state);
+    polled
+}
+
+impl<'a> SingleCall<'a> {
+    fn new(shard: &'a Shard, subject: CallSubject<'a>, time: Duration) -> Self {
+        Self {
+            shard,
+            subject,
+            time,
+            deadline: None,
+            admission: Admission::default(),
+            running: None,
+        }
+    }
+}
+
+impl Future for SingleCall<'_> {
+    type Output = OpResult;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OpResult> {
+        let this = &mut *self;
+        let begun = this.running.is_none().then(clock::now);
+        let mut state = this.shard.lock_own()?;
+        if let Some(now) = begun {
+            let subject = this.subject;
+            let deadline = *this.deadline.get_or_insert(now + this.time);
+            let begin = |state: &mut ShardState| subject.begin(state, now, deadline);
+            match this.admission.poll(&mut state, now, deadline, cx, || subject.need(), begin) {
+                Poll::Ready(Ok(running)) => this.running = Some(running),
+                Poll::Ready(Err(error)) => return released(state, Poll::Ready(Err(error))),
+                Poll::Pending => return released(state, Poll::Pending),
+            }
+        }
+        let (op, turn) = this.running.as_mut().expect("the call has begun");
+        let mut state = ready!(this.shard.poll_call(state, turn, begun, cx));
+        let result = state.session.take(*op);
+        state.session.close(turn.call);
+        // The keys stay locked until the decisions arrive, and the caller may not come back soon.
+        if let CallSubject::Commit(_) = this.subject {
+            this.shard.send_after(&mut state, *turn);
+        }
+        this.running = None;
+        released(state, Poll::Ready(result))
+    }
+}
+
+/// Runs one operation.
+pub(crate) fn run_single<'a>(
+    shard: &'a Shard,
+    operation: AnyOperation<'a>,
+    time: Duration,
+) -> impl Future<Output = OpResult> {
+    SingleCall::new(shard, CallSubject::Data(operation), time).instrument(span(|| operation, 1))
+}
+
+/// Waits for `time`. The caller may have no runtime, so the timer is a read that is never sent.
+pub(crate) async fn sleep(shard: &Shard, time: Duration) {
+    let read = AnyOperation::ReadLater { table: TableId(0), key: b"timer", pause: time };
+    drop(SingleCall::new(shard, CallSubject::Data(read), time).await);
+}
+
+/// The span of a call with `count` operations. It has no keys and no values.
+#[inline]
+fn span<'o>(first: impl Fn() -> AnyOperation<'o>, count: usize) -> Span {
+    debug_span!(
+        target: "ramkeep_client",
+        "operation",
+        op = ?first().item(&mut [0; 8]).op,
+        table = first().item(&mut [0; 8]).table.0,
+        count
+    )
+}
+
+/// Runs a commit.
+pub(super) async fn run_commit(
+    shard: &Shard,
+    prepares: &Prepares,
+    time: Duration,
+) -> Result<(), Error> {
+    let call = SingleCall::new(shard, CallSubject::Commit(prepares), time);
+    let span = debug_span!(target: "ramkeep_client", "commit", count = prepares.keys.len());
+    call.instrument(span).await.map(drop)
+}
+
+/// Fails unless the cluster has transactions and indexes. If that is not known, it asks the leader.
+pub(crate) async fn require_transactions(
+    shard: &Shard,
+    feature: &'static str,
+    time: Duration,
+) -> Result<(), Error> {
+    if shard.lock_own()?.session.has_transactions() {
+        return Ok(());
+    }
+    refresh_map(shard, time).await?;
+    let has = shard.lock().session.has_transactions();
+    has.then_some(()).ok_or(Error::NeedsUpgrade { feature })
+}
+
+/// Runs one request to the coordinators.
+pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Result<Answer, Error> {
+    let call = SingleCall::new(shard, CallSubject::Control(&request), time);
+    match (call.instrument(debug_span!(target: "ramkeep_client", "coordinator_request"))).await? {
+        Outcome::Answer(answer) => Ok(*answer),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// A call with many operations, one window at a time. Dropping it cancels them.
+struct BatchCall<'a> {
+    shard: &'a Shard,
+    deadline: Micros,
+    admission: Admission,
+    running: Option<Turn>,
+    /// The operations of the current window.
+    begun: Vec<Result<OpId, Error>>,
+}
+
+impl Drop for BatchCall<'_> {
+    fn drop(&mut self) {
+        self.admission.cancel(self.shard);
+        if let Some(turn) = self.running {
+            cancel(self.shard, turn.call, self.begun.drain(..).flatten());
+        }
+    }
+}
+
+impl BatchCall<'_> {
+    /// Begins the next window of `rest`, waits for it, and hands its results to `take`.
+    fn poll_window<'o>(
+        &mut self,
+        rest: &(impl Iterator<Item = AnyOperation<'o>> + Clone),
+        mut take: impl FnMut(OpResult),
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        let Ok(mut state) = self.shard.lock_own() else {
+            return Poll::Ready(());
+        };
+        let mut begun_at = None;
+        if self.running.is_none() {
+            let now = clock::now();
+            let deadline = self.deadline;
+            let begun = &mut self.begun;
+            let need = || Capacity::of_window(rest.clone());
+            let begin = |state: &mut ShardState| {
+                let call = state.session.open(false);
+                state.session.begin_window(now, call, rest.clone(), deadline, begun);
+                if begun.is_empty() {
+                    state.session.close(call);
+                    return None;
+                }
+                Some(Turn::sending(call))
+            };
+            match self.admission.poll(&mut state, now, deadline, cx, need, begin) {
+                Poll::Ready(turn) => self.running = Some(turn),
+                Poll::Pending => return released(state, Poll::Pending),
+            }
+            // Copying a window takes a while, and nothing may be sent after the deadline.
+            begun_at = Some(clock::now());
+        }
+        let turn = self.running.as_mut().expect("the window has begun");
+        let mut state = ready!(self.shard.poll_call(state, turn, begun_at, cx));
+        for begun in self.begun.drain(..) {
+            take(begun.and_then(|op| state.session.take(op)));
+        }
+        state.session.close(turn.call);
+        self.running = None;
+        released(state, Poll::Ready(()))
+    }
+}
+
+/// Runs many operations. The results are in the order of the operations, each as `convert` gives it.
+pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
+    shard: &Shard,
+    count: usize,
+    operation: impl Fn(usize) -> O,
+    convert: impl Fn(OpResult) -> Result<T, Error>,
+    time: Duration,
+) -> Vec<Result<T, Error>> {
+    let mut batch = BatchCall {
+        shard,
+        deadline: clock::now() + time,
+        admission: Admission::default(),
+        running: None,
+        begun: Vec::with_capacity(count.min(WINDOW)),
+    };
+    let operation = |index| operation(index).into();
+    let mut results = Vec::with_capacity(count);
+    let span = match count {
+        0 => Span::none(),
+        _ => span(|| operation(0), count),
+    };
+    while results.len() < count && clock::now() < batch.deadline && shard.check_process().is_ok() {
+        let rest = results.len()..count;
+        poll_fn(|cx| {
+            let take = |result| results.push(convert(result));
+            batch.poll_window(&rest.clone().map(&operation), take, cx)
+        })
+        .instrument(span.clone())
+        .await;
+    }
+    results.resize_with(count, || shard.check_process().and(Err(DEADLINE_EXCEEDED)));
+    results
+}
+
+/// Waits until the shard's map has every change that was decided before this call.
+pub(crate) async fn refresh_map(shard: &Shard, time: Duration) -> Result<(), Error> {
+    let number = {
+        let mut state = shard.lock_own()?;
+        let number = state.session.refresh_map();
+        Shard::release(state);
+        number
+    };
+    wait_for_map(shard, number, time).await
+}
+
+/// Waits until the refresh of this number was answered.
+pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
+    let deadline = clock::now() + time;
+    let mut yields = 0;
+    poll_fn(|cx| {
+        let mut state = shard.lock_own()?;
+        if state.session.has_map(number)? {
+            return Poll::Ready(Ok(()));
+        }
+        if clock::now() < deadline {
+            state.session.wait_for_room(cx.waker(), deadline);
+            state.wake_driver_by(deadline);
+            state.sleep(&mut yields, cx.waker());
+            return released(state, Poll::Pending);
+        }
+        let last_error = state.session.last_error().map(str::to_owned);
+        Poll::Ready(Err(
+            last_error.map_or(DEADLINE_EXCEEDED, |reason| Error::Unavailable { reason })
+        ))
+    })
+    .await
+}
+
+pub(crate) fn unexpected(outcome: &Outcome) -> Error {
+    Error::Protocol(format!("an outcome of another operation: {outcome:?}"))
+}

@@ -1,0 +1,172 @@
+//! Commits the transactions that wait for a [permit](crate::runtime::required_lock) of their lock, in groups.
+//!
+//! A group commits or fails as a whole, and a failure does not tell whose fault it is. So the members of a
+//! failed group try again in smaller ones. If one of 256 has a stale read, 240 commit in the second round,
+//! and the other 16 run alone in the third. Only a commit that was alone reports a refusal.
+//!
+//! # Invariants
+//! 1. A commit is tried again only if it has surely not taken effect.
+//! 2. A group has one client, whose rights it uses, and the earliest deadline of its members.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_rpc::clock;
+use ramkeep_wire::Micros;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use super::unless;
+use crate::Error;
+use crate::runtime::call::run_commit;
+use crate::runtime::required_lock::{RequiredLock, try_permits};
+use crate::runtime::shard::Shard;
+use crate::runtime::shards::Shards;
+use crate::transaction::{MergeRefusal, MergedCommit, Prepares};
+
+/// The most members of a group: at first, and after a larger group has failed.
+pub(in crate::runtime) const LARGE_GROUP: usize = 256;
+const SMALL_GROUP: usize = 16;
+/// A member gives up at most its remaining time divided by this for the deadline of its group.
+const DEADLINE_SLACK_DIVISOR: u32 = 8;
+/// How often deadlines are checked while no permit is free.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A commit that waits for a permit.
+pub(in crate::runtime) struct QueuedCommit {
+    pub(in crate::runtime) client: Arc<Shards>,
+    pub(in crate::runtime) shard: Arc<Shard>,
+    pub(in crate::runtime) prepares: Prepares,
+    pub(in crate::runtime) locks: Arc<[RequiredLock]>,
+    pub(in crate::runtime) deadline: Micros,
+    /// Such commits stay among themselves, because together they still take only one phase.
+    pub(in crate::runtime) is_on_one_master: bool,
+    pub(in crate::runtime) max_group: usize,
+    pub(in crate::runtime) reply: oneshot::Sender<CommitTry>,
+}
+
+/// How one try of a commit has ended.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) enum CommitTry {
+    Ended(Result<(), Error>),
+    /// It has not taken effect. The transaction checks its locks and its deadline, and plans it anew.
+    Again {
+        max_group: usize,
+    },
+}
+
+impl QueuedCommit {
+    fn is_current(&self, now: Micros) -> bool {
+        now < self.deadline
+            && !self.reply.is_closed()
+            && self.locks.iter().all(RequiredLock::is_current)
+    }
+
+    fn may_join(&self, first: &Self, now: Micros) -> bool {
+        let slack = self.deadline.min(first.deadline).since(now) / DEADLINE_SLACK_DIVISOR;
+        self.max_group == first.max_group
+            && self.is_on_one_master == first.is_on_one_master
+            && Arc::ptr_eq(&self.client, &first.client)
+            && Duration::from_micros(self.deadline.0.abs_diff(first.deadline.0)) <= slack / 2
+    }
+
+    fn send_back(self) {
+        drop(self.reply.send(CommitTry::Again { max_group: self.max_group }));
+    }
+}
+
+/// The waiting commits of one lock, oldest first.
+pub(super) struct CommitQueue {
+    permits: Arc<Semaphore>,
+    arrivals: mpsc::UnboundedReceiver<Box<QueuedCommit>>,
+    waiting: VecDeque<Box<QueuedCommit>>,
+}
+
+impl CommitQueue {
+    pub(super) fn new(
+        permits: Arc<Semaphore>,
+        arrivals: mpsc::UnboundedReceiver<Box<QueuedCommit>>,
+    ) -> Self {
+        Self { permits, arrivals, waiting: VecDeque::new() }
+    }
+
+    /// Serves the queue until `holding` ends.
+    pub(super) async fn serve_during(mut self, holding: impl Future<Output = ()>) {
+        unless(holding, self.serve()).await;
+        self.arrivals.close();
+        self.waiting.into_iter().for_each(|commit| commit.send_back());
+        while let Some(commit) = self.arrivals.recv().await {
+            commit.send_back();
+        }
+    }
+
+    async fn serve(&mut self) {
+        loop {
+            if self.waiting.is_empty() {
+                let Some(first) = self.arrivals.recv().await else {
+                    return std::future::pending().await;
+                };
+                self.waiting.push_back(first);
+            }
+            let permit =
+                tokio::time::timeout(CHECK_INTERVAL, self.permits.clone().acquire_owned()).await;
+            let now = clock::now();
+            let arrived = std::iter::from_fn(|| self.arrivals.try_recv().ok());
+            for commit in std::mem::take(&mut self.waiting).into_iter().chain(arrived) {
+                if commit.is_current(now) {
+                    self.waiting.push_back(commit);
+                } else {
+                    commit.send_back();
+                }
+            }
+            if let Ok(Ok(permit)) = permit {
+                self.start_group(now, vec![permit]);
+            }
+        }
+    }
+
+    /// Starts the oldest commit, together with all that fit it.
+    fn start_group(&mut self, now: Micros, mut permits: Vec<OwnedSemaphorePermit>) {
+        let Some(first) = self.waiting.pop_front() else { return };
+        if !try_permits(&first.locks, 0, &mut permits) {
+            // It queues at its other lock next.
+            return first.send_back();
+        }
+        let mut merged = MergedCommit::new(&first.prepares);
+        let mut members = vec![*first];
+        for mut next in std::mem::take(&mut self.waiting) {
+            if members.len() < next.max_group
+                && next.may_join(&members[0], now)
+                && try_permits(&next.locks, 0, &mut permits)
+            {
+                match merged.add(&next.prepares) {
+                    Ok(()) => {
+                        members.push(*next);
+                        continue;
+                    }
+                    // Its reads are about to be stale, so it would fail any group.
+                    Err(MergeRefusal::Overlaps) => next.max_group = 1,
+                    Err(MergeRefusal::DoesNotFit) => {}
+                }
+            }
+            self.waiting.push_back(next);
+        }
+        tokio::task::spawn_local(commit_group(members, merged.finish().holding(permits)));
+    }
+}
+
+async fn commit_group(members: Vec<QueuedCommit>, prepares: Prepares) {
+    let deadline = members.iter().map(|member| member.deadline).fold(Micros::NEVER, Micros::min);
+    let result = run_commit(&members[0].shard, &prepares, deadline.since(clock::now())).await;
+    let tried = match (&result, members.len()) {
+        (Ok(()) | Err(Error::Timeout { maybe_applied: true }), _) | (_, 1) => {
+            CommitTry::Ended(result)
+        }
+        (_, ..=SMALL_GROUP) => CommitTry::Again { max_group: 1 },
+        _ => CommitTry::Again { max_group: SMALL_GROUP },
+    };
+    let replies = Vec::from_iter(members.into_iter().map(|member| member.reply));
+    for reply in replies {
+        drop(reply.send(tried.clone()));
+    }
+}

@@ -1,0 +1,220 @@
+//! The keeper's task for one lock: acquires, renews and releases it.
+//!
+//! # Invariants
+//! 1. Only waiting is cancelled. A write to the lock's key goes on after its caller was told of a timeout,
+//!    and a lock that it takes or renews too late is released.
+//! 2. A lock that is over is never held again.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use ramkeep_rpc::clock;
+use ramkeep_wire::Version;
+use tokio::sync::{mpsc, watch};
+
+use super::commit_gate::CommitGate;
+use super::commit_queue::CommitQueue;
+use super::host::{KeeperHost, unless};
+use super::listing::{KeeperReply, KeptListing};
+use crate::error::Error;
+use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
+
+/// Backoff of a waiter after an operation has failed in an outage.
+const OUTAGE_BACKOFF: Duration = Duration::from_millis(200);
+/// The pause after a value was refused. Each refusal abandons a wait, which keeps its slot for seconds.
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The state of a lock. Its channel closes when the keeper has cleaned up.
+#[derive(Clone, Debug)]
+pub(crate) enum LockState {
+    Wanted,
+    Held(Tenure),
+    Over {
+        /// `None` if the lock was never taken.
+        token: Option<Version>,
+        /// `Ok(true)` if the lock was held until its release.
+        end: Result<bool, Error>,
+    },
+}
+
+impl LockState {
+    /// The tenure, if the lock is held at this moment.
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        match self {
+            Self::Held(tenure) if clock::now() < tenure.ends => Some(*tenure),
+            _ => None,
+        }
+    }
+}
+
+/// A holder's request for another value.
+pub(crate) struct ValueChange {
+    pub(crate) value: Vec<u8>,
+    pub(crate) reply: KeeperReply,
+}
+
+/// What the task of a lock serves besides its key.
+pub(super) struct LockDuties {
+    pub(super) queue: LockQueue,
+    pub(super) commits: CommitQueue,
+    pub(super) changes: mpsc::UnboundedReceiver<Box<ValueChange>>,
+    /// Set if the lock is the membership of a group.
+    pub(super) listing: Option<KeptListing>,
+}
+
+/// The keeper's end of a lock.
+pub(super) struct LockRequest {
+    pub(super) host: KeeperHost,
+    pub(super) contender: Contender,
+    pub(super) waits: bool,
+    pub(super) state: watch::Sender<LockState>,
+    /// Closes when the caller no longer wants the lock.
+    pub(super) interest: watch::Sender<()>,
+    pub(super) gate: Arc<CommitGate>,
+}
+
+impl LockRequest {
+    pub(super) async fn run(self, duties: LockDuties) {
+        let LockDuties { mut queue, commits, mut changes, listing } = duties;
+        let taken = self.acquire(&mut queue).await;
+        let holding = pin!(async {
+            self.finish(match taken {
+                Ok(Some(tenure)) => self.hold(tenure, &mut changes).await,
+                failed => failed.map(|_| false),
+            });
+            changes.close();
+            while let Some(unsent) = changes.recv().await {
+                drop(unsent.reply.send(Err(Error::LockLost)));
+            }
+        });
+        match listing {
+            Some(listing) => Box::pin(listing.keep_during(&self.host, holding)).await,
+            None => drop(join(commits.serve_during(holding), queue.leave(&self.host)).await),
+        }
+    }
+
+    /// Reports to the caller how the lock has ended. Only the first report counts.
+    fn finish(&self, end: Result<bool, Error>) {
+        self.state.send_modify(|state| match state {
+            LockState::Wanted => *state = LockState::Over { token: None, end },
+            LockState::Held(tenure) => *state = LockState::Over { token: Some(tenure.token), end },
+            LockState::Over { .. } => {}
+        });
+    }
+
+    fn is_wanted(&self) -> bool {
+        !self.interest.is_closed() && matches!(*self.state.borrow(), LockState::Wanted)
+    }
+
+    async fn acquire(&self, queue: &mut LockQueue) -> Result<Option<Tenure>, Error> {
+        if queue.is_vacant(&self.host).await?
+            && self.is_wanted()
+            && let Some(tenure) = self.take(|error| self.finish(Err(error))).await?
+        {
+            return Ok(Some(tenure));
+        }
+        while self.waits && self.is_wanted() {
+            match self.acquire_queued(queue).await {
+                Ok(None) => {}
+                Err(
+                    error @ (Error::Timeout { .. }
+                    | Error::Unavailable { .. }
+                    | Error::NotEnoughBackups),
+                ) => {
+                    tracing::warn!(%error, "the wait for a lock goes on");
+                    tokio::time::sleep(OUTAGE_BACKOFF).await;
+                }
+                taken => return taken,
+            }
+        }
+        Ok(None)
+    }
+
+    async fn acquire_queued(&self, queue: &mut LockQueue) -> Result<Option<Tenure>, Error> {
+        queue.join(&self.host).await?;
+        match unless(self.interest.closed(), queue.wait_for_turn(&self.host)).await.transpose()? {
+            Some(true) => self.take(drop).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Takes the lock if it is free. `report` gets the error if the table's deadline passes meanwhile.
+    async fn take(&self, report: impl FnOnce(Error)) -> Result<Option<Tenure>, Error> {
+        let host = &self.host;
+        host.with_grace_period(
+            host.now() + host.operation_timeout(),
+            self.contender.take(host),
+            report,
+        )
+        .await
+    }
+
+    /// Publishes a tenure to the caller. Returns false if the previous one has already ended.
+    fn publish(&self, tenure: Tenure) -> bool {
+        // The clock is read under the channel's lock, so a guard that has seen the end never holds again.
+        self.state.send_if_modified(|state| {
+            let is_in_time = matches!(state, LockState::Wanted) || state.tenure().is_some();
+            if is_in_time {
+                *state = LockState::Held(tenure);
+            }
+            is_in_time
+        })
+    }
+
+    /// Returns the tenure that follows the change, or `None` if the lock is lost.
+    async fn set_value(&self, tenure: Tenure, change: ValueChange) -> Option<Tenure> {
+        if change.reply.is_closed() {
+            return Some(tenure);
+        }
+        let set = self.contender.set_value(&self.host, tenure, &change.value).await;
+        let set = set.and_then(|renewed| renewed.ok_or(Error::LockLost));
+        drop(change.reply.send(set.clone().map(drop)));
+        match set {
+            Ok(renewed) => Some(renewed),
+            Err(Error::LockLost | Error::Timeout { maybe_applied: true }) => None,
+            Err(_) => {
+                self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;
+                Some(tenure)
+            }
+        }
+    }
+
+    /// Renews the lock for as long as it is wanted, and releases it. Returns whether it was held until then.
+    async fn hold(
+        &self,
+        mut tenure: Tenure,
+        changes: &mut mpsc::UnboundedReceiver<Box<ValueChange>>,
+    ) -> Result<bool, Error> {
+        let Self { host, contender, interest, .. } = self;
+        loop {
+            if !self.publish(tenure) {
+                self.finish(Ok(false));
+                break;
+            }
+            let idle =
+                unless(host.sleep_until(tenure.renews), contender.wait_for_renewal(host, tenure));
+            // A renewal that is due goes first, so values that are refused cannot starve it.
+            let change = match unless(interest.closed(), unless(idle, changes.recv())).await {
+                None | Some(Some(None)) => break,
+                Some(change) => change.flatten(),
+            };
+            let renewal = self.gate.close_for(async {
+                Ok(match change {
+                    Some(change) => Box::pin(self.set_value(tenure, *change)).await,
+                    None => contender.renew(host, tenure).await,
+                })
+            });
+            match host.with_grace_period(tenure.ends, renewal, |_| self.finish(Ok(false))).await {
+                Ok(Some(renewed)) => tenure = renewed,
+                _ => return Ok(false),
+            }
+        }
+        let release = self.gate.close_for(contender.release(host, tenure));
+        host.with_grace_period(host.now() + host.operation_timeout(), release, |error| {
+            self.finish(Err(error));
+        })
+        .await
+    }
+}

@@ -1,0 +1,39 @@
+//! Waits for a call on a plain thread. Calls need no runtime, because the driver has one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+fn unparker() -> Waker {
+    Waker::from(Arc::new(Unparker(thread::current())))
+}
+
+thread_local! {
+    static UNPARKER: Waker = unparker();
+}
+
+/// Whether `waker` is that of [`block_on`] on this thread.
+pub(super) fn is_blocking(waker: &Waker) -> bool {
+    UNPARKER.try_with(|ours| ours.data() == waker.data()) == Ok(true)
+}
+
+/// Runs `call` to its end on the calling thread.
+pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
+    let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
+    let mut call = pin!(call);
+    loop {
+        match call.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => thread::park(),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Ends the transactions that require a lock.
+//!
+//! Each of their commits takes a shared lock on the lock's key. A master grants only 24 of those at a time, and
+//! none may be left when the key is renewed. So a commit needs one of the lock's few *permits*, and a renewal
+//! withholds them all. While permits are short, the keeper merges the commits that wait.
+//!
+//! # Invariants
+//! 1. The commit checks that the lock's key has a version which its holder has made (SAFETY 111).
+//! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.
+//! 3. Callers never take the last permits, so one whose future is not polled holds up no other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ramkeep_rpc::clock;
+use ramkeep_wire::{ClusterId, Micros, TableId, Version};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+
+use super::call::{require_transactions, run_commit, run_single, sleep};
+use super::keeper::{CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
+use super::shard::Shard;
+use super::transaction::TransactionRunner;
+use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
+use crate::transaction::{Ending, Prepares};
+use crate::{Error, Operation, Outcome};
+
+/// The permits that only the keeper takes.
+const KEEPER_PERMITS: usize = 6;
+
+/// A lock's key, and what its keeper knows of it. This does not keep the lock held.
+#[derive(Debug)]
+pub(crate) struct LockView {
+    pub(crate) cluster: ClusterId,
+    pub(super) table: TableId,
+    pub(super) key: Bytes,
+    pub(crate) state: watch::Receiver<LockState>,
+    pub(super) gate: Arc<CommitGate>,
+    pub(super) queue: mpsc::UnboundedSender<Box<QueuedCommit>>,
+}
+
+/// A lock, at the version of its holder's last renewal.
+#[derive(Clone, Debug)]
+pub(super) struct RequiredLock {
+    lock: Arc<LockView>,
+    version: Version,
+}
+
+impl RequiredLock {
+    fn new(lock: &Arc<LockView>) -> Result<Self, Error> {
+        let tenure = lock.state.borrow().tenure().ok_or(Error::LockLost)?;
+        Ok(Self { lock: lock.clone(), version: tenure.version })
+    }
+
+    /// Whether the keeper has neither renewed nor given up the lock since.
+    pub(super) fn is_current(&self) -> bool {
+        matches!(*self.lock.state.borrow(), LockState::Held(tenure) if tenure.version == self.version)
+    }
+
+    /// Whether a write of the keeper may be why a commit has failed.
+    fn is_renewed(&self) -> bool {
+        self.lock.gate.is_closed() || !self.is_current()
+    }
+
+    /// After a failed commit, fails if the lock's key is gone. If the key has a version that the keeper does
+    /// not know yet, it waits until the keeper has found out whose that is.
+    async fn verify(&self, shard: &Shard, deadline: Micros) -> Result<(), Error> {
+        let read = Operation::Read { table: self.lock.table, key: &self.lock.key };
+        let left = || deadline.since(clock::now());
+        let stored = match run_single(shard, read.into(), left()).await {
+            Ok(Outcome::Read(Some(object))) => object.version,
+            Ok(_) | Err(Error::TableNotFound) => return Err(Error::LockLost),
+            Err(error) => return Err(error),
+        };
+        let mut state = self.lock.state.clone();
+        let is_known =
+            |state: &LockState| state.tenure().is_none_or(|tenure| tenure.version >= stored);
+        unless(async { drop(state.wait_for(is_known).await) }, sleep(shard, left())).await;
+        Self::new(&self.lock).map(drop)
+    }
+}
+
+/// Adds a permit of each lock that `held` has none of. Returns false if that would leave a lock fewer than `spare`.
+pub(super) fn try_permits(
+    locks: &[RequiredLock],
+    spare: usize,
+    held: &mut Vec<OwnedSemaphorePermit>,
+) -> bool {
+    for permits in locks.iter().map(|required| &required.lock.gate.permits) {
+        if !held.iter().any(|permit| Arc::ptr_eq(permit.semaphore(), permits)) {
+            match permits.clone().try_acquire_owned() {
+                Ok(permit) if permits.available_permits() >= spare => held.push(permit),
+                _ => return false,
+            }
+        }
+    }
+    true
+}
+
+/// Commits or validates an attempt, provided that all `locks` are held.
+pub(super) async fn end_under(
+    transaction: &mut TransactionRunner,
+    locks: &[Arc<LockView>],
+) -> Result<(), Error> {
+    // Keys that have had a conflict are likely to have another, which would fail a whole group.
+    let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
+    loop {
+        let required = locks.iter().map(RequiredLock::new).collect::<Result<Arc<[_]>, _>>()?;
+        for RequiredLock { lock, version } in required.iter() {
+            transaction.attempt.require_version(lock.table, lock.key.clone(), *version);
+        }
+        let tried = match transaction.attempt.ending(clock::now()) {
+            Ok(Ending::Commit(prepares)) => {
+                try_commit(transaction, prepares, &required, max_group).await?
+            }
+            Ok(validation) => CommitTry::Ended(transaction.finish(validation).await),
+            Err(error) => CommitTry::Ended(Err(error)),
+        };
+        match tried {
+            CommitTry::Again { .. } if required.iter().any(RequiredLock::is_renewed) => {}
+            CommitTry::Again { max_group: next } => max_group = next,
+            CommitTry::Ended(Err(error @ (Error::Conflict | Error::TableNotFound))) => {
+                for lock in required.iter() {
+                    Box::pin(lock.verify(&transaction.shard, transaction.attempt.deadline()))
+                        .await?;
+                }
+                if !required.iter().any(RequiredLock::is_renewed) {
+                    return Err(error);
+                }
+            }
+            CommitTry::Ended(result) => return result,
+        }
+    }
+}
+
+async fn try_commit(
+    transaction: &TransactionRunner,
+    prepares: Prepares,
+    locks: &Arc<[RequiredLock]>,
+    max_group: usize,
+) -> Result<CommitTry, Error> {
+    let shard = &transaction.shard;
+    require_transactions(shard, "a transaction", transaction.left()).await?;
+    if transaction.left().is_zero() {
+        return Err(DEADLINE_EXCEEDED);
+    }
+    let mut permits = Vec::new();
+    if try_permits(locks, KEEPER_PERMITS, &mut permits) {
+        let prepares = prepares.holding(permits);
+        return Ok(CommitTry::Ended(run_commit(shard, &prepares, transaction.left()).await));
+    }
+    drop(permits);
+    let is_on_one_master = shard.lock_own()?.session.commits_in_one_phase(&prepares);
+    let (reply, replied) = oneshot::channel();
+    let queued = QueuedCommit {
+        client: transaction.shards.clone(),
+        shard: shard.clone(),
+        // Freeing the plan on the keeper's thread would contend for this thread's allocator.
+        prepares: prepares.clone(),
+        locks: locks.clone(),
+        deadline: transaction.attempt.deadline(),
+        is_on_one_master,
+        max_group,
+        reply,
+    };
+    let busiest =
+        locks.iter().min_by_key(|required| required.lock.gate.permits.available_permits());
+    let queue = &busiest.expect("a lock has had no permit").lock.queue;
+    queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
+    replied.await.map_err(|_| MAYBE_APPLIED)
+}

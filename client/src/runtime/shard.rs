@@ -1,0 +1,343 @@
+//! A shard: one session behind a lock, shared by many tasks. A client has as many shards as
+//! connections to each server.
+
+use std::cell::Cell;
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use ramkeep_rpc::platform::ProcessMark;
+use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
+use ramkeep_wire::Micros;
+
+use super::admission::AdmissionQueue;
+use super::spin::{CallRhythm, PollWindow};
+use crate::error::Error;
+use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
+use crate::mutants;
+use crate::session::{ClientSession, OpenConnection, Target};
+
+/// The driver's interval while callers poll.
+const ROUND_INTERVAL: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// An empty buffer, so that waking does not allocate once warm.
+    static SPARE_WAKES: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
+}
+
+/// A period in which lone calls poll the servers' sockets instead of the driver.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallersRound {
+    pub(crate) until: Micros,
+    /// Number of turns that callers have had in this round.
+    pub(super) turns: u64,
+}
+
+impl CallersRound {
+    pub(super) fn new(now: Micros) -> Self {
+        let until = now + ROUND_INTERVAL;
+        Self { until, turns: 0 }
+    }
+}
+
+/// Where a shard's driver runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DriverLocation {
+    /// On the runtime that connected the client.
+    Runtime,
+    /// On a thread of its own.
+    Thread,
+}
+
+/// The stages by which the watchdog detects a driver that does not run, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DriverLiveness {
+    /// The driver has had a turn since the watchdog's last check.
+    Running,
+    /// The watchdog has checked since the driver's last turn.
+    Quiet,
+    /// Callers wait, so the watchdog woke the driver `rounds` rounds ago.
+    Woken { rounds: u32 },
+    /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
+    Silent,
+    /// A caller has yielded [`WATCHDOG_YIELDS`] times, and the driver has not run.
+    Missed,
+    /// The driver has one last round, in case its runtime has only just resumed.
+    Stranded,
+    /// The runtime has dropped the driver.
+    Dropped,
+}
+
+/// The state behind a shard's lock.
+pub(crate) struct ShardState {
+    pub(crate) session: ClientSession<Link>,
+    pub(super) queue: AdmissionQueue,
+    /// Callers that the driver wakes once its runtime has handled timers and IO.
+    pub(super) yielding: Vec<Waker>,
+    /// The current round of polling callers. `None` while the driver receives.
+    pub(super) round: Option<CallersRound>,
+    /// Wakes the driver. `None`: the driver is woken already.
+    pub(super) driver: Option<Waker>,
+    /// When the driver next checks the timers.
+    pub(super) alarm: Micros,
+    pub(super) window: PollWindow,
+    pub(super) rhythm: CallRhythm,
+    /// The client and all its tables were dropped.
+    pub(super) stopping: bool,
+    pub(super) location: DriverLocation,
+    pub(super) liveness: DriverLiveness,
+}
+
+pub(crate) type ShardGuard<'a> = MutexGuard<'a, ShardState>;
+
+impl ShardState {
+    /// While the driver is silent, counts a yield in `yields` and returns true. Each caller has its
+    /// own count, because a runtime may poll any number of callers once before the driver.
+    pub(super) fn yields_to_driver(&mut self, yields: &mut u32) -> bool {
+        let is_silent = self.liveness == DriverLiveness::Silent;
+        *yields = if is_silent { *yields + 1 } else { 0 };
+        if *yields >= WATCHDOG_YIELDS {
+            self.liveness = DriverLiveness::Missed;
+        }
+        is_silent
+    }
+
+    /// Wakes the driver when the state is released.
+    #[inline]
+    pub(super) fn wake_driver(&mut self) {
+        if let Some(driver) = self.driver.take() {
+            self.session.wake(driver);
+        }
+    }
+
+    /// Makes the driver check the timers no later than `at`.
+    #[inline]
+    pub(super) fn wake_driver_by(&mut self, at: Micros) {
+        if at < self.alarm {
+            self.alarm = at;
+            self.wake_driver();
+        }
+    }
+
+    /// Counts a turn of a call that polls.
+    pub(super) fn count_turn(&mut self, now: Micros) {
+        let round = self.round.get_or_insert_with(|| CallersRound::new(now));
+        round.turns += 1;
+        let until = round.until;
+        self.wake_driver_by(until);
+    }
+
+    /// Hands the sockets to the driver before a caller sleeps. The caller has registered its waker.
+    #[inline]
+    pub(super) fn sleep(&mut self, yields: &mut u32, waker: &Waker) {
+        if self.round.take().is_some() {
+            self.wake_driver();
+        }
+        if self.yields_to_driver(yields) {
+            self.session.wake(waker.clone());
+        }
+    }
+
+    /// A caller that polls lets the runtime handle timers and IO. A task that only wakes itself
+    /// would not: tokio polls dozens of tasks in between. The caller cannot use `yield_now` either,
+    /// because it may run in another executor that blocks the runtime.
+    pub(super) fn yield_to_runtime(&mut self, yields: &mut u32, waker: &Waker) {
+        match self.yields_to_driver(yields) {
+            true => self.session.wake(waker.clone()),
+            false => self.yielding.push(waker.clone()),
+        }
+        self.wake_driver();
+    }
+
+    /// Wakes the first callers in the queue for which there is capacity.
+    pub(super) fn admit(&mut self) {
+        let free = self.session.free_capacity();
+        self.queue.admit(free, |waker| self.session.wake(waker));
+        if let Some(at) = self.queue.next_timeout() {
+            self.wake_driver_by(at);
+        }
+    }
+
+    /// Handles the timers that are due.
+    pub(super) fn handle_tick(&mut self, now: Micros) {
+        let Self { session, queue, .. } = self;
+        if session.next_timeout().is_some_and(|at| at <= now) {
+            session.handle_tick(now);
+        }
+        if queue.next_timeout().is_some_and(|at| at <= now)
+            && queue.check(now, session.waiting() == 0, |waker| session.wake(waker))
+            && !queue.is_empty()
+        {
+            session.set_results_aside();
+        }
+    }
+
+    /// Whether a caller waits for anything.
+    pub(super) fn has_callers(&self) -> bool {
+        self.session.has_callers() || !self.queue.is_empty()
+    }
+
+    /// Wakes every caller that waits.
+    pub(super) fn wake_callers(&mut self) {
+        self.session.wake_callers();
+        self.queue.wake_all(|waker| self.session.wake(waker));
+    }
+}
+
+/// A session and all that drives it.
+pub(crate) struct Shard {
+    state: Mutex<ShardState>,
+    pub(crate) identity: Identity,
+    pub(super) mode: PollMode,
+    /// The process that connected it.
+    pub(super) process: ProcessMark,
+}
+
+impl Shard {
+    pub(super) fn new(session: ClientSession<Link>, identity: Identity, mode: PollMode) -> Self {
+        let state = ShardState {
+            session,
+            queue: AdmissionQueue::default(),
+            yielding: Vec::new(),
+            round: None,
+            driver: None,
+            alarm: Micros::NEVER,
+            window: PollWindow::SHORTEST,
+            rhythm: CallRhythm::default(),
+            stopping: false,
+            location: DriverLocation::Runtime,
+            liveness: DriverLiveness::Running,
+        };
+        Self { state: Mutex::new(state), identity, mode, process: ProcessMark::current() }
+    }
+
+    /// Fails in a forked child, which shares connections, lease and rpc ids with its parent.
+    #[inline]
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        match self.process.is_inherited() && !mutants::CHILD_USES_CLIENT.is_planted() {
+            true => Err(Error::Forked),
+            false => Ok(()),
+        }
+    }
+
+    /// Locks the state, but fails in a forked child, where the lock may be held forever.
+    #[inline]
+    pub(crate) fn lock_own(&self) -> Result<ShardGuard<'_>, Error> {
+        self.check_process().map(|()| self.lock())
+    }
+
+    #[inline]
+    pub(crate) fn lock(&self) -> ShardGuard<'_> {
+        self.state.lock()
+    }
+
+    /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the session has work for
+    /// it.
+    #[inline]
+    pub(crate) fn release(mut state: ShardGuard<'_>) {
+        if !state.queue.is_empty() {
+            state.admit();
+        }
+        if state.session.take_attention() {
+            state.wake_driver_by(Micros(0));
+        }
+        while let Some(link) = state.session.pop_closed() {
+            link.close();
+        }
+        if state.session.has_wakes() {
+            Self::unlock_and_wake(state);
+        }
+    }
+
+    fn unlock_and_wake(mut state: ShardGuard<'_>) {
+        // A thread that is ending has no spare buffer any more.
+        let spare = SPARE_WAKES.try_with(Cell::take).unwrap_or_default();
+        let mut wakes = state.session.take_wakes(spare);
+        drop(state);
+        wakes.drain(..).for_each(Waker::wake);
+        let _ = SPARE_WAKES.try_with(|spare| spare.set(wakes));
+    }
+
+    /// Returns the lease, closes the connections and stops the driver.
+    pub(super) fn shut(&self) {
+        let mut state = self.lock();
+        state.stopping = true;
+        let close_request = state.session.close_request();
+        drop(state);
+        if let Some((link, bytes)) = close_request {
+            // If the message is lost, the lease expires.
+            let _ = link.send(|out| out.extend_from_slice(&bytes));
+        }
+        let mut state = self.lock();
+        state.session.disconnect(clock::now(), "the client has stopped");
+        state.wake_driver();
+        Self::release(state);
+    }
+
+    /// Sends the queued operations. Wakes the driver if a connection is missing.
+    pub(crate) fn pump(&self, state: &mut ShardGuard<'_>, mut now: Micros) {
+        let mut is_first = true;
+        while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
+            // Sending takes a while, and the time decides what is too late to be sent.
+            if !std::mem::take(&mut is_first) {
+                now = clock::now();
+            }
+            let sent = ShardGuard::unlocked(state, move || {
+                if link.unsent() > MAX_LINK_UNSENT {
+                    return Err(SendError::Full);
+                }
+                link.send(|out| {
+                    let session = &mut self.lock().session;
+                    // Another thread may have replaced the connection meanwhile.
+                    if session.is_up(target, number) {
+                        session.fill(now, target, out, MAX_BATCH_BYTES);
+                    }
+                })
+            });
+            match sent {
+                Ok(()) => state.window.open(now),
+                Err(SendError::Full) => state.session.full(now, target),
+                Err(SendError::Closed(reason)) => {
+                    state.session.lost(now, target, number, &reason.to_string());
+                }
+            }
+        }
+        if state.session.has_connect_requests() {
+            state.wake_driver();
+        }
+    }
+
+    /// Polls each socket with an outstanding response once. Returns whether anything happened.
+    pub(super) fn receive(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
+        let mut received = false;
+        let mut after = None;
+        while let Some((target, up)) = state.session.next_expecting(after) {
+            let up = up.clone();
+            received |= ShardGuard::unlocked(state, move || self.receive_from(now, target, &up));
+            after = Some(target);
+        }
+        received
+    }
+
+    /// Polls one socket once, and returns whether anything happened. The next [`Shard::release`]
+    /// wakes the callers.
+    pub(super) fn receive_from(
+        &self,
+        now: Micros,
+        from: Target,
+        up: &OpenConnection<Link>,
+    ) -> bool {
+        let received = up.link.try_receive(&mut |envelope| {
+            let taken = self.lock().session.receive(now, from, up.number, &envelope);
+            if let Err(what) = taken {
+                tracing::warn!(target = ?from, what, "connection closed");
+            }
+        });
+        let Some(reason) = up.link.closed_reason() else {
+            return received > 0;
+        };
+        let reason = reason.to_string();
+        self.lock().session.lost(now, from, up.number, &reason);
+        true
+    }
+}

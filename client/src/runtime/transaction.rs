@@ -1,0 +1,150 @@
+//! Does the IO of a transaction: the reads that its [`Attempt`] asks for, and the commit.
+//!
+//! # Invariants
+//! 1. At most one attempt of a transaction commits: another follows only after a conflict.
+//! 2. All attempts share one deadline.
+//! 3. However a transaction ends, its reservations are released at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_rpc::clock;
+use ramkeep_wire::TableId;
+
+use super::call::{require_transactions, run_batch, run_commit, run_single};
+use super::required_lock::{LockView, end_under};
+use super::shard::Shard;
+use super::shards::Shards;
+use crate::encoded::EncodedOperation;
+use crate::error::Error;
+use crate::transaction::{Attempt, Ending};
+use crate::types::{Object, Outcome};
+
+/// Runs the attempts of one transaction on one shard.
+pub(crate) struct TransactionRunner {
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) attempt: Attempt,
+    /// The locks that the current attempt requires.
+    pub(crate) locks: Vec<Arc<LockView>>,
+}
+
+impl Drop for TransactionRunner {
+    fn drop(&mut self) {
+        if !self.attempt.has_reservations() {
+            return;
+        }
+        let Ok(mut state) = self.shard.lock_own() else {
+            return;
+        };
+        let now = clock::now();
+        self.attempt.release_reservations(&mut state.session, now);
+        // This may be the last handle of its client, whose driver then stops.
+        self.shard.pump(&mut state, now);
+        state.wake_driver();
+        Shard::release(state);
+    }
+}
+
+impl TransactionRunner {
+    pub(crate) fn new(shards: Arc<Shards>, shard: Arc<Shard>, time: Duration) -> Self {
+        let now = clock::now();
+        Self { shards, shard, attempt: Attempt::new(now).until(now + time), locks: Vec::new() }
+    }
+
+    pub(crate) async fn read(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<Object>, Error> {
+        loop {
+            let fetch = match self.attempt.read(clock::now(), table, key)? {
+                Ok(known) => return Ok(known),
+                Err(fetch) => fetch,
+            };
+            let result = run_single(&self.shard, (&fetch).into(), self.time_to_read()).await;
+            self.attempt.fetched(&fetch, result)?;
+        }
+    }
+
+    pub(crate) async fn read_each<'k>(
+        &mut self,
+        count: usize,
+        key_at: impl Fn(usize) -> (TableId, &'k [u8]),
+    ) -> Result<Vec<Option<Object>>, Error> {
+        loop {
+            let now = clock::now();
+            let mut known = Vec::new();
+            let mut fetches = Vec::new();
+            for (table, key) in (0..count).map(&key_at) {
+                match self.attempt.read(now, table, key)? {
+                    Ok(object) => known.push(object),
+                    Err(fetch) => fetches.push(fetch),
+                }
+            }
+            if fetches.is_empty() {
+                return Ok(known);
+            }
+            let results = self.run(&fetches, self.time_to_read()).await;
+            for (fetch, result) in fetches.iter().zip(results) {
+                self.attempt.fetched(fetch, result)?;
+            }
+        }
+    }
+
+    /// Ends an attempt, with or without its changes. Returns false if the next attempt has begun.
+    pub(crate) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
+        if !commits {
+            self.attempt.discard_changes();
+            self.locks.clear();
+        }
+        let ended = self.end().await;
+        let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
+        let Some(fetches) = self.attempt.settle(clock::now(), commits, ended, draw)? else {
+            return Ok(true);
+        };
+        let results = self.run(&fetches, self.time_to_read()).await;
+        self.attempt.handle_reservations(clock::now(), &fetches, results)?;
+        Ok(false)
+    }
+
+    pub(crate) async fn end(&mut self) -> Result<(), Error> {
+        self.shard.check_process()?;
+        let locks = std::mem::take(&mut self.locks);
+        let ended = if locks.is_empty() {
+            self.finish(self.attempt.ending(clock::now())?).await
+        } else {
+            Box::pin(end_under(self, &locks)).await
+        };
+        if ended == Err(Error::Conflict) {
+            self.shard.lock_own()?.session.count_conflict();
+        }
+        ended
+    }
+
+    pub(super) async fn finish(&self, ending: Ending) -> Result<(), Error> {
+        match ending {
+            Ending::Validate(checks) => {
+                let mut results = checks.iter().zip(self.run(&checks, self.left()).await);
+                results.try_for_each(|(check, result)| self.attempt.validate(check, result))
+            }
+            Ending::Commit(prepares) => {
+                require_transactions(&self.shard, "a transaction", self.left()).await?;
+                run_commit(&self.shard, &prepares, self.left()).await
+            }
+        }
+    }
+
+    async fn run(&self, all: &[EncodedOperation], time: Duration) -> Vec<Result<Outcome, Error>> {
+        run_batch(&self.shard, all.len(), |at| &all[at], |result| result, time).await
+    }
+
+    pub(super) fn left(&self) -> Duration {
+        self.attempt.deadline().since(clock::now())
+    }
+
+    fn time_to_read(&self) -> Duration {
+        let now = clock::now();
+        self.attempt.read_deadline(now).since(now)
+    }
+}
