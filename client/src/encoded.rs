@@ -41,7 +41,7 @@ impl EncodedOperation {
         {
             return Ok(WallTime(u64::from_le_bytes(micros)));
         }
-        Err(Error::Protocol(format!("a read of a clock got {outcome:?}")))
+        Err(Error::unexpected("the master's time"))
     }
 
     pub(crate) fn item(&self) -> Item<'_> {

@@ -202,6 +202,11 @@ fn describe(version: &Option<Version>) -> String {
 }
 
 impl Error {
+    #[cold]
+    pub(crate) fn unexpected(expected: &str) -> Self {
+        Self::Protocol(format!("expected {expected}, but got another kind of answer"))
+    }
+
     /// Whether repeating the same call can't apply it twice and may succeed.
     #[must_use]
     pub fn is_safe_to_repeat(&self) -> bool {

@@ -2,8 +2,7 @@
 
 #[cfg(feature = "shell")]
 pub use crate::api::internal::{
-    attempt_of, check_every_read, cluster_version, declare_shrinking, extend_deadline,
-    finish_locks, ignore_read, is_on_one_master, master_of, put_shared, restore_index, run_all,
+    attempt_of, cluster_version, finish_locks, is_on_one_master, master_of, restore_index, run_all,
     run_wait, set_eviction, stamp, table_usage,
 };
 pub use crate::encoded::EncodedOperation;

@@ -219,3 +219,13 @@ pub enum Outcome {
     /// The new version after setting a time to live, if the object exists.
     TtlSet(Option<Version>),
 }
+
+impl Outcome {
+    #[inline]
+    pub(crate) fn into_object(self) -> Result<Option<Object>, crate::Error> {
+        match self {
+            Self::Read(object) => Ok(object),
+            _ => Err(crate::Error::unexpected("the result of a read")),
+        }
+    }
+}

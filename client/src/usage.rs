@@ -18,14 +18,14 @@ pub struct UsageOfMasters {
 }
 
 impl UsageOfMasters {
-    /// Queries the masters in sequence. The second argument gives each master's eviction task, by
+    /// Queries the masters in sequence. `task` gives each master's eviction task, by
     /// its index.
     ///
     /// # Errors
     /// Any error that `run` returns.
     pub async fn ask(
         table: TableId,
-        errand: impl Fn(usize) -> Option<EvictionTask>,
+        task: impl Fn(usize) -> Option<EvictionTask>,
         run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
     ) -> Result<Self, Error> {
         let mut all = Vec::<TableUsage>::new();
@@ -33,7 +33,7 @@ impl UsageOfMasters {
         let mut hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
         while let Some(&(first, _)) = hashes.first() {
             let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
-            let value = postcards::encode(&UsageRequest { hashes, errand: errand(all.len()) });
+            let value = postcards::encode(&UsageRequest { hashes, errand: task(all.len()) });
             let answer = match run(&EncodedOperation { op: Op::Usage, table, key, value }).await? {
                 Outcome::Read(Some(answer)) => {
                     postcards::decode_front(&answer.value).ok().and_then(|(usage, rest)| {

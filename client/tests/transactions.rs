@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use ramkeep_client::internal::declare_shrinking;
+use ramkeep_client::internal::attempt_of;
 use ramkeep_client::{Client, Error, Table, Transaction};
 use ramkeep_testkit::Cluster;
 
@@ -49,7 +49,7 @@ async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Re
     assert_eq!(replace(&old[0], "larger", 9_000).commit().await, Err(Error::OutOfMemory));
     assert!(table.read(old[0]).await?.is_some());
     let mut declared = replace(&old[0], "declared", 9_000);
-    declare_shrinking(&mut declared);
+    attempt_of(&mut declared).declare_shrinking();
     declared.commit().await?;
     for (at, old) in old.iter().enumerate().skip(1).take(20) {
         let new = format!("n{at:03}");

@@ -139,7 +139,7 @@ impl Client {
         let name = name.to_owned();
         match self.ask(Request::CreateTable { name, once: None }).await? {
             Answer::Table(table) => Ok(self.open(table.table, table.name)),
-            other => Err(unexpected(&other)),
+            _ => Err(Error::unexpected("the new table")),
         }
     }
 
@@ -185,7 +185,7 @@ impl Client {
         let name = name.to_owned();
         match self.ask(Request::DropTable { name, once: None }).await? {
             Answer::Dropped => Ok(()),
-            other => Err(unexpected(&other)),
+            _ => Err(Error::unexpected("a confirmation of the drop")),
         }
     }
 
@@ -202,7 +202,7 @@ impl Client {
         let request = Request::ChangeAccess { change, once: None };
         match self.ask(request).await? {
             Answer::Rights(rights) => Ok(rights),
-            other => Err(unexpected(&other)),
+            _ => Err(Error::unexpected("the new rights")),
         }
     }
 
@@ -267,7 +267,7 @@ impl Client {
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
         match self.ask(Request::Status).await? {
             Answer::Status(status) => Ok(*status),
-            other => Err(unexpected(&other)),
+            _ => Err(Error::unexpected("the cluster's status")),
         }
     }
 
@@ -281,12 +281,5 @@ impl Client {
 }
 
 fn check_name(name: &str) -> Result<(), Error> {
-    match is_table_name(name) {
-        true => Ok(()),
-        false => Err(Error::InvalidTableName),
-    }
-}
-
-fn unexpected(answer: &Answer) -> Error {
-    Error::Protocol(format!("the coordinator answered with {answer:?}"))
+    if is_table_name(name) { Ok(()) } else { Err(Error::InvalidTableName) }
 }

@@ -1,18 +1,17 @@
 //! Internal API for the Redis front and the command line. Any release may change it.
 
-use bytes::Bytes;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::{Client, Table, Transaction};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
 use crate::runtime::call::{ask, run_batch, run_single};
-use crate::transaction::{Attempt, PendingChange, Stamp};
+use crate::transaction::{Attempt, Stamp};
 use crate::types::Outcome;
 use crate::usage::UsageOfMasters;
 
@@ -53,16 +52,6 @@ pub async fn set_eviction(table: &Table, policy: EvictionPolicy) -> Result<(), E
         .map(drop)
 }
 
-/// Changes a key in a transaction without copying any bytes.
-pub fn put_shared(transaction: &mut Transaction, table: &Table, key: Bytes, change: PendingChange) {
-    transaction.runner.attempt.put_shared(table.id(), key, change);
-}
-
-/// Removes a key from the transaction's read set.
-pub fn ignore_read(transaction: &mut Transaction, table: &Table, key: Bytes) {
-    transaction.runner.attempt.ignore_read(table.id(), key);
-}
-
 /// Reads a key that the transaction has not changed, and returns its stamp.
 ///
 /// # Errors
@@ -74,21 +63,6 @@ pub async fn stamp(
 ) -> Result<Stamp, Error> {
     transaction.read(table, key).await?;
     transaction.runner.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
-}
-
-/// Makes the transaction validate even a single read, because other reads depend on it.
-pub fn check_every_read(transaction: &mut Transaction) {
-    transaction.runner.attempt.check_every_read();
-}
-
-/// Declares that the transaction frees more than it adds, so masters admit it with full memory.
-pub fn declare_shrinking(transaction: &mut Transaction) {
-    transaction.runner.attempt.declare_shrinking();
-}
-
-/// Extends the transaction's deadline, which also covers its commit.
-pub fn extend_deadline(transaction: &mut Transaction, deadline: Micros) {
-    transaction.runner.attempt.extend_deadline(deadline);
 }
 
 /// Runs a [wait](EncodedOperation::wait).

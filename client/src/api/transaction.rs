@@ -159,8 +159,7 @@ impl Transaction {
     /// Sets a key's value. The new object is plain bytes and does not expire.
     pub fn write(&mut self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let value = NewValue::Bytes(value.as_ref());
-        let ttl = None;
-        self.put(table, key, NewObject { value, ttl });
+        self.put(table, key, NewObject { value, ttl: None });
     }
 
     /// Sets a key's value for the time `ttl`, which counts from the commit.
@@ -172,8 +171,7 @@ impl Transaction {
         ttl: Duration,
     ) {
         let value = NewValue::Bytes(value.as_ref());
-        let ttl = Some(ttl);
-        self.put(table, key, NewObject { value, ttl });
+        self.put(table, key, NewObject { value, ttl: Some(ttl) });
     }
 
     /// Sets a key's value, kind and time to live.
@@ -302,14 +300,11 @@ impl Transaction {
     fn id_of(&self, table: &Table) -> Result<TableId, Error> {
         self.runner.shard.check_process()?;
         let cluster = |shards: &Shards| shards.all[0].identity.cluster();
-        match Arc::ptr_eq(&self.runner.shards, &table.shards)
-            || cluster(&self.runner.shards) == cluster(&table.shards)
-        {
-            true => Ok(table.id()),
-            false => Err(Error::Config(format!(
-                "table {} is of another cluster than the transaction",
-                table.name()
-            ))),
+        let own = &self.runner.shards;
+        if Arc::ptr_eq(own, &table.shards) || cluster(own) == cluster(&table.shards) {
+            return Ok(table.id());
         }
+        let name = table.name();
+        Err(Error::Config(format!("table {name} is of another cluster than the transaction")))
     }
 }

@@ -157,18 +157,12 @@ impl RangeReader {
             return Err(malformed());
         }
         self.missing = missing;
-        Ok(match self.missing.is_empty() {
-            true => self.end_round(),
-            false => Vec::new(),
-        })
+        Ok(if self.missing.is_empty() { self.end_round() } else { Vec::new() })
     }
 
     /// Adjusts an ascending comparison to the direction of this range.
     fn order(&self, ascending: Ordering) -> Ordering {
-        match self.request.is_reversed {
-            true => ascending.reverse(),
-            false => ascending,
-        }
+        if self.request.is_reversed { ascending.reverse() } else { ascending }
     }
 
     /// Adds a page to the round. Returns the hashes that it does not cover, or `None` if malformed.

@@ -35,7 +35,7 @@ pub async fn scan_step(
         let operation = Operation::Scan { table, from };
         let page = match run(operation).await? {
             Outcome::Page(page) => *page,
-            other => return Err(Error::Protocol(format!("a scan got {other:?}"))),
+            _ => return Err(Error::unexpected("a page of a scan")),
         };
         objects.extend(page.objects);
         next = page.next.map(ScanPosition::lowest_first);

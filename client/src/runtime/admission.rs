@@ -79,9 +79,7 @@ impl AdmissionQueue {
         }
         self.deadline = self.deadline.min(deadline);
         let kind = usize::from(need.rpc_ids > 0) + 2 * usize::from(need.requests > 0);
-        let waker = None;
-        let waiter = QueuedCaller { need, deadline, waker };
-        self.waiting[kind].insert(ticket, waiter);
+        self.waiting[kind].insert(ticket, QueuedCaller { need, deadline, waker: None });
     }
 
     /// Registers `waker` and returns true if the caller must still wait. Otherwise removes the

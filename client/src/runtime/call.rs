@@ -262,7 +262,7 @@ pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Resu
     let call = SingleCall::new(shard, CallSubject::Control(&request), time);
     match (call.instrument(debug_span!(target: "ramkeep_client", "coordinator_request"))).await? {
         Outcome::Answer(answer) => Ok(*answer),
-        other => Err(unexpected(&other)),
+        _ => Err(Error::unexpected("a coordinator's answer")),
     }
 }
 
@@ -395,8 +395,4 @@ pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> 
         ))
     })
     .await
-}
-
-pub(crate) fn unexpected(outcome: &Outcome) -> Error {
-    Error::Protocol(format!("an outcome of another operation: {outcome:?}"))
 }

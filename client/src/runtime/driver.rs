@@ -98,8 +98,7 @@ impl Drop for DriverState {
 
 impl DriverState {
     fn new(shard: Arc<Shard>, location: DriverLocation) -> Self {
-        let watched = Vec::new();
-        Self { shard, location, watched, gathering: Gathering::default() }
+        Self { shard, location, watched: Vec::new(), gathering: Gathering::default() }
     }
 
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
@@ -267,8 +266,7 @@ async fn connect(shard: Arc<Shard>, request: Connect) {
     }
     let now = clock::now();
     let mut state = shard.lock();
-    let target = request.target;
-    let number = request.number;
+    let Connect { target, number, .. } = request;
     let session = &mut state.session;
     if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
         session.record_foreign_cluster(target, cluster);

@@ -1,9 +1,14 @@
 //! Waits for a call on a plain thread. Calls need no runtime, because the driver has one.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
+use std::time::Duration;
+
+use ramkeep_rpc::clock;
+use ramkeep_wire::Micros;
 
 struct Unparker(Thread);
 
@@ -36,4 +41,13 @@ pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
             Poll::Pending => thread::park(),
         }
     }
+}
+
+/// Blocks on a watch, and tells it to give up after `time`.
+pub(crate) fn block_within<T>(
+    time: Duration,
+    mut poll_until: impl FnMut(Micros, &mut Context<'_>) -> Poll<T>,
+) -> T {
+    let until = clock::now() + time;
+    block_on(poll_fn(|cx| poll_until(until, cx)))
 }

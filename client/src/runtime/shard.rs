@@ -35,8 +35,7 @@ pub(super) struct CallersRound {
 
 impl CallersRound {
     pub(super) fn new(now: Micros) -> Self {
-        let until = now + ROUND_INTERVAL;
-        Self { until, turns: 0 }
+        Self { until: now + ROUND_INTERVAL, turns: 0 }
     }
 }
 

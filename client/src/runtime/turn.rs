@@ -60,15 +60,12 @@ enum TurnStage {
 impl Turn {
     /// A call that has queued operations for servers.
     pub(super) fn sending(call: CallId) -> Self {
-        let stage = TurnStage::Sending;
-        let yields = 0;
-        Self { call, stage, yields }
+        Self { call, stage: TurnStage::Sending, yields: 0 }
     }
 
     /// A call that the driver sends.
     pub(super) fn asleep(call: CallId) -> Self {
-        let stage = TurnStage::Asleep;
-        Self { stage, ..Self::sending(call) }
+        Self { stage: TurnStage::Asleep, ..Self::sending(call) }
     }
 }
 

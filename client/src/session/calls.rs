@@ -76,10 +76,7 @@ impl OpenCalls {
 
     #[inline]
     pub(super) fn open(&mut self, may_poll: bool) -> CallId {
-        self.lone = match self.free.len() == self.all.len() {
-            true => self.lone.saturating_add(1),
-            false => 0,
-        };
+        self.lone = if self.free.len() == self.all.len() { self.lone.saturating_add(1) } else { 0 };
         let id = self.free.pop().unwrap_or_else(|| {
             self.all.push(OpenCall::default());
             CallId(self.all.len() as u32 - 1)
@@ -156,7 +153,7 @@ impl OpenCalls {
         self.wake_capacity_waiters();
     }
 
-    pub(super) fn wait_for_room(&mut self, waker: &Waker, deadline: Micros) {
+    pub(super) fn wait_for_capacity(&mut self, waker: &Waker, deadline: Micros) {
         self.capacity_waiters.push(waker.clone());
         self.capacity_deadline =
             Some(self.capacity_deadline.map_or(deadline, |at| at.min(deadline)));

@@ -179,7 +179,7 @@ impl KnownCluster {
         is_held
     }
 
-    /// Queues a caller's request, if there is room.
+    /// Queues a caller's request, if there is capacity.
     pub(super) fn ask(
         &mut self,
         op: OpId,
@@ -331,7 +331,7 @@ impl KnownCluster {
 
     fn enqueue(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
         let queued = self.conversation.ask(UNUSED_TIMESTAMP, owner, request, deadline);
-        queued.expect("callers leave room for the map and the lease");
+        queued.expect("callers leave capacity for the map and the lease");
     }
 
     fn is_requested(&self, owner: AnswerOwner) -> bool {

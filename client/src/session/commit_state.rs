@@ -228,7 +228,7 @@ impl OpenCommit {
         }
     }
 
-    /// Begins further operations of a round. Returns an abort if there is no room for any prepare.
+    /// Begins further operations of a round. Returns an abort if there is no capacity for any prepare.
     fn fill_window(
         &mut self,
         now: Micros,
@@ -406,8 +406,7 @@ fn check_commit(
         && prepares.slots() <= free.slots
         && prepares.bytes() <= free.bytes;
     if !cluster.has_transactions() {
-        let feature = "a transaction";
-        Err(Error::NeedsUpgrade { feature }.into())
+        Err(Error::NeedsUpgrade { feature: "a transaction" }.into())
     } else if cluster.version() < ProtocolVersion::V14 && prepares.is_large() {
         Err(Error::TransactionTooLarge { keys: keys.len(), bytes: prepares.size() }.into())
     } else if hashes.windows(2).any(|two| two[0] == two[1]) {

@@ -145,7 +145,7 @@ impl Dispatcher {
         op
     }
 
-    /// Begins a step that changes no object, if there is room. Returns whether it did.
+    /// Begins a step that changes no object, if there is capacity. Returns whether it did.
     pub(super) fn begin_query(
         &mut self,
         now: Micros,

@@ -134,14 +134,11 @@ impl Routes {
 
     /// An error message that explains why the tablet of `hash` is not served.
     pub(super) fn why_not_served(&self, table: TableId, hash: KeyHash) -> String {
-        let tablet = self.table(table).and_then(|table| tablet(table, hash));
-        let Some(tablet) = tablet else {
-            return "no server owns the key's tablet now".to_owned();
-        };
-        let owner = tablet.owner;
-        match tablet.state {
-            TabletState::Down => format!("the key's tablet is down: server {owner} crashed"),
-            TabletState::Recovering => {
+        match self.table(table).and_then(|table| tablet(table, hash)) {
+            Some(Tablet { state: TabletState::Down, owner, .. }) => {
+                format!("the key's tablet is down: server {owner} crashed")
+            }
+            Some(Tablet { state: TabletState::Recovering, owner, .. }) => {
                 format!("the key's tablet is being recovered: server {owner} crashed")
             }
             _ => "no server owns the key's tablet now".to_owned(),

@@ -154,7 +154,7 @@ impl Slots {
         self.bytes
     }
 
-    /// Begins an operation. There must be room: [`Slots::len`] below [`MAX_PENDING`].
+    /// Begins an operation. There must be capacity: [`Slots::len`] below [`MAX_PENDING`].
     #[inline]
     pub(super) fn begin(
         &mut self,
@@ -196,7 +196,7 @@ impl Slots {
     #[cold]
     fn grow(&mut self) -> u32 {
         let index = self.slots.len();
-        assert!(index < MAX_PENDING, "room was looked for before");
+        assert!(index < MAX_PENDING, "the caller has checked for a free slot");
         self.slots.push(OperationSlot {
             generation: 0,
             call: CallId::default(),

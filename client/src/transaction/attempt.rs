@@ -137,7 +137,7 @@ fn checked(table: TableId, key: &[u8]) -> Result<TableKey, Error> {
 fn answer(result: OpResult) -> Result<Object, Error> {
     match result? {
         Outcome::Read(Some(answer)) => Ok(answer),
-        other => Err(Error::Protocol(format!("a watch got {other:?}"))),
+        _ => Err(Error::unexpected("the result of a transaction's read")),
     }
 }
 

@@ -47,7 +47,7 @@ fn version_of(result: Result<Outcome, Error>) -> Result<Option<Version>, Error> 
     match result {
         Ok(Outcome::Written(version)) => Ok(Some(version)),
         Ok(Outcome::TtlSet(version) | Outcome::Removed(version)) => Ok(version),
-        Ok(other) => Err(Error::Protocol(format!("a change got {other:?}"))),
+        Ok(_) => Err(Error::unexpected("the result of a change")),
         Err(Error::Rejected { .. }) => Ok(None),
         Err(error) => Err(error),
     }

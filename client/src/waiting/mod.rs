@@ -20,7 +20,7 @@ pub use self::queue::LockQueue;
 pub(crate) use self::roster::ROSTER_ENTRY_LEN;
 pub use self::roster::{GroupKeys, Listing, RosterChange};
 pub use self::watch::KeyFollower;
-use crate::{AnyOperation, Error, Operation, Outcome};
+use crate::{AnyOperation, Error, Object, Operation, Outcome};
 
 /// Number of renewals of a key within its time to live.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -73,4 +73,8 @@ pub trait LockHost: WaitingHost {
 /// Runs an ordinary operation.
 async fn run(host: &impl WaitingHost, operation: Operation<'_>) -> Result<Outcome, Error> {
     host.run(operation.into(), host.now() + host.operation_timeout()).await
+}
+
+async fn read(host: &impl WaitingHost, key: &[u8]) -> Result<Option<Object>, Error> {
+    run(host, Operation::Read { table: host.table(), key }).await?.into_object()
 }

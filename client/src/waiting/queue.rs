@@ -18,8 +18,7 @@ use bytes::Bytes;
 use ramkeep_wire::Micros;
 
 use super::tickets::TicketSet;
-use super::watch::object_of;
-use super::{KeyFollower, LockHost, RENEWALS_PER_TTL, run};
+use super::{KeyFollower, LockHost, RENEWALS_PER_TTL, read, run};
 use crate::limits::backoff;
 use crate::{Error, NewObject, NewValue, Operation, Reject, mutants};
 
@@ -58,7 +57,7 @@ pub struct LockQueue {
 
 /// The queue as a read has found it.
 #[derive(Default)]
-struct QueueSnapshot {
+struct StoredQueue {
     tickets: TicketSet,
     /// The time since its last change or renewal.
     age: Duration,
@@ -76,7 +75,7 @@ impl LockQueue {
     /// # Errors
     /// Those of operations.
     pub async fn is_vacant(&self, host: &impl LockHost) -> Result<bool, Error> {
-        let QueueSnapshot { mut tickets, age } = self.read(host).await?;
+        let StoredQueue { mut tickets, age } = self.read(host).await?;
         while !tickets.is_empty() {
             if age < ARRIVAL_TIMEOUT || !self.remove_dead(host, &mut tickets, u64::MAX).await? {
                 return Ok(mutants::LOCK_SKIPS_QUEUE.is_planted());
@@ -163,22 +162,21 @@ impl LockQueue {
         [&self.lock[..], b"\0waiter", &ticket.to_be_bytes()].concat().into()
     }
 
-    async fn read(&self, host: &impl LockHost) -> Result<QueueSnapshot, Error> {
-        let read =
-            run(host, Operation::Read { table: host.table(), key: &self.tickets_key() }).await;
-        Ok(object_of(read?)?.map_or_else(QueueSnapshot::default, |object| QueueSnapshot {
+    async fn read(&self, host: &impl LockHost) -> Result<StoredQueue, Error> {
+        let found = read(host, &self.tickets_key()).await?;
+        Ok(found.map_or_else(StoredQueue::default, |object| StoredQueue {
             tickets: TicketSet::decode(&object.value),
             age: QUEUE_TTL.saturating_sub(object.ttl.unwrap_or_default()),
         }))
     }
 
     async fn read_and_renew(&self, host: &impl LockHost) -> Result<TicketSet, Error> {
-        let snapshot = self.read(host).await?;
-        if snapshot.age >= QUEUE_RENEWAL_INTERVAL {
+        let stored = self.read(host).await?;
+        if stored.age >= QUEUE_RENEWAL_INTERVAL {
             let key = &self.tickets_key();
             run(host, Operation::Expire { table: host.table(), key, ttl: Some(QUEUE_TTL) }).await?;
         }
-        Ok(snapshot.tickets)
+        Ok(stored.tickets)
     }
 
     async fn edit(
@@ -203,9 +201,7 @@ impl LockQueue {
     ) -> Result<bool, Error> {
         let mut dead = Vec::new();
         for other in known.ahead_of(ticket).take(MAX_REMOVALS) {
-            let key = &self.presence_key(other);
-            if object_of(run(host, Operation::Read { table: host.table(), key }).await?)?.is_some()
-            {
+            if read(host, &self.presence_key(other)).await?.is_some() {
                 break;
             }
             dead.push(other);

@@ -18,9 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::watch::object_of;
-use super::{LockHost, run};
-use crate::{Error, Object, Operation, mutants};
+use super::{LockHost, read};
+use crate::{Error, mutants};
 
 const ROSTER_TTL: Duration = Duration::from_hours(1);
 /// The entries that one check tests. Each new member makes a check, so even if all members crash, at most about
@@ -149,8 +148,4 @@ impl Listing {
         }
         Ok(change)
     }
-}
-
-async fn read(host: &impl LockHost, key: &[u8]) -> Result<Option<Object>, Error> {
-    object_of(run(host, Operation::Read { table: host.table(), key }).await?)
 }

@@ -31,13 +31,6 @@ pub struct KeyFollower {
     outage: Option<Duration>,
 }
 
-pub(super) fn object_of(outcome: Outcome) -> Result<Option<Object>, Error> {
-    match outcome {
-        Outcome::Read(object) => Ok(object),
-        other => Err(Error::Protocol(format!("a read got {other:?}"))),
-    }
-}
-
 impl KeyFollower {
     /// Creates a follower that has not read its key yet.
     #[must_use]
@@ -72,7 +65,7 @@ impl KeyFollower {
                 Some(seen) => self.wait(host, seen, stop).await?,
                 None => self.read(host, stop).await?,
             };
-            let Some(object) = answer.map(object_of).transpose()? else { continue };
+            let Some(object) = answer.map(Outcome::into_object).transpose()? else { continue };
             self.outage = None;
             let left = object.as_ref().and_then(|object| object.ttl);
             self.expires = left

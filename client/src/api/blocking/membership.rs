@@ -1,11 +1,8 @@
 //! The blocking forms of groups and elections.
 
-use std::future::poll_fn;
 use std::time::Duration;
 
-use ramkeep_rpc::clock;
-
-use super::{BlockingLockGuard, BlockingTable, block_on};
+use super::{BlockingLockGuard, BlockingTable, block_on, block_within};
 use crate::{Election, Error, Group, GroupWatch, Leader, LeaderWatch, Member, Membership};
 
 impl BlockingTable {
@@ -87,13 +84,7 @@ impl BlockingGroupWatch {
     }
 }
 
-impl Iterator for BlockingGroupWatch {
-    type Item = Result<Vec<Member>, Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
-    }
-}
+iterator!(BlockingGroupWatch, Result<Vec<Member>, Error>);
 
 /// An [`Election`] whose calls block.
 #[derive(Clone, Debug)]
@@ -123,15 +114,8 @@ pub struct BlockingLeaderWatch(LeaderWatch);
 impl BlockingLeaderWatch {
     /// As `next`, but `None` also if nothing changes within `time`.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Leader>, Error>> {
-        let until = clock::now() + time;
-        block_on(poll_fn(|cx| self.0.poll_until(until, cx)))
+        block_within(time, |until, cx| self.0.poll_until(until, cx))
     }
 }
 
-impl Iterator for BlockingLeaderWatch {
-    type Item = Result<Option<Leader>, Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
-    }
-}
+iterator!(BlockingLeaderWatch, Result<Option<Leader>, Error>);

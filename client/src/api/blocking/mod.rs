@@ -17,11 +17,9 @@
 //! A background thread connects, renews the client lease and watches deadlines.
 
 use std::convert::identity;
-use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_rpc::clock;
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
@@ -34,7 +32,7 @@ use crate::counters::Counters;
 use crate::error::Error;
 use crate::operations::RestoredObject;
 use crate::range::RangePosition;
-use crate::runtime::park::block_on;
+use crate::runtime::park::{block_on, block_within};
 use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
@@ -47,7 +45,20 @@ macro_rules! blocking {
     )*};
 }
 
-// These come after the macro, which they use.
+/// Makes the wrapper of a stream an iterator.
+macro_rules! iterator {
+    ($wrapper:ident, $item:ty) => {
+        impl Iterator for $wrapper {
+            type Item = $item;
+
+            fn next(&mut self) -> Option<Self::Item> {
+                block_on(self.0.next())
+            }
+        }
+    };
+}
+
+// These come after the macros, which they use.
 mod membership;
 #[cfg(feature = "serde")]
 mod typed;
@@ -296,18 +307,11 @@ pub struct BlockingWatch(KeyWatch);
 impl BlockingWatch {
     /// As `next`, but `None` also if nothing changes within `time`.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Object>, Error>> {
-        let until = clock::now() + time;
-        block_on(poll_fn(|cx| self.0.poll_until(until, cx)))
+        block_within(time, |until, cx| self.0.poll_until(until, cx))
     }
 }
 
-impl Iterator for BlockingWatch {
-    type Item = Result<Option<Object>, Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
-    }
-}
+iterator!(BlockingWatch, Result<Option<Object>, Error>);
 
 /// A [`LockGuard`] whose calls block.
 #[derive(Debug)]
@@ -329,11 +333,7 @@ impl BlockingLockGuard {
 
     blocking! { LockGuard:
         fn set_value(value: impl AsRef<[u8]>) -> Result<(), Error>;
-    }
-
-    /// Waits for [`LockGuard::lost`].
-    pub fn lost(&self) {
-        block_on(self.0.lost());
+        fn lost() -> ();
     }
 
     /// Waits for [`LockGuard::release`].
@@ -348,13 +348,7 @@ impl BlockingLockGuard {
 #[must_use = "iterators do nothing unless consumed"]
 pub struct BlockingScan(Scan);
 
-impl Iterator for BlockingScan {
-    type Item = Result<(Bytes, Object), Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
-    }
-}
+iterator!(BlockingScan, Result<(Bytes, Object), Error>);
 
 /// A [`Range`] as an iterator. After an error it retries the same page, so a loop that skips errors
 /// may never end.
@@ -385,13 +379,7 @@ impl BlockingRange {
     }
 }
 
-impl Iterator for BlockingRange {
-    type Item = Result<(Bytes, Object), Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.0.next())
-    }
-}
+iterator!(BlockingRange, Result<(Bytes, Object), Error>);
 
 /// Defines the methods of a blocking transaction that name a table.
 macro_rules! on_table {

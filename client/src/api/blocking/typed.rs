@@ -1,14 +1,12 @@
 //! The blocking form of a typed view.
 
-use std::future::poll_fn;
 use std::time::Duration;
 
 use futures_core::Stream;
-use ramkeep_rpc::clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BlockingRange, BlockingTable, BlockingTransaction, block_on};
+use super::{BlockingRange, BlockingTable, BlockingTransaction, block_on, block_within};
 use crate::{
     Error, Range, RangePosition, Reject, Scan, TypedEntries, TypedObject, TypedTable,
     TypedTransaction, TypedWatch, Version,
@@ -78,8 +76,7 @@ pub struct BlockingTypedWatch<T>(TypedWatch<T>);
 impl<T: DeserializeOwned> BlockingTypedWatch<T> {
     /// As `next`, but `None` also if nothing changes within `time`.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<TypedObject<T>>, Error>> {
-        let until = clock::now() + time;
-        block_on(poll_fn(|cx| self.0.poll_until(until, cx)))
+        block_within(time, |until, cx| self.0.poll_until(until, cx))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::Version;
 
-use super::{Table, read_outcome, removed_outcome, sum_outcome, written_outcome};
+use super::{Table, removed_outcome, sum_outcome, written_outcome};
 use crate::error::Error;
 use crate::operations::{AnyOperation, RestoredObject};
 use crate::runtime::call::run_batch;
@@ -26,7 +26,7 @@ impl Table {
     ) -> Result<Vec<Option<Object>>, Error> {
         let table = self.id;
         let operation = |index: usize| Operation::Read { table, key: keys[index].as_ref() };
-        let results = self.run_each(keys.len(), operation, read_outcome);
+        let results = self.run_each(keys.len(), operation, |read| read?.into_object());
         results.await.into_iter().collect()
     }
 
@@ -39,9 +39,8 @@ impl Table {
         &self,
         items: &[(K, V)],
     ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
         let operation = |index: usize| Operation::Write {
-            table,
+            table: self.id,
             key: items[index].0.as_ref(),
             value: items[index].1.as_ref(),
             reject: Reject::never(),
@@ -57,9 +56,8 @@ impl Table {
         &self,
         items: &[(K, NewObject<'_>)],
     ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
         let operation = |index: usize| Operation::Put {
-            table,
+            table: self.id,
             key: items[index].0.as_ref(),
             object: items[index].1,
             reject: Reject::never(),
@@ -87,9 +85,8 @@ impl Table {
         &self,
         items: &[(K, RestoredObject<'_>)],
     ) -> Vec<Result<Version, Error>> {
-        let table = self.id;
         let operation = |index: usize| AnyOperation::Restore {
-            table,
+            table: self.id,
             key: items[index].0.as_ref(),
             object: items[index].1,
         };
@@ -104,9 +101,8 @@ impl Table {
         &self,
         keys: &[K],
     ) -> Vec<Result<Option<Version>, Error>> {
-        let table = self.id;
         let operation = |index: usize| Operation::Remove {
-            table,
+            table: self.id,
             key: keys[index].as_ref(),
             reject: Reject::never(),
         };
@@ -122,9 +118,8 @@ impl Table {
         &self,
         items: &[(K, i64)],
     ) -> Vec<Result<i64, Error>> {
-        let table = self.id;
         let operation = |index: usize| Operation::Increment {
-            table,
+            table: self.id,
             key: items[index].0.as_ref(),
             delta: items[index].1,
         };

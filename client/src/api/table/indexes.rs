@@ -126,7 +126,7 @@ impl Table {
     async fn all_indexes(&self) -> Result<Indexes, Error> {
         match self.ask(Request::Indexes).await {
             Ok(Answer::Indexes(all)) => Ok(all),
-            Ok(other) => Err(Error::Protocol(format!("the indexes are {other:?}"))),
+            Ok(_) => Err(Error::unexpected("the list of indexes")),
             Err(Error::NeedsUpgrade { .. }) => Ok(Indexes::default()),
             Err(error) => Err(error),
         }

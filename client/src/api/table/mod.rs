@@ -28,7 +28,7 @@ pub use self::scan::Scan;
 pub use self::watch::KeyWatch;
 use crate::error::Error;
 use crate::operations::AnyOperation;
-use crate::runtime::call::{run_single, unexpected};
+use crate::runtime::call::run_single;
 use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
@@ -48,9 +48,7 @@ pub struct Table {
 
 impl Clone for Table {
     fn clone(&self) -> Self {
-        let shards = self.shards.clone();
-        let name = self.name.clone();
-        Self::new(shards, self.id, name, self.deadline)
+        Self::new(self.shards.clone(), self.id, self.name.clone(), self.deadline)
     }
 }
 
@@ -102,9 +100,7 @@ impl Table {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, Error> {
-        let table = self.id;
-        let key = key.as_ref();
-        read_outcome(self.run(Operation::Read { table, key }).await)
+        self.run(Operation::Read { table: self.id, key: key.as_ref() }).await?.into_object()
     }
 
     /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
@@ -124,9 +120,8 @@ impl Table {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<Object>, Error> {
-        let table = self.id;
         let key = key.as_ref();
-        read_outcome(self.run(AnyOperation::Touch { table, key, ttl }).await)
+        self.run(AnyOperation::Touch { table: self.id, key, ttl }).await?.into_object()
     }
 
     /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
@@ -158,10 +153,8 @@ impl Table {
         value: impl AsRef<[u8]>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let table = self.id;
-        let key = key.as_ref();
         let value = value.as_ref();
-        let operation = Operation::Write { table, key, value, reject };
+        let operation = Operation::Write { table: self.id, key: key.as_ref(), value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -197,9 +190,7 @@ impl Table {
         object: NewObject<'_>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let table = self.id;
-        let key = key.as_ref();
-        let operation = Operation::Put { table, key, object, reject };
+        let operation = Operation::Put { table: self.id, key: key.as_ref(), object, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -234,9 +225,8 @@ impl Table {
         value: NewValue<'_>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let table = self.id;
         let key = key.as_ref();
-        let operation = AnyOperation::PutKeepingTtl { table, key, value, reject };
+        let operation = AnyOperation::PutKeepingTtl { table: self.id, key, value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -306,9 +296,8 @@ impl Table {
         key: impl AsRef<[u8]>,
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
-        let table = self.id;
         let key = key.as_ref();
-        removed_outcome(self.run(Operation::Remove { table, key, reject }).await)
+        removed_outcome(self.run(Operation::Remove { table: self.id, key, reject }).await)
     }
 
     /// Adds to a counter and returns the sum. An absent counter counts as 0. An integer in decimal
@@ -322,9 +311,8 @@ impl Table {
     /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
     /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
-        let table = self.id;
         let key = key.as_ref();
-        sum_outcome(self.run(Operation::Increment { table, key, delta }).await)
+        sum_outcome(self.run(Operation::Increment { table: self.id, key, delta }).await)
     }
 
     /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
@@ -341,9 +329,8 @@ impl Table {
         delta: i64,
         ttl: Duration,
     ) -> Result<i64, Error> {
-        let table = self.id;
         let key = key.as_ref();
-        let operation = AnyOperation::IncrementFor { table, key, delta, ttl };
+        let operation = AnyOperation::IncrementFor { table: self.id, key, delta, ttl };
         sum_outcome(self.run(operation).await)
     }
 
@@ -353,11 +340,10 @@ impl Table {
         ttl: Option<Duration>,
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
-        let table = self.id;
-        let operation = AnyOperation::ExpireWith { table, key, ttl, reject };
+        let operation = AnyOperation::ExpireWith { table: self.id, key, ttl, reject };
         match self.run(operation).await? {
             Outcome::TtlSet(version) => Ok(version),
-            other => Err(unexpected(&other)),
+            _ => Err(Error::unexpected("the result of setting a time to live")),
         }
     }
 
@@ -369,30 +355,23 @@ impl Table {
     }
 }
 
-fn read_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
-    match outcome? {
-        Outcome::Read(object) => Ok(object),
-        other => Err(unexpected(&other)),
-    }
-}
-
 fn written_outcome(outcome: Result<Outcome, Error>) -> Result<Version, Error> {
     match outcome? {
         Outcome::Written(version) => Ok(version),
-        other => Err(unexpected(&other)),
+        _ => Err(Error::unexpected("the result of a write")),
     }
 }
 
 fn sum_outcome(outcome: Result<Outcome, Error>) -> Result<i64, Error> {
     match outcome? {
         Outcome::Incremented { value, .. } => Ok(value),
-        other => Err(unexpected(&other)),
+        _ => Err(Error::unexpected("the result of an increment")),
     }
 }
 
 fn removed_outcome(outcome: Result<Outcome, Error>) -> Result<Option<Version>, Error> {
     match outcome? {
         Outcome::Removed(version) => Ok(version),
-        other => Err(unexpected(&other)),
+        _ => Err(Error::unexpected("the result of a removal")),
     }
 }

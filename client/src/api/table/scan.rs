@@ -16,7 +16,7 @@ use super::Table;
 use crate::error::Error;
 use crate::position::ScanPosition;
 use crate::range::lanes::{PageRequest, ScanLanes};
-use crate::runtime::call::{run_single, unexpected};
+use crate::runtime::call::run_single;
 use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
 use crate::types::{Object, Operation, Outcome, Page};
@@ -157,7 +157,7 @@ impl Scan {
             let operation = Operation::Scan { table, from: &from };
             match run_single(&shard, operation.into(), deadline).await? {
                 Outcome::Page(page) => Ok(*page),
-                other => Err(unexpected(&other)),
+                _ => Err(Error::unexpected("a page of a scan")),
             }
         })
     }

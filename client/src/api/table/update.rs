@@ -9,7 +9,7 @@ use std::time::Duration;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{Backoff, TableId, Version};
 
-use super::{Table, read_outcome, written_outcome};
+use super::{Table, written_outcome};
 use crate::error::Error;
 use crate::limits::{CONFLICT_DOUBLINGS, MAX_CONFLICT_BACKOFF};
 use crate::operations::AnyOperation;
@@ -53,7 +53,7 @@ impl Table {
         loop {
             let began = clock::now() + pause;
             let read = AnyOperation::ReadLater { table, key, pause };
-            let old = read_outcome(run_single(&self.shard, read, left()).await)?;
+            let old = run_single(&self.shard, read, left()).await?.into_object()?;
             let Some(value) = change(old.as_ref()) else {
                 return Ok(None);
             };

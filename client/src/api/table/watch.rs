@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use ramkeep_wire::Micros;
 
 use super::Table;
 use crate::runtime::call::run_single;
-use crate::runtime::shards::Shards;
 use crate::waiting::{KeyFollower, WaitingHost};
 use crate::{AnyOperation, Error, Object, Outcome, TableId};
 
@@ -22,12 +20,6 @@ type NextState = Pin<Box<dyn Future<Output = (KeyFollower, Option<KeyState>)> + 
 
 /// A table on a shard that may run waits.
 struct WaitingTable(Table);
-
-impl WaitingTable {
-    fn new(table: &Table, shards: Arc<Shards>) -> Self {
-        Self(Table::new(shards, table.id, table.name.clone(), table.deadline))
-    }
-}
 
 impl WaitingHost for WaitingTable {
     fn table(&self) -> TableId {
@@ -115,7 +107,9 @@ impl KeyWatch {
     ) -> Poll<Option<KeyState>> {
         loop {
             if let Some(mut follower) = self.follower.take() {
-                let host = WaitingTable::new(&self.table, self.table.shards.for_waits()?);
+                let Table { shards, id, name, deadline, .. } = &self.table;
+                let host =
+                    WaitingTable(Table::new(shards.for_waits()?, *id, name.clone(), *deadline));
                 self.waiting = Some(Box::pin(async move {
                     let state = follower.next(&host, until).await;
                     (follower, state.transpose())

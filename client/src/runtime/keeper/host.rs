@@ -14,6 +14,7 @@ use crate::runtime::call::run_single;
 use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
 use crate::runtime::transaction::TransactionRunner;
+use crate::session::MAYBE_APPLIED;
 use crate::waiting::{LockHost, WaitingHost};
 use crate::{AnyOperation, Error, NewObject, NewValue, Outcome};
 
@@ -59,7 +60,6 @@ impl KeeperHost {
         write: impl Future<Output = Result<T, Error>>,
         report: impl FnOnce(Error),
     ) -> Result<T, Error> {
-        const UNCERTAIN: Error = Error::Timeout { maybe_applied: true };
         let shard = self.writing_shard();
         let mut write = pin!(write);
         if let Either::Left((result, _)) =
@@ -69,15 +69,15 @@ impl KeeperHost {
         }
         if self.leased_shard().is_none() {
             let reason = shard.lock().session.last_error().map(str::to_owned);
-            return Err(reason.map_or(UNCERTAIN, |reason| Error::Unavailable { reason }));
+            return Err(reason.map_or(MAYBE_APPLIED, |reason| Error::Unavailable { reason }));
         }
-        report(UNCERTAIN);
+        report(MAYBE_APPLIED);
         let blocks_others = async {
             while !shard.lock().session.is_short_of_rpc_ids() {
                 tokio::time::sleep(GRACE_CHECK_INTERVAL).await;
             }
         };
-        unless(blocks_others, write).await.unwrap_or(Err(UNCERTAIN))
+        unless(blocks_others, write).await.unwrap_or(Err(MAYBE_APPLIED))
     }
 }
 

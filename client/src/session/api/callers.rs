@@ -72,7 +72,7 @@ impl<L: Clone> ClientSession<L> {
         Ok(op)
     }
 
-    /// Begins as many operations of `call` as there is room for. Appends the id of each to `begun`,
+    /// Begins as many operations of `call` as there is capacity for. Appends the id of each to `begun`,
     /// or an error if the operation is invalid or late.
     pub fn begin_many<'o>(
         &mut self,
@@ -158,7 +158,7 @@ impl<L: Clone> ClientSession<L> {
         Ok(request)
     }
 
-    /// Sends an item that changes no object, if there is room. Its answer is dropped.
+    /// Sends an item that changes no object, if there is capacity. Its answer is dropped.
     pub(crate) fn send_detached(&mut self, now: Micros, item: &Item<'_>) {
         if self.cluster.allows(item) {
             let detached = StepOwner { id: self.calls.next_request(), index: 0 };
@@ -175,7 +175,7 @@ impl<L: Clone> ClientSession<L> {
 
     /// Registers a caller that waits for capacity or a map. It is woken by `deadline`.
     pub fn wait_for_room(&mut self, waker: &Waker, deadline: Micros) {
-        self.calls.wait_for_room(waker, deadline);
+        self.calls.wait_for_capacity(waker, deadline);
     }
 
     /// Whether all operations of the call have their results.

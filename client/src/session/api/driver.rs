@@ -333,7 +333,7 @@ impl<L: Clone> ClientSession<L> {
                 self.cluster.conversation_mut().handle_response(now, peer, correlation, response);
                 self.apply_cluster_updates(now);
             }
-            (_, kind) => return Err(format!("an envelope of kind {kind:?} is not for a client")),
+            (_, kind) => return Err(format!("message type {} is not for a client", kind as u16)),
         }
         Ok(())
     }

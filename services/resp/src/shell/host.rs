@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, check_every_read, cluster_version,
-    declare_shrinking, extend_deadline, ignore_read, is_on_one_master, master_of, put_shared,
-    run_all, run_wait, stamp,
+    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, cluster_version, is_on_one_master,
+    master_of, run_all, run_wait, stamp,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
@@ -195,22 +194,22 @@ impl HostTransaction for Transaction {
     }
 
     fn put_shared(&mut self, table: &Table, key: Bytes, change: PendingChange) {
-        put_shared(self, table, key, change);
+        attempt_of(self).put_shared(table.id(), key, change);
     }
 
     fn ignore_read(&mut self, table: &Table, key: Bytes) {
-        ignore_read(self, table, key);
+        attempt_of(self).ignore_read(table.id(), key);
     }
 
     fn check_every_read(&mut self) {
-        check_every_read(self);
+        attempt_of(self).check_every_read();
     }
 
     fn extend_deadline(&mut self, deadline: Micros) {
-        extend_deadline(self, deadline);
+        attempt_of(self).extend_deadline(deadline);
     }
 
     fn declare_shrinking(&mut self) {
-        declare_shrinking(self);
+        attempt_of(self).declare_shrinking();
     }
 }
