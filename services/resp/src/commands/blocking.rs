@@ -151,7 +151,7 @@ impl BlockingForm {
         let mut words = Vec::new();
         gather_words(reply, &mut words);
         let (key, taken) = words.split_first()?;
-        let front: &[Bytes] = match self {
+        let prefix: &[Bytes] = match self {
             Self::LeftPop => &["left".into(), key.clone()],
             Self::RightPop => &["right".into(), key.clone()],
             Self::ManyPops(KeyType::List) => {
@@ -161,7 +161,7 @@ impl BlockingForm {
             Self::ListMove | Self::StreamWait => return None,
         };
         // Reversing restores the elements' order, and puts each score before its member.
-        Some([Bytes::new()].iter().chain(front).chain(taken.iter().rev()).cloned().collect())
+        Some([Bytes::new()].iter().chain(prefix).chain(taken.iter().rev()).cloned().collect())
     }
 }
 

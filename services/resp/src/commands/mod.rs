@@ -106,8 +106,8 @@ fn unknown(request: &[Bytes]) -> Stop {
     }
     let mut words = String::new();
     for word in &request[1..] {
-        if let Some(room @ 1..) = MAX_EXCERPT.checked_sub(words.len()) {
-            words += &format!("'{}' ", excerpt(&word[..word.len().min(room)]));
+        if let Some(left @ 1..) = MAX_EXCERPT.checked_sub(words.len()) {
+            words += &format!("'{}' ", excerpt(&word[..word.len().min(left)]));
         }
     }
     format!("unknown command '{name}', with args beginning with: {words}").into()

@@ -80,7 +80,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         let clock = SteadyClock::new(&*front.host);
         let mut keyspace = Keyspace::charged_to(&front.memory, 0, clock.start_millis(), seed);
         keyspace.clocks.are_supplied = true;
-        keyspace.stream_time = front.corrected(clock) / 1_000;
+        keyspace.stream_time = front.master_clocks.corrected(clock) / 1_000;
         keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
         keyspace.version = front.host.cluster_version();
@@ -309,7 +309,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         }
         // `TIME` has no keys, so commands with keys need not read the clock.
         if command.keys == Keys::None {
-            self.keyspace.clock_micros = self.front.clock.read(self.front.cluster_time());
+            let time = self.front.master_clocks.cluster_time(&*self.front.host);
+            self.keyspace.clock_micros = self.front.clock.read(time);
         }
         loop {
             if self.slice_left().is_zero() {
@@ -331,7 +332,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(self.transaction.stamp(&table.handle, key).await?)
     }
 
-    /// Gives the changes to the transaction. The keys that have `only_expired` take no room, and no right
+    /// Gives the changes to the transaction. The keys that have `only_expired` take no memory, and no right
     /// of the user.
     async fn write(&mut self, only_expired: &BTreeSet<DbKey>) -> Result<(), CommandFault> {
         let only_reads =

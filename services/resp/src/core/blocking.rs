@@ -133,10 +133,8 @@ impl<H: FrontHost> BlockedClient<'_, H> {
 
     /// Resolves each `$` once, so that no entry is missed between two attempts.
     async fn resolve_ids(&self, request: &mut Request) -> Result<(), CommandFault> {
-        match self
-            .run_attempt(self.caller, Step { command: &RESOLVE_IDS, request: request.clone() })
-            .await?
-        {
+        let step = Step { command: &RESOLVE_IDS, request: request.clone() };
+        match self.run_attempt(self.caller, step).await? {
             Reply::Array(ids) => {
                 for (word, id) in request.iter_mut().rev().zip(ids.into_iter().rev()) {
                     if let Reply::Bulk(id) = id {
@@ -156,10 +154,8 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         let internal = Rc::new(Caller::default());
         internal.blocking.set(BlockingStage::FirstAttempt);
         let why = loop {
-            match self
-                .run_attempt(&internal, Step { command: &PUT_BACK, request: request.clone() })
-                .await
-            {
+            let step = Step { command: &PUT_BACK, request: request.clone() };
+            match self.run_attempt(&internal, step).await {
                 Ok(Reply::Error(why)) => break why,
                 Ok(_) => return,
                 Err(fault) if fault.is_transient() && host.now() < until => {

@@ -29,7 +29,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(24 * 3_600);
 pub(super) const UNMARKED_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// An entry of the registry, with the id of its collection.
-type RegistryEntry = (u64, Bytes, Object);
+type ScannedEntry = (u64, Bytes, Object);
 
 /// The mark that distinguishes a table from its namesakes in other clusters, or at other times.
 pub(super) fn mark<H: FrontHost>(host: &H, table: &HostTable<H>) -> [u8; 8] {
@@ -111,7 +111,7 @@ async fn check_entries<H: FrontHost>(
     registry: &HostTable<H>,
     db: u8,
     table: &HostTable<H>,
-    listed: &[&RegistryEntry],
+    listed: &[&ScannedEntry],
 ) -> Result<(), Error> {
     let began = front.host.now();
     let mark = mark(&*front.host, table);

@@ -9,9 +9,10 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 use ramkeep_wire::eviction::EvictionPolicy;
 
+use super::listing::MAX_LISTED;
 use super::notifications::Notifications;
 use super::{CommandFault, FrontHost, HostTable};
-use crate::data::{CHANNELS, PartPlacement, REGISTRY};
+use crate::data::{CHANNELS, PartPlacement, REGISTRY, client_key};
 
 /// The identity whose rights a connection has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ impl User {
 /// The tables that a front has opened, and the rights of its users on them.
 #[derive(Debug)]
 pub struct Databases<H: FrontHost> {
-    host: Rc<H>,
+    pub(super) host: Rc<H>,
     notifications: Rc<Notifications>,
     tables: RefCell<[Option<Rc<HostTable<H>>>; CHANNELS as usize + 1]>,
     /// Set whenever the cached tables are invalidated.
@@ -156,6 +157,33 @@ impl<H: FrontHost> Databases<H> {
             self.keep_new(db, created).await;
         }
         self.open(user, db, Rights::WRITE).await
+    }
+
+    /// Removes the keys of databases, page by page. This serves a `FLUSHDB` or `FLUSHALL`
+    /// that is too large for a transaction.
+    pub(super) async fn flush(
+        &self,
+        user: &User,
+        databases: impl Iterator<Item = u8>,
+    ) -> Result<(), CommandFault> {
+        let mut tables = Vec::new();
+        for db in databases {
+            if self.existing(db).await?.is_some() {
+                tables.push(self.open(user, db, Rights::READ.with(Rights::WRITE)).await?);
+            }
+        }
+        for table in tables {
+            let mut next = Some(0);
+            while let Some(cursor) = next {
+                let objects;
+                (objects, next) = table.list_step(cursor, MAX_LISTED).await?;
+                let keys = Vec::from_iter(
+                    objects.iter().map(|(key, _)| key).filter(|key| client_key(key).is_some()),
+                );
+                table.multi_remove(&keys).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether a user has the right to write a database, as far as this front knows its table.

@@ -5,6 +5,7 @@
 //! 1. Keys are evicted only after the garbage is removed, so the masters' counts show live data.
 //! 2. While eviction lags, large writes wait. Otherwise they would use the space for a recovery.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -16,8 +17,9 @@ use ramkeep_wire::quota::QUOTA_HEADROOM_WITH_PARTS;
 
 use super::garbage::free_collections;
 use super::reclaimer::orphans_of;
-use super::{FrontCore, FrontHost, HostTable};
+use super::{Databases, FrontCore, FrontHost, HostTable};
 use crate::data::Keyspace;
+use crate::limits::DATABASES;
 
 /// How often a delayed write checks whether eviction has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -30,36 +32,41 @@ const LARGE_GROWTH: u64 = 8 << 10;
 /// Maximum delay of such replies.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 
-impl<H: FrontHost> FrontCore<H> {
-    /// The bytes that changes add to the databases with a policy.
-    ///
-    /// # Errors
-    /// If they exceed a whole quota, so that even evicting all keys would not help.
-    pub(super) fn evicting_growth(&self, keyspace: &Keyspace) -> Result<u64, Error> {
-        let mut sum = 0;
-        for (db, bytes) in keyspace.growth().filter(|(_, bytes)| *bytes >= LARGE_GROWTH) {
-            let limits = self.databases.known(db).map(|table| self.databases.limits_of(table.id));
-            match limits.filter(|(_, policy)| !policy.is_none()) {
-                Some((Some(quota), _)) if bytes > quota => return Err(Error::QuotaExceeded),
-                Some(_) => sum += bytes,
-                None => {}
-            }
+/// The bytes that changes add to the databases with a policy.
+///
+/// # Errors
+/// If they exceed a whole quota, so that even evicting all keys would not help.
+pub(super) fn evicting_growth<H: FrontHost>(
+    databases: &Databases<H>,
+    keyspace: &Keyspace,
+) -> Result<u64, Error> {
+    let mut sum = 0;
+    for (db, bytes) in keyspace.growth().filter(|(_, bytes)| *bytes >= LARGE_GROWTH) {
+        let limits = databases.known(db).map(|table| databases.limits_of(table.id));
+        match limits.filter(|(_, policy)| !policy.is_none()) {
+            Some((Some(quota), _)) if bytes > quota => return Err(Error::QuotaExceeded),
+            Some(_) => sum += bytes,
+            None => {}
         }
-        Ok(sum)
+    }
+    Ok(sum)
+}
+
+/// For each database, whether its eviction is behind. That is backpressure on large writes.
+#[derive(Debug, Default)]
+pub(super) struct EvictionLag([Cell<bool>; DATABASES as usize]);
+
+impl EvictionLag {
+    pub(super) fn set_behind(&self, db: u8, is_behind: bool) {
+        self.0[usize::from(db)].set(is_behind);
     }
 
     /// Waits while eviction is behind.
-    pub(super) async fn await_eviction(&self) {
-        let end = self.host.now() + MAX_DELAY;
-        while self.evictions_behind.get().contains(&true) && self.host.now() < end {
-            self.host.sleep(POLL_INTERVAL).await;
+    pub(super) async fn wait(&self, host: &impl FrontHost) {
+        let end = host.now() + MAX_DELAY;
+        while self.0.iter().any(Cell::get) && host.now() < end {
+            host.sleep(POLL_INTERVAL).await;
         }
-    }
-
-    pub(super) fn set_behind(&self, db: u8, is_behind: bool) {
-        let mut all = self.evictions_behind.get();
-        all[usize::from(db)] = is_behind;
-        self.evictions_behind.set(all);
     }
 }
 
@@ -73,7 +80,7 @@ pub(super) async fn evict<H: FrontHost>(
     share: f64,
     scarcity: Scarcity,
 ) -> Result<bool, Error> {
-    front.set_behind(db, share > BEHIND_SHARE);
+    front.eviction_lag.set_behind(db, share > BEHIND_SHARE);
     let eviction_tasks = eviction_tasks(before, share, scarcity, front.host.random().unwrap_or(0));
     let after = table.usage(|at| eviction_tasks.get(at).copied()).await?;
     free_collections(front, db, table, &orphans_of(&after)).await?;
@@ -105,7 +112,7 @@ pub(super) fn max_excess(usage: &UsageOfMasters) -> Option<(f64, Scarcity)> {
 pub(super) fn excess_of_table(usage: &UsageOfMasters, excess: f64, quota: u64) -> Option<f64> {
     let total = usage.counts().bytes;
     let of_masters = usage.masters.iter().filter_map(|master| Some(master.excess?.0));
-    // The excess of a master can also be a write that waits for room.
+    // The excess of a master can also be a write that waits for memory.
     let waiting = of_masters.filter(|bytes| total.saturating_add(*bytes) > quota).max();
     let above = total.saturating_sub(quota - quota / QUOTA_HEADROOM_WITH_PARTS);
     let bytes = above.max(waiting.unwrap_or(0));

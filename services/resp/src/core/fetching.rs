@@ -43,13 +43,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         {
             self.front.predictor.record_misses(script, needs.keys.iter().map(|(_, key)| key));
         }
-        let mut keys = Vec::from_iter(
-            needs
-                .keys
-                .into_iter()
-                .filter(|db_key| self.assume_cached(db_key).is_none())
-                .map(|db_key| (db_key, None)),
-        );
+        let uncached = needs.keys.into_iter().filter(|db_key| self.assume_cached(db_key).is_none());
+        let mut keys = Vec::from_iter(uncached.map(|db_key| (db_key, None)));
         if let [(only, _)] = &keys[..] {
             keys.extend(self.keys_after(only).into_iter().map(|db_key| (db_key, None)));
         }
@@ -86,8 +81,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
     /// The keys to read ahead if a script waits for this one.
     fn keys_after(&mut self, missed: &DbKey) -> Vec<DbKey> {
         let running = self.timing.running.and_then(|running| running.job.script());
-        let has_room = self.keys < MAX_TRANSACTION_KEYS / 2;
-        let Some(script) = running.filter(|_| has_room && missed.0 < DATABASES) else {
+        let has_few_keys = self.keys < MAX_TRANSACTION_KEYS / 2;
+        let Some(script) = running.filter(|_| has_few_keys && missed.0 < DATABASES) else {
             return Vec::new();
         };
         let later = self.later_jobs.iter().filter_map(|later| later.job.script());

@@ -187,7 +187,7 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             Ok(())
         };
         match self.host.transact(None, remove).await {
-            // A full master may have no room for the locks, and needs the removals most.
+            // A full master may have no memory for the locks, and needs the removals most.
             Err(Error::OutOfMemory) => self.table.multi_remove(keys).await?,
             // With slow disks, masters abort a large commit before all its keys are locked.
             Err(Error::Timeout { .. } | Error::Conflict) if may_halve => {

@@ -63,21 +63,20 @@ impl UniformGroup {
         node_bytes: usize,
     ) -> Option<Self> {
         let form = first.command.native?;
-        let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
         let is_ordered = matches!(rule, BatchRule::Ordered);
         if form == NativeForm::ReadMany {
             let keys = first.args().rest;
-            let is_alone =
-                keys.len() <= MAX_TRANSACTION_KEYS && transaction_len(first, followers()) == 1;
+            let is_alone = keys.len() <= MAX_TRANSACTION_KEYS
+                && transaction_len(first, valid_steps(waiting)) == 1;
             let keys = keys.iter().map(|key| object_key(key).ok().filter(|_| is_alone));
             return keys.collect::<Option<_>>().map(Self::ManyKeys);
         } else if !is_ordered || waiting.is_empty() {
             return None;
         }
-        let len = transaction_len(first, followers());
+        let len = transaction_len(first, valid_steps(waiting));
         let now = LazyCell::new(now);
         let all = once(first)
-            .chain(followers())
+            .chain(valid_steps(waiting))
             .take(len)
             .map(|step| NativeOperation::of(step, || *now, node_bytes));
         match (form, len) {
@@ -100,6 +99,11 @@ impl UniformGroup {
     }
 }
 
+/// The waiting commands up to the first invalid request, which ends any group.
+fn valid_steps(waiting: &VecDeque<ParsedRequest>) -> impl Iterator<Item = &Step> + Clone {
+    waiting.iter().map_while(|parsed| parsed.as_ref().ok())
+}
+
 /// Collects `len` items. Returns `None` if any of them is `None`.
 fn gather<T>(len: usize, items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
     let mut all = Vec::with_capacity(len);
@@ -119,9 +123,8 @@ pub(super) struct ShortPipeline {
 impl ShortPipeline {
     /// The short pipeline that begins with the write `first`, or `None` if no command can join it.
     pub(super) fn of(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<Self> {
-        let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
-        let len = transaction_len(first, followers());
-        let others = || followers().take(len - 1);
+        let len = transaction_len(first, valid_steps(waiting));
+        let others = || valid_steps(waiting).take(len - 1);
         if len == 1 || removes_earlier_key(&once(first).chain(others())) {
             return None;
         }
@@ -157,15 +160,14 @@ pub(super) fn next_group(
     node_bytes: usize,
     is_contended: impl Fn(&Bytes) -> bool,
 ) -> CommandGroup {
-    let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
     if let Some(operation) = NativeOperation::of(first, &now, node_bytes)
         && !is_contended(operation.key())
     {
         let operations = match rule {
             BatchRule::Ordered => vec![operation],
             BatchRule::Unordered { max_reads } => {
-                let others =
-                    followers().map_while(|step| NativeOperation::of(step, &now, node_bytes));
+                let others = valid_steps(waiting)
+                    .map_while(|step| NativeOperation::of(step, &now, node_bytes));
                 batch(operation, others, max_reads)
             }
         };
@@ -173,15 +175,16 @@ pub(super) fn next_group(
             return CommandGroup::Operations(operations);
         }
     }
-    CommandGroup::Transaction { len: transaction_len(first, followers()) }
+    CommandGroup::Transaction { len: transaction_len(first, valid_steps(waiting)) }
 }
 
 /// If a long pipeline of single operations mostly reads: the length of its first slice, which is a write or
 /// the `GET`s before one.
 pub(super) fn first_slice(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
-    let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
-    let len = Some(transaction_len(first, followers())).filter(|len| *len >= LONG_PIPELINE)?;
-    let forms = || once(first).chain(followers()).take(len).map(|step| step.command.native);
+    let len =
+        Some(transaction_len(first, valid_steps(waiting))).filter(|len| *len >= LONG_PIPELINE)?;
+    let forms =
+        || once(first).chain(valid_steps(waiting)).take(len).map(|step| step.command.native);
     let writes = forms().filter(|form| *form != Some(NativeForm::Read)).count();
     let max_writes = (len / COMMANDS_PER_WRITE).max(LONG_PIPELINE - 1);
     let mostly_reads = (1..=max_writes).contains(&writes) && forms().all(|form| form.is_some());
@@ -217,7 +220,7 @@ fn transaction_len<'s>(first: &Step, followers: impl Iterator<Item = &'s Step>) 
     let mut len = 1;
     let mut bytes = first.size();
     for step in followers {
-        // A large command may need the room that the commands before it free with their commit.
+        // A large command may need the memory that the commands before it free with their commit.
         let size = step.size();
         if len >= MAX_GROUP || bytes.max(size) >= MAX_GROUP_BYTES || !may_share(step) {
             break;

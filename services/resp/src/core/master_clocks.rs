@@ -23,7 +23,7 @@ use ramkeep_wire::limits::CLOCK_RATE_PARTS;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::host::wall_micros;
-use super::{CommandFault, FrontCore, FrontHost, HostTable, JobAttempt};
+use super::{CommandFault, Databases, FrontHost, HostTable, JobAttempt};
 use crate::data::{CHANNELS, DbKey, KeyClock};
 use crate::mutants;
 
@@ -137,27 +137,29 @@ impl ClockReading {
     }
 }
 
-impl<H: FrontHost> FrontCore<H> {
+impl MasterClocks {
     /// The time for `TIME`, streams and the leases of subscriptions, in microseconds since 1970. It is the
     /// front's own, unless a master has shown that to be wrong. It never waits for a master.
-    pub(super) fn cluster_time(&self) -> i64 {
-        self.corrected(SteadyClock::new(&*self.host))
+    pub(super) fn cluster_time(&self, host: &impl FrontHost) -> i64 {
+        self.corrected(SteadyClock::new(host))
     }
 
     /// What [`Self::cluster_time`] was when `own` was made.
     pub(super) fn corrected(&self, own: SteadyClock) -> i64 {
-        let contradiction =
-            self.master_clocks.reference.get().filter(|reading| !reading.confirms(own));
+        let contradiction = self.reference.get().filter(|reading| !reading.confirms(own));
         own.wall + contradiction.map_or(0, |reading| reading.ahead_of(own))
     }
 
     /// Renews the reading for [`Self::cluster_time`]. Returns false if this front knows no table yet.
-    pub(super) async fn read_reference_clock(&self) -> Result<bool, Error> {
-        let Some(table) = (0..=CHANNELS).find_map(|db| self.databases.known(db)) else {
+    pub(super) async fn read_reference<H: FrontHost>(
+        &self,
+        databases: &Databases<H>,
+    ) -> Result<bool, Error> {
+        let Some(table) = (0..=CHANNELS).find_map(|db| databases.known(db)) else {
             return Ok(false);
         };
-        let reading = ClockReading::take(&*self.host, &table, &REFERENCE_KEY).await?;
-        self.master_clocks.reference.set(Some(reading));
+        let reading = ClockReading::take(&*databases.host, &table, &REFERENCE_KEY).await?;
+        self.reference.set(Some(reading));
         Ok(true)
     }
 }

@@ -11,7 +11,6 @@ mod databases;
 mod eviction;
 mod fault;
 mod fetching;
-mod flush;
 mod garbage;
 mod grouping;
 mod host;
@@ -48,6 +47,7 @@ use std::time::Duration;
 
 pub use self::attempt::JobAttempt;
 pub use self::databases::{Databases, User, table_name};
+use self::eviction::EvictionLag;
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
 pub use self::jobs::{
@@ -57,8 +57,7 @@ pub use self::jobs::{
 use self::key_cache::KeyCache;
 use self::latencies::WriteLatencies;
 use self::master_clocks::MasterClocks;
-pub use self::notifications::EventClasses;
-use self::notifications::Notifications;
+pub use self::notifications::{EventClasses, Notifications};
 pub use self::pipeline::Pipeline;
 use self::predictor::KeyPredictor;
 use self::pubsub::FrontChannels;
@@ -100,8 +99,7 @@ pub struct FrontCore<H: FrontHost> {
     pub memory: WorkMemory,
     /// The keyspace hits and misses of reading commands.
     pub lookups: Cell<KeyLookups>,
-    /// For each database, whether writes should wait for its eviction.
-    evictions_behind: Cell<[bool; crate::limits::DATABASES as usize]>,
+    eviction_lag: EvictionLag,
     throttle: WriteThrottle,
     times: MasterTimes,
     clock: RisingClock,
@@ -110,7 +108,7 @@ pub struct FrontCore<H: FrontHost> {
     latencies: WriteLatencies,
     parts: Rc<PartCache>,
     keys: KeyCache,
-    notifications: Rc<Notifications>,
+    pub notifications: Rc<Notifications>,
     predictor: KeyPredictor,
     queues: Queues,
     wait_lists: WaitLists,
@@ -127,7 +125,7 @@ impl<H: FrontHost> FrontCore<H> {
             databases: Rc::new(Databases::new(host.clone(), notifications.clone())),
             memory: WorkMemory::new(limits.work_memory),
             lookups: Cell::default(),
-            evictions_behind: Cell::default(),
+            eviction_lag: EvictionLag::default(),
             throttle: WriteThrottle::new(limits.deadline),
             times: MasterTimes::default(),
             clock: RisingClock::default(),
@@ -151,6 +149,12 @@ impl<H: FrontHost> FrontCore<H> {
         self.host.spawn(sweeper::run(self.clone()));
         self.host.spawn(reclaimer::run(self.clone()));
         self.host.spawn(purger::run(self.clone()));
+    }
+
+    /// Whether it has subscribers, or the directory still says so.
+    #[must_use]
+    pub fn has_subscribers(&self) -> bool {
+        self.channels.is_followed.get()
     }
 
     fn count_lookups(&self, more: KeyLookups) {

@@ -19,7 +19,9 @@ use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask};
 
-use super::{AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, Step, TaskSignal, User};
+use super::{
+    AtomicJob, CommandFault, Databases, FrontCore, FrontHost, HostTable, Step, TaskSignal, User,
+};
 use crate::data::{CHANNELS, KeyEvent, client_key};
 use crate::limits::{DATABASES, MAX_GROUP, MAX_UNPUBLISHED_EVENTS};
 
@@ -68,7 +70,7 @@ impl fmt::Display for EventClasses {
 
 /// The setting, and the messages that wait to be published.
 #[derive(Debug, Default)]
-pub(super) struct Notifications {
+pub struct Notifications {
     classes: Cell<EventClasses>,
     queue: RefCell<VecDeque<Step>>,
     bytes: Cell<usize>,
@@ -133,69 +135,65 @@ impl Notifications {
         self.classes.set(classes);
         self.enabled.raise();
     }
-}
 
-impl<H: FrontHost> FrontCore<H> {
     /// Starts the background tasks of the keyspace notifications.
-    pub fn begin_notifying(self: &Rc<Self>) {
-        self.host.spawn(follow_setting(self.clone()));
-        self.host.spawn(publish(self.clone()));
-        self.host.spawn(follow_departures(self.clone()));
+    pub fn start<H: FrontHost>(front: &Rc<FrontCore<H>>) {
+        front.host.spawn(follow_setting(front.clone()));
+        front.host.spawn(publish(front.clone()));
+        front.host.spawn(follow_departures(front.clone()));
     }
 
     /// Reads the setting. If the cluster does not answer soon, returns the last one.
-    pub async fn event_classes(&self) -> EventClasses {
-        let known = self.notifications.classes.get();
+    pub async fn read_setting<H: FrontHost>(&self, databases: &Databases<H>) -> EventClasses {
+        let known = self.classes.get();
         let read = async || {
-            let stored = match self.databases.existing(CHANNELS).await? {
+            let stored = match databases.existing(CHANNELS).await? {
                 Some(table) => table.read(SETTING).await?,
                 None => None,
             };
             // A `CONFIG SET` may have overtaken the read.
-            if self.notifications.classes.get() == known {
-                self.notifications.set_classes(
-                    stored
-                        .and_then(|object| EventClasses::parse(&object.value))
-                        .unwrap_or_default(),
-                );
+            if self.classes.get() == known {
+                let classes = stored.and_then(|object| EventClasses::parse(&object.value));
+                self.set_classes(classes.unwrap_or_default());
             }
             Ok(())
         };
         select(
-            pin!(self.databases.with_fresh_tables(read)),
-            pin!(self.host.sleep(SETTING_INTERVAL)),
+            pin!(databases.with_fresh_tables(read)),
+            pin!(databases.host.sleep(SETTING_INTERVAL)),
         )
         .await;
-        self.notifications.classes.get()
+        self.classes.get()
     }
 
     /// Stores the setting. Notifications name the keys of all databases, so the user must be able to read all.
-    pub async fn set_event_classes(
+    pub async fn store_setting<H: FrontHost>(
         &self,
+        databases: &Databases<H>,
         user: &User,
         classes: EventClasses,
     ) -> Result<(), CommandFault> {
-        if self.host.cluster_version() < ProtocolVersion::V15 {
+        if databases.host.cluster_version() < ProtocolVersion::V15 {
             return Err(CommandFault::Refused(
                 "ERR keyspace notifications need `ramkeep upgrade finish`".to_owned(),
             ));
         }
-        if self.databases.check(user, 0, None, Rights::READ).is_err() {
+        if databases.check(user, 0, None, Rights::READ).is_err() {
             let why =
                 "NOPERM only a user who may read all tables may change notify-keyspace-events";
             return Err(CommandFault::Refused(why.to_owned()));
         }
-        let table = self.databases.open(user, CHANNELS, Rights::WRITE).await?;
+        let table = databases.open(user, CHANNELS, Rights::WRITE).await?;
         table.write(SETTING, classes.to_string().as_bytes(), Reject::never()).await?;
         tracing::info!(%classes, "keyspace notifications are set; only del, expired and evicted are sent");
-        self.notifications.set_classes(classes);
+        self.set_classes(classes);
         Ok(())
     }
 }
 
 async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
     loop {
-        if front.event_classes().await.wants_departures() {
+        if front.notifications.read_setting(&front.databases).await.wants_departures() {
             // A database that only other fronts have used is opened here. The next round retries.
             for db in 0..DATABASES {
                 let _ = front.databases.existing(db).await;
@@ -236,8 +234,8 @@ async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
         notifications.enabled.until(|| notifications.classes.get().wants_departures()).await;
         let mut may_have_more = false;
         for (db, last_error) in (0..).zip(&mut last_errors) {
-            let has_room = notifications.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2;
-            let Some(table) = front.databases.known(db).filter(|_| has_room) else { continue };
+            let has_capacity = notifications.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2;
+            let Some(table) = front.databases.known(db).filter(|_| has_capacity) else { continue };
             match notifications.collect(db, &table).await {
                 Ok(count) => may_have_more |= count >= MAX_GROUP,
                 Err(Error::TableNotFound) => front.databases.invalidate(),

@@ -59,7 +59,7 @@ impl KeyPredictor {
         for key in keys.take(MAX_KEYS) {
             let declared = script.command.keys_of(&script.request).take(MAX_KEYS).enumerate();
             let suffixes =
-                declared.filter_map(|(from, front)| Some((from, key.strip_prefix(&front[..])?)));
+                declared.filter_map(|(from, prefix)| Some((from, key.strip_prefix(&prefix[..])?)));
             let shortest = suffixes.min_by_key(|(_, suffix)| suffix.len());
             let Some((from, suffix)) = shortest.filter(|(_, suffix)| suffix.len() <= MAX_SUFFIX)
             else {

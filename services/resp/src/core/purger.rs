@@ -23,7 +23,7 @@ use crate::protocol::Reply;
 /// How often a front asks for hashes, unless it has got many.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often it looks for databases that only other fronts have used, and reads the reference clock.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of hashes that are purged concurrently.
 const MAX_HASHES: usize = 32;
 /// Maximum number of fields that one transaction removes. Commands on the hash run between two of them.
@@ -36,21 +36,23 @@ pub(super) fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {
 }
 
 pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
-    let mut next_survey = Micros(0);
+    let mut next_discovery = Micros(0);
     let mut next_reading = Micros(0);
     loop {
         let now = front.host.now();
         let mut has_backlog = false;
         if front.host.cluster_version() >= ProtocolVersion::V16 {
-            if now >= next_survey {
-                next_survey = now + SURVEY_INTERVAL;
+            if now >= next_discovery {
+                next_discovery = now + DISCOVERY_INTERVAL;
                 for db in 0..DATABASES {
-                    // The next survey retries.
+                    // The next discovery retries.
                     let _ = front.databases.existing(db).await;
                 }
             }
-            if now >= next_reading && front.read_reference_clock().await != Ok(false) {
-                next_reading = now + SURVEY_INTERVAL;
+            if now >= next_reading
+                && front.master_clocks.read_reference(&front.databases).await != Ok(false)
+            {
+                next_reading = now + DISCOVERY_INTERVAL;
             }
             for db in 0..DATABASES {
                 match purge_database(&front, db).await {
@@ -95,7 +97,7 @@ async fn purge_hash<H: FrontHost>(
         match results.remove(0) {
             Ok(Some((replies, _))) if replies == [Reply::from(true)] => {}
             Ok(_) => break,
-            // A full master may lack the room for the locks of a large removal.
+            // A full master may lack the memory for the locks of a large removal.
             Err(fault) if fields > 1 && fault.may_be_job_specific() => fields /= 4,
             Err(fault) => return Err(fault),
         }

@@ -122,6 +122,17 @@ impl Queues {
         !all.is_empty() && all.contains_key(&(db, key.clone()))
     }
 
+    /// Fails the queued jobs whose deadlines have passed. Returns the next deadline in the queue.
+    fn time_out(&self, db_key: &DbKey, now: Micros, limit: Duration) -> Option<Micros> {
+        let mut queues = self.by_key.borrow_mut();
+        let queue = queues.get_mut(db_key)?;
+        while queue.front()?.jobs[0].deadline? <= now {
+            let mut late = queue.pop_front()?;
+            late.answer((vec![Err(CommandFault::Late(limit)); late.jobs.len()], Vec::new()));
+        }
+        queue.front()?.jobs[0].deadline
+    }
+
     /// Dequeues the next waiters that have the same user. Removes the queue if it is empty.
     fn next_group(&self, db_key: &DbKey) -> Vec<WaitingJobs> {
         let mut all = self.by_key.borrow_mut();
@@ -205,7 +216,8 @@ impl<H: FrontHost> FrontCore<H> {
         loop {
             let now = self.host.now();
             // A job that comes later has a later deadline.
-            let mut next = self.time_out_queued(db_key, now).unwrap_or(now + self.deadline);
+            let mut next =
+                self.queues.time_out(db_key, now, self.deadline).unwrap_or(now + self.deadline);
             let mut first = 0;
             for (member, count) in group.iter_mut().zip(counts) {
                 let job = &jobs[first];
@@ -222,20 +234,6 @@ impl<H: FrontHost> FrontCore<H> {
             }
             self.host.sleep(next.since(now)).await;
         }
-    }
-
-    /// Fails the queued jobs whose deadlines have passed. Returns the next deadline in the queue.
-    fn time_out_queued(&self, db_key: &DbKey, now: Micros) -> Option<Micros> {
-        let mut queues = self.queues.by_key.borrow_mut();
-        let queue = queues.get_mut(db_key)?;
-        while queue.front()?.jobs[0].deadline? <= now {
-            let mut late = queue.pop_front()?;
-            late.answer((
-                vec![Err(CommandFault::Late(self.deadline)); late.jobs.len()],
-                Vec::new(),
-            ));
-        }
-        queue.front()?.jobs[0].deadline
     }
 
     async fn drain_queue(self: Rc<Self>, db_key: DbKey) {
@@ -264,12 +262,8 @@ impl<H: FrontHost> FrontCore<H> {
                 waiter.jobs = jobs.split_off(first);
                 if results.len() <= first {
                     if waiter.results.is_some() {
-                        self.queues
-                            .by_key
-                            .borrow_mut()
-                            .entry(db_key.clone())
-                            .or_default()
-                            .push_front(waiter);
+                        let mut queues = self.queues.by_key.borrow_mut();
+                        queues.entry(db_key.clone()).or_default().push_front(waiter);
                     }
                     continue;
                 }

@@ -32,9 +32,9 @@ impl ReadAhead {
     pub(super) fn after(&mut self, missed: &DbKey, later_calls: usize) -> Vec<DbKey> {
         let is_sequential = self.expected.as_ref() == Some(missed);
         let count = if is_sequential { later_calls.min(MAX_READ_AHEAD) } else { 0 };
-        let mut following = std::iter::successors(successor(missed), successor);
-        let ahead = following.by_ref().take(count).collect();
-        self.expected = following.next().or(self.expected.take());
+        let mut successors = std::iter::successors(successor(missed), successor);
+        let ahead = successors.by_ref().take(count).collect();
+        self.expected = successors.next().or(self.expected.take());
         ahead
     }
 }

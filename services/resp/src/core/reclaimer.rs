@@ -2,7 +2,7 @@
 //! database with a policy is still too full after that, the reclaimer lets keys be [evicted](super::eviction).
 //!
 //! # Invariants
-//! 1. A round that a [write](super::room) has asked for covers all databases, and also waits for the orphans
+//! 1. A round that a [write](super::throttle) has asked for covers all databases, and also waits for the orphans
 //!    that other fronts have claimed.
 
 use std::collections::BTreeSet;
@@ -87,7 +87,7 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
             IDLE_INTERVAL
         });
         if max_interval > MIN_INTERVAL {
-            front.set_behind(self.db, false);
+            front.eviction_lag.set_behind(self.db, false);
         }
         self.interval = max_interval.min(2 * self.interval);
         self.due = began + self.interval;

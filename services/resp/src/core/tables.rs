@@ -24,7 +24,7 @@ pub struct HostTable<H: FrontHost> {
 pub(super) fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
     match result? {
         Outcome::Read(object) => Ok(object),
-        other => Err(Error::Protocol(format!("a read got {other:?}"))),
+        _ => Err(Error::Protocol("a read got another kind of answer".to_owned())),
     }
 }
 
@@ -52,8 +52,7 @@ impl<H: FrontHost> HostTable<H> {
             Error::Timeout { .. } => Error::Timeout { maybe_applied: false },
             other => other,
         })?;
-        let host = host.clone();
-        Ok(Self { host, id, handle })
+        Ok(Self { host: host.clone(), id, handle })
     }
 
     /// Runs operations at once. They take effect in any order, but the results keep their order.
@@ -78,8 +77,7 @@ impl<H: FrontHost> HostTable<H> {
 
     /// Reads a key.
     pub async fn read(&self, key: &[u8]) -> Result<Option<Object>, Error> {
-        let table = self.id;
-        object_of(self.run(Operation::Read { table, key }).await)
+        object_of(self.run(Operation::Read { table: self.id, key }).await)
     }
 
     /// Reads several keys, not atomically.

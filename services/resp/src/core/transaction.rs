@@ -19,6 +19,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::redis_keys::id_of_parts;
 
 use super::attempt::GROUP_REPLIES;
+use super::eviction::evicting_growth;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::purger::{MAX_PURGED_FIELDS, purge_job};
@@ -45,7 +46,7 @@ fn is_full(fault: &CommandFault) -> bool {
 }
 
 /// Whether each database grows by less than the parts of the values that the changes replace. Those
-/// parts are garbage afterwards, so a short `SET` over a long string frees room.
+/// parts are garbage afterwards, so a short `SET` over a long string frees memory.
 fn replaces_more_than_it_adds(keyspace: &Keyspace) -> bool {
     let new_id = |(_, change)| match change {
         ObjectChange::Put(new) | ObjectChange::PutKeepingTtl(new) => id_of_parts(&new.value),
@@ -116,7 +117,7 @@ impl<H: FrontHost> FrontCore<H> {
             && let Some(databases) =
                 job.only_flushes().filter(|_| is_too_large(&fault) || is_full(&fault))
         {
-            let flushed = self.flush(user, databases).await;
+            let flushed = self.databases.flush(user, databases).await;
             return vec![flushed.map(|()| Some((vec![Reply::OK], job.db)))];
         }
         if jobs.len() == 1 || !fault.may_be_job_specific() {
@@ -185,7 +186,7 @@ impl<H: FrontHost> FrontCore<H> {
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
             }
-            growth.set(self.evicting_growth(&attempt.keyspace)?);
+            growth.set(evicting_growth(&self.databases, &attempt.keyspace)?);
             // A wait can cause a conflict, so only the first attempt waits.
             if done.is_ok() && !is_admitted.replace(true) {
                 self.pace_growth(&attempt.keyspace).await;
@@ -213,7 +214,7 @@ impl<H: FrontHost> FrontCore<H> {
             self.record_commit(updates, &deleted);
         }
         if growth.get() > 0 {
-            Box::pin(self.await_eviction()).await;
+            Box::pin(self.eviction_lag.wait(&*self.host)).await;
         }
         self.count_lookups(lookups.get());
         // Validating a late attempt's reads times out too, and that error would hide the cause.

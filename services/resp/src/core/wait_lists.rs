@@ -13,6 +13,7 @@ use std::time::Duration;
 use ramkeep_wire::data::KeyWait;
 use ramkeep_wire::{Version, WallTime};
 
+use super::waiting::wait_for_change;
 use super::{BlockingStage, Caller, FrontCore, FrontHost, TaskSignal};
 use crate::commands::BlockedFor;
 use crate::data::DbKey;
@@ -172,7 +173,8 @@ async fn watch_key<H: FrontHost>(front: Rc<FrontCore<H>>, list: Rc<WaitList>) {
     let unseen = if needs_key { UNUSED_VERSION } else { Version(0) };
     let mut seen = unseen;
     while let Some(since) = list.oldest() {
-        match front.wait(db_key, KeyWait { seen, queued_since: Some(since) }).await {
+        let wait = KeyWait { seen, queued_since: Some(since) };
+        match wait_for_change(&front.databases, db_key, wait).await {
             Ok(Some(object)) if object.version == seen => continue,
             Ok(Some(object)) => {
                 seen = object.version;

@@ -60,32 +60,32 @@ pub(super) fn split(node: TreeNode, node_bytes: usize) -> Vec<TreeNode> {
     if !is_overfull(&node, node_bytes) {
         return Vec::from_iter((node.len() > 0).then_some(node));
     }
-    let mut cuts = vec![0];
+    let mut boundaries = vec![0];
     let mut filled = 0;
     for at in 0..node.len() {
         let next = entry_weight(&node, at, node_bytes);
         if at > 0 && filled + next > node_bytes {
-            cuts.push(at);
+            boundaries.push(at);
             filled = 0;
         }
         filled += next;
     }
-    if let [.., start, last] = &mut cuts[..]
+    if let [.., start, last] = &mut boundaries[..]
         && !mutants::UNEVEN_SPLIT.is_planted()
     {
         *last = middle(&node, *start..node.len(), node_bytes);
     }
-    cuts.push(node.len());
-    cuts.windows(2).map(|pair| node.slice(pair[0]..pair[1])).collect()
+    boundaries.push(node.len());
+    boundaries.windows(2).map(|pair| node.slice(pair[0]..pair[1])).collect()
 }
 
 /// The index that divides the weight of two or more entries most evenly.
 fn middle(node: &TreeNode, entries: Range<usize>, node_bytes: usize) -> usize {
     let total = weight(node, entries.clone(), node_bytes);
     let mut before = 0;
-    let cuts = (entries.start + 1..entries.end).map(|cut| {
-        before += entry_weight(node, cut - 1, node_bytes);
-        (total.abs_diff(2 * before), cut)
+    let boundaries = (entries.start + 1..entries.end).map(|at| {
+        before += entry_weight(node, at - 1, node_bytes);
+        (total.abs_diff(2 * before), at)
     });
-    cuts.min().map_or(entries.end, |(_, cut)| cut)
+    boundaries.min().map_or(entries.end, |(_, at)| at)
 }

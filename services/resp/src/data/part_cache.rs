@@ -29,12 +29,9 @@ fn size(value: &Bytes) -> usize {
 
 impl PartCache {
     pub(crate) fn get(&self, db_key: &DbKey, stamp: u64) -> Option<StoredValue> {
-        let value = self
-            .parts
-            .borrow()
-            .get(db_key)
-            .filter(|value| has_stamp(value, stamp) || mutants::CACHE_IGNORES_STAMPS.is_planted())?
-            .clone();
+        let is_current =
+            |value: &&Bytes| has_stamp(value, stamp) || mutants::CACHE_IGNORES_STAMPS.is_planted();
+        let value = self.parts.borrow().get(db_key).filter(is_current)?.clone();
         Some(StoredValue { value, ..StoredValue::default() })
     }
 

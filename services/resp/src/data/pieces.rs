@@ -80,7 +80,11 @@ impl Tree {
         let mut encoded = Vec::with_capacity(256);
         for Entry { key, value } in entries {
             if value.len() > scaled(MAX_INLINE_ELEMENT, keyspace.node_bytes) {
-                write_long_entry(key, &self.cut(keyspace, value, PIECE_BYTES)?, &mut encoded);
+                write_long_entry(
+                    key,
+                    &self.store_pieces(keyspace, value, PIECE_BYTES)?,
+                    &mut encoded,
+                );
             } else {
                 write_bytes(&mut encoded, key);
                 write_bytes(&mut encoded, value);
@@ -89,7 +93,7 @@ impl Tree {
         Ok(encoded)
     }
 
-    fn cut(
+    fn store_pieces(
         &mut self,
         keyspace: &mut Keyspace,
         bytes: &Bytes,
@@ -122,7 +126,7 @@ impl Tree {
     ) -> CommandResult<()> {
         let mut pieces = self.string_pieces().unwrap_or_else(|_| self.root.children().collect());
         pieces[old.clone()].iter().for_each(|piece| self.release(keyspace, piece.number));
-        pieces.splice(old, self.cut(keyspace, new, STRING_PIECE_BYTES)?);
+        pieces.splice(old, self.store_pieces(keyspace, new, STRING_PIECE_BYTES)?);
         let mut entry = Vec::new();
         write_long_entry(&[], &pieces, &mut entry);
         self.root = TreeNode::new(0, entry);

@@ -118,7 +118,7 @@ impl Keyspace {
     }
 
     /// Whether a string in pieces becomes one object when a change leaves it `len` bytes long. In a full
-    /// cluster it keeps its pieces, because one master may have no room for all of them.
+    /// cluster it keeps its pieces, because one master may have no memory for all of them.
     pub(crate) fn joins_pieces(&self, len: usize) -> bool {
         self.keeps_strings_whole
             && !self.is_cluster_full
@@ -141,7 +141,7 @@ impl Keyspace {
         let Some(mut long) = self.long_string(key)?.filter(|_| !is_joined) else {
             let (old, expires) = self.string(key)?;
             let new = patched(&old.unwrap_or_default(), offset, patch);
-            // Pieces take more room than the whole string.
+            // Pieces take more memory than the whole string.
             let stays_whole = self.keeps_strings_whole
                 || self.is_cluster_full
                 || self.version < ProtocolVersion::V15

@@ -147,7 +147,7 @@ impl Tree {
         keyspace: &mut Keyspace,
         out: &mut Vec<u8>,
     ) -> CommandResult<()> {
-        // A merge grows a node, for which a full cluster may have no room.
+        // A merge grows a node, for which a full cluster may have no memory.
         if self.has_sparse_nodes && !keyspace.is_cluster_full {
             merge_sparse_nodes(self, keyspace)?;
         }
@@ -393,7 +393,7 @@ impl Tree {
         }
     }
 
-    /// Whether the only child of a root stays a part, because a full cluster has no room for its copy.
+    /// Whether the only child of a root stays a part, because a full cluster has no memory for its copy.
     fn stays_below(&mut self, keyspace: &mut Keyspace, root: &TreeNode) -> CommandResult<bool> {
         if !keyspace.is_cluster_full {
             return Ok(false);

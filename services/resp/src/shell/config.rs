@@ -45,7 +45,7 @@ fn policy_of(name: &[u8]) -> CommandResult<EvictionPolicy> {
 fn is_encoding_setting(name: &str) -> bool {
     ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-", "stream-node-max-"]
         .iter()
-        .any(|front| name.starts_with(front))
+        .any(|prefix| name.starts_with(prefix))
 }
 
 impl RespSession<'_> {
@@ -63,14 +63,16 @@ impl RespSession<'_> {
     }
 
     async fn settings(&self) -> Vec<(&'static str, String)> {
-        let (quota, policy) = self.front.core.limits_of(self.db).await;
+        let core = &self.front.core;
+        let (quota, policy) = core.limits_of(self.db).await;
+        let events = core.notifications.read_setting(&core.databases).await;
         vec![
             ("appendonly", "no".to_owned()),
             ("databases", DATABASES.to_string()),
             ("maxclients", MAX_CONNECTIONS.to_string()),
             ("maxmemory", quota.unwrap_or(0).to_string()),
             ("maxmemory-policy", policy_name(policy).to_owned()),
-            ("notify-keyspace-events", self.front.core.event_classes().await.to_string()),
+            ("notify-keyspace-events", events.to_string()),
             ("proto-max-bulk-len", MAX_REQUEST.to_string()),
             ("save", String::new()),
             ("timeout", "0".to_owned()),
@@ -120,11 +122,10 @@ impl RespSession<'_> {
         }
         let core = &self.front.core;
         if let Some(classes) = events
-            && classes != core.event_classes().await
+            && classes != core.notifications.read_setting(&core.databases).await
         {
-            core.databases
-                .with_fresh_tables(|| core.set_event_classes(self.user(), classes))
-                .await?;
+            let store = || core.notifications.store_setting(&core.databases, self.user(), classes);
+            core.databases.with_fresh_tables(store).await?;
         }
         if let Some(policy) = policy {
             core.databases.with_fresh_tables(|| self.set_policy(policy)).await?;

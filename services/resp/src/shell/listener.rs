@@ -112,20 +112,15 @@ async fn handle_connection(
         false => timeout_at(deadline, stream.peek(&mut first)).await??,
     };
     if first != [FIRST_BYTE] {
-        let user = is_trusted.then_some(User::Trusted);
-        return match is_trusted || front.settings.allows_plaintext {
-            true => {
-                RespConnection::new(RespSocket::new(stream, &record.caller))
-                    .serve(RespSession::new(front, record, user), deadline)
-                    .await
-            }
-            false => {
-                if peeked > 0 {
-                    front.logins.warn(ends[0], UNIDENTIFIED);
-                }
-                refuse(front, stream, ACCESS_DENIED).await
-            }
-        };
+        if is_trusted || front.settings.allows_plaintext {
+            let connection = RespConnection::new(RespSocket::new(stream, &record.caller));
+            let user = is_trusted.then_some(User::Trusted);
+            return connection.serve(RespSession::new(front, record, user), deadline).await;
+        }
+        if peeked > 0 {
+            front.logins.warn(ends[0], UNIDENTIFIED);
+        }
+        return refuse(front, stream, ACCESS_DENIED).await;
     }
     let Some(config) = identity.accepting_tls_of_operator().await else {
         front

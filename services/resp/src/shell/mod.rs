@@ -37,7 +37,7 @@ use self::logins::Logins;
 use self::passwords::Passwords;
 pub use self::scripts::ScriptLimits;
 use crate::commands::CommandName;
-use crate::core::{FrontCore, FrontLimits};
+use crate::core::{FrontCore, FrontLimits, Notifications};
 use crate::protocol::Reply;
 
 /// Interval at which a draining front checks whether its commands have ended.
@@ -105,7 +105,7 @@ impl Front {
         Box::pin(async move {
             self.core.host.info.port.set(listener.local_addr().map_or(0, |ours| ours.port()));
             self.core.begin_collecting();
-            self.core.begin_notifying();
+            Notifications::start(&self.core);
             listener::accept(self, listener, identity).await;
         })
     }

@@ -97,10 +97,7 @@ impl<H: FrontHost> TableCollections<H> {
                 match self.check_key(&key, object, repairs).await {
                     Ok(None) => {}
                     Ok(Some(state)) => on_result(CollectionFinding { key: name, state }),
-                    Err(error) => {
-                        let key = Some(name);
-                        return Err(CheckFailure { key, error });
-                    }
+                    Err(error) => return Err(CheckFailure { key: Some(name), error }),
                 }
             }
         }
@@ -242,7 +239,7 @@ impl<H: FrontHost> TableCollections<H> {
         new: Option<&[u8]>,
     ) -> Result<bool, Error> {
         let table = &self.table.handle;
-        // The pieces of a joined string are removed next, so it needs no room of its own.
+        // The pieces of a joined string are removed next, so it needs no memory of its own.
         let joins = old.id() != 0 && new.is_some_and(|value| KeyType::of(value) == KeyType::String);
         let old = old.value();
         let swap = async |transaction: &mut H::Transaction| {
@@ -308,8 +305,7 @@ impl<H: FrontHost> TableCollections<H> {
         if object.is_none()
             && let Some(key) = client_key(&registration.key)
         {
-            let state = CollectionState::Gone;
-            on_result(CollectionFinding { key, state });
+            on_result(CollectionFinding { key, state: CollectionState::Gone });
         }
         Ok(())
     }

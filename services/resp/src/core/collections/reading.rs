@@ -162,10 +162,7 @@ impl<H: FrontHost> TableCollections<H> {
         };
         let is_valid = self.gather(&root, reading).await?
             && (scope == CheckScope::Elements || self.audit(key, &root, reading).await?);
-        Ok(match is_valid {
-            true => KeyState::Whole(object, root),
-            false => KeyState::Damaged(root),
-        })
+        Ok(if is_valid { KeyState::Whole(object, root) } else { KeyState::Damaged(root) })
     }
 
     /// Reads each missing node of a root once. Returns whether the tree is then complete.

@@ -49,12 +49,12 @@ fn persistent(value: &[u8]) -> NewObject<'_> {
 /// The number of parts for the next commit. It neither takes nor leaves a single part.
 fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
     let mut bytes = 0;
-    let has_room = |(_, value): &&(Bytes, Bytes)| {
+    let fits = |(_, value): &&(Bytes, Bytes)| {
         let is_full = bytes >= COMMIT_BYTES;
         bytes += value.len();
         !is_full
     };
-    let fitting = parts.iter().take(COMMIT_PARTS).take_while(has_room).count();
+    let fitting = parts.iter().take(COMMIT_PARTS).take_while(fits).count();
     match fitting.max(2) {
         length if length + 2 > parts.len() => parts.len(),
         length => length,
@@ -152,8 +152,7 @@ impl<H: FrontHost> TableCollections<H> {
         }
         let is_late = self.host.now().since(staged.renewed) > LEASE / 2;
         if is_late && !mutants::STORE_WITHOUT_LEASE.is_planted() {
-            let maybe_applied = false;
-            return Err(Error::Timeout { maybe_applied });
+            return Err(Error::Timeout { maybe_applied: false });
         }
         staged.renewed = began;
         Ok(())
@@ -162,8 +161,7 @@ impl<H: FrontHost> TableCollections<H> {
     /// Replaces the lease by a permanent registry entry, once the key refers to the parts.
     async fn confirm(&self, staged: &StagedTree<H>) -> Result<(), Error> {
         if self.host.now().since(staged.renewed) >= LEASE {
-            let maybe_applied = true;
-            return Err(Error::Timeout { maybe_applied });
+            return Err(Error::Timeout { maybe_applied: true });
         }
         match &staged.entry {
             Some(RegistryEntry { registry, key }) => {

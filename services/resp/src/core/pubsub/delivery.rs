@@ -17,6 +17,7 @@ use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::KeyWait;
 
 use super::SubscriptionChange;
+use crate::core::waiting::wait_for_change;
 use crate::core::{CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, User};
 use crate::data::{CHANNELS, DirectoryBucket, LOG_HEAD, LogEnd};
 use crate::limits::{SUBSCRIPTION_LEASE, TIME_SLICE};
@@ -38,11 +39,13 @@ struct LogFollower<'f, H: FrontHost> {
 }
 
 pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
-    let FrontCore { host, channels, .. } = &*front;
+    let FrontCore { host, channels, databases, .. } = &*front;
     let id = host.random().unwrap_or(host.wall().0);
     let mut follower = LogFollower { front: &front, id, delivered: None, seen: Version(0) };
     let head = (CHANNELS, Bytes::from(LOG_HEAD));
-    let wait = |seen| (seen, Box::pin(front.wait(&head, KeyWait { seen, queued_since: None })));
+    let wait = |seen| {
+        (seen, Box::pin(wait_for_change(databases, &head, KeyWait { seen, queued_since: None })))
+    };
     let has_work =
         || !channels.changes.borrow().is_empty() || !channels.topics.borrow().dirty.is_empty();
     let mut waiting = None;
@@ -132,11 +135,8 @@ impl<H: FrontHost> LogFollower<'_, H> {
         match self.delivered {
             Some(_) if version == self.seen => return Ok(()),
             Some(start) if !self.deliver(start, end, &tail).await? => {
-                self.front
-                    .channels
-                    .topics
-                    .borrow()
-                    .close_all("the cluster no longer has all its messages");
+                let topics = self.front.channels.topics.borrow();
+                topics.close_all("the cluster no longer has all its messages");
             }
             _ => {}
         }
@@ -186,7 +186,7 @@ impl<H: FrontHost> LogFollower<'_, H> {
             let new = DirectoryBucket::with_counts(
                 old.unwrap_or_default(),
                 self.id,
-                self.front.cluster_time() / 1_000,
+                self.front.master_clocks.cluster_time(host) / 1_000,
                 &counts,
             );
             let object = NewObject { value: NewValue::Bytes(&new), ttl: Some(SUBSCRIPTION_LEASE) };

@@ -4,7 +4,7 @@
 //! 1. A subscriber gets the messages of the log in their order, from its confirmation on. It never skips
 //!    one: it is closed instead (SAFETY 109).
 
-mod following;
+mod delivery;
 mod topics;
 mod unread;
 
@@ -32,7 +32,7 @@ pub(super) struct FrontChannels {
     topics: RefCell<SubscribedTopics>,
     changes: RefCell<Vec<SubscriptionChange>>,
     numbers: Cell<u64>,
-    is_followed: Cell<bool>,
+    pub(super) is_followed: Cell<bool>,
     signal: TaskSignal,
 }
 
@@ -172,7 +172,7 @@ impl<H: FrontHost> Subscriptions<H> {
         });
         channels.signal.raise();
         if !channels.is_followed.replace(true) {
-            self.front.host.spawn(following::run(self.front.clone()));
+            self.front.host.spawn(delivery::run(self.front.clone()));
         }
         result.await.expect("the follower answers every change")
     }
@@ -186,13 +186,5 @@ impl<H: FrontHost> Drop for Subscriptions<H> {
             topics.unsubscribe(&self.subscriber, kind, &[]);
         }
         self.front.channels.signal.raise();
-    }
-}
-
-impl<H: FrontHost> FrontCore<H> {
-    /// Whether it has subscribers, or the directory still says so.
-    #[must_use]
-    pub fn has_subscribers(&self) -> bool {
-        self.channels.is_followed.get()
     }
 }

@@ -67,12 +67,8 @@ impl SubscribedTopics {
                     pattern: (kind == TopicKind::Glob).then(|| Pattern::new(&name)),
                     subscribers: BTreeMap::new(),
                 };
-                let topic = self
-                    .buckets
-                    .entry(bucket)
-                    .or_default()
-                    .entry((kind, name.clone()))
-                    .or_insert_with(new);
+                let topics = self.buckets.entry(bucket).or_default();
+                let topic = topics.entry((kind, name.clone())).or_insert_with(new);
                 topic.subscribers.insert(subscriber.number, subscriber.clone());
                 subscriber.charge_names(|bytes| bytes + memory_of(&name));
                 self.dirty.insert(bucket);

@@ -34,8 +34,8 @@ impl SharedPush {
     /// Splits a message into its header words and its payload. Returns `None` for a confirmation.
     fn as_message(&self) -> Option<(&[Reply], &Bytes)> {
         let Reply::Push(words) = &self.reply else { return None };
-        let [front @ .., Reply::Bulk(payload)] = &words[..] else { return None };
-        Some((front, payload))
+        let [header @ .., Reply::Bulk(payload)] = &words[..] else { return None };
+        Some((header, payload))
     }
 
     fn message_bytes(&self) -> usize {
@@ -105,13 +105,13 @@ impl UnreadPushes {
         while out.len() < max_bytes
             && let Some(push) = self.pop()
         {
-            let Some((front, payload)) =
+            let Some((header, payload)) =
                 push.as_message().filter(|(_, payload)| payload.len() > max_bytes)
             else {
                 push.reply.write(protocol, out);
                 continue;
             };
-            Reply::Push([front, &[Bytes::new().into()]].concat()).write(protocol, out);
+            Reply::Push([header, &[Bytes::new().into()]].concat()).write(protocol, out);
             out.truncate(out.len() - EMPTY_STRING.len());
             out.extend(format!("${}\r\n", payload.len()).bytes());
             self.begun = Some((payload.clone(), push));

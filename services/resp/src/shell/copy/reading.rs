@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::source::{RedisLink, request};
-use crate::protocol::{Reply, Request};
+use crate::commands::excerpt;
+use crate::protocol::{Protocol, Reply, Request};
 
 /// Number of keys, or elements of a collection, that are requested at once.
 pub(super) const BATCH_SIZE: usize = 128;
@@ -65,6 +66,13 @@ pub(super) fn time_left(deadline: i64) -> i64 {
     deadline.saturating_sub(now_ms()).max(0)
 }
 
+/// The error for a reply of the wrong shape, which it quotes as RESP.
+pub(super) fn unexpected(expected: &str, reply: &Reply) -> String {
+    let mut sent = Vec::new();
+    reply.write(Protocol::Resp2, &mut sent);
+    format!("expected {expected}, but Redis has answered `{}`", excerpt(&sent).escape_debug())
+}
+
 pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     match reply {
         Reply::Bulk(word) => Ok(vec![word]),
@@ -74,7 +82,7 @@ pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
             Ok(items.into_iter().map(words).collect::<Result<Vec<_>, _>>()?.concat())
         }
         Reply::Error(why) => Err(format!("Redis refuses to read it: {why}")),
-        other => Err(format!("Redis has answered with {other:?}")),
+        other => Err(unexpected("a string or a list", &other)),
     }
 }
 
@@ -95,7 +103,7 @@ pub(super) fn field_deadlines(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<Fie
         Reply::Error(why) => {
             return Err(format!("Redis refuses to say whether its fields expire: {why}; {ADVICE}"));
         }
-        other => return Err(format!("Redis has answered HPTTL with {other:?}")),
+        other => return Err(unexpected("a time for each field from HPTTL", &other)),
     };
     let now = now_ms();
     let mut deadlines = FieldTimes::new();
@@ -107,7 +115,7 @@ pub(super) fn field_deadlines(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<Fie
                 pairs.extend_from_slice(pair);
                 deadlines.insert(pair[0].clone(), now.saturating_add(ttl));
             }
-            other => return Err(format!("Redis has answered HPTTL with {other:?}")),
+            other => return Err(unexpected("a time to live from HPTTL", &other)),
         }
     }
     Ok(deadlines)
@@ -223,7 +231,12 @@ impl RedisLink {
                 [Reply::Error(why), _] | [_, Reply::Error(why)] => {
                     fail(&key, format!("Redis refuses to read it: {why}"));
                 }
-                other => return Err(format!("Redis has answered TYPE and PTTL with {other:?}")),
+                other => {
+                    return Err(unexpected(
+                        "a type and a time to live",
+                        &Reply::Array(other.to_vec()),
+                    ));
+                }
             }
         }
         let count = |source: &SourceKey| {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::reading::{BATCH_SIZE, words};
+use super::reading::{BATCH_SIZE, unexpected, words};
 use super::source::request;
 use super::{Copier, CopySkipReason, PIECE_BYTES, SCRATCH_TTL, stall_error};
 use crate::protocol::{Reply, Request};
@@ -90,9 +90,9 @@ impl StreamCopy<'_, '_> {
         self.write(all).await?;
         let claim = |pending: &[Bytes]| {
             let [id, consumer, idle, deliveries] = pending else { return None };
-            let front = request("XCLAIM", [scratch, &name, consumer, &"0".into(), id]);
+            let prefix = request("XCLAIM", [scratch, &name, consumer, &"0".into(), id]);
             Some(
-                [front, request("FORCE JUSTID IDLE", [idle]), request("RETRYCOUNT", [deliveries])]
+                [prefix, request("FORCE JUSTID IDLE", [idle]), request("RETRYCOUNT", [deliveries])]
                     .concat(),
             )
         };
@@ -100,18 +100,18 @@ impl StreamCopy<'_, '_> {
     }
 
     /// Lists rows that begin with an id, and writes what `convert` makes of each. A page's request has
-    /// its first id between `front` and `back`, and then its size.
+    /// its first id between `prefix` and `suffix`, and then its size.
     async fn copy_pages(
         &mut self,
-        front: &[Bytes],
-        back: &str,
+        prefix: &[Bytes],
+        suffix: &str,
         convert: impl Fn(&[Bytes]) -> Option<Request>,
     ) -> Result<(), StreamCopyError> {
         let mut last = Bytes::from("-");
         loop {
             let page = self
                 .read(
-                    [front, &[last.clone()], &request(&format!("{back} {BATCH_SIZE}"), [])]
+                    [prefix, &[last.clone()], &request(&format!("{suffix} {BATCH_SIZE}"), [])]
                         .concat(),
                 )
                 .await?;
@@ -137,7 +137,7 @@ impl StreamCopy<'_, '_> {
             Reply::Array(items) => return Ok(items),
             Reply::Error(why) if why == "ERR no such key" => CopySkipReason::Gone,
             Reply::Error(why) => CopySkipReason::Failed(format!("Redis refuses to read it: {why}")),
-            other => CopySkipReason::Failed(format!("Redis has answered with {other:?}")),
+            other => CopySkipReason::Failed(unexpected("a list", &other)),
         }))
     }
 

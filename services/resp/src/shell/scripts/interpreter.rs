@@ -160,7 +160,7 @@ fn helper(
         Err(error) => {
             let text = message(&error);
             if text == NO_MEMORY {
-                // What a decoder has made so far would leave no room to raise the error.
+                // What a decoder has made so far would leave no memory to raise the error.
                 lua.gc_collect()?;
             }
             (false, text).into_lua_multi(lua)

@@ -66,7 +66,7 @@ struct ScriptCall<'r> {
 }
 
 /// The scripts and interpreters of a front.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Scripts {
     limits: ScriptLimits,
     known: RefCell<HashMap<String, Rc<Script>>>,
@@ -77,13 +77,7 @@ pub(super) struct Scripts {
 
 impl Scripts {
     pub(super) fn new(limits: ScriptLimits) -> Self {
-        Self {
-            limits,
-            known: RefCell::default(),
-            known_bytes: Cell::new(0),
-            idle: RefCell::default(),
-            idle_bytes: Cell::new(0),
-        }
+        Self { limits, ..Self::default() }
     }
 
     fn take_interpreter(&self) -> mlua::Result<Interpreter> {
