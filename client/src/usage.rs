@@ -20,9 +20,6 @@ pub struct UsageOfMasters {
 impl UsageOfMasters {
     /// Queries the masters in sequence. `task` gives each master's eviction task, by
     /// its index.
-    ///
-    /// # Errors
-    /// Any error that `run` returns.
     pub async fn ask(
         table: TableId,
         task: impl Fn(usize) -> Option<EvictionTask>,

@@ -165,6 +165,7 @@ impl Builder {
         for shard in &shards.all {
             wait_for_map(shard, 1, self.deadline).await?;
         }
+        // Caches the hasher, so that later calls take no lock, which a forked child must not do.
         shards.hasher();
         let deadline = self.deadline;
         Ok(Client { shards, deadline, commits: CommitKind::Synced })
@@ -193,6 +194,7 @@ fn check_coordinators(addresses: &[String]) -> Result<(), Error> {
         return Err(Error::Config(what));
     }
     let parsed = addresses.iter().map(|text| text.parse::<Address>());
+    // One valid address is enough to find the other coordinators.
     match parsed.reduce(Result::or) {
         Some(Err(error)) => Err(Error::Config(error.to_string())),
         _ => Ok(()),

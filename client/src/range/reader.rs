@@ -1,6 +1,16 @@
 //! Reads a range in rounds. A round asks the masters of all hashes for their next objects, and merges
 //! the pages.
 //!
+//! Keys are spread by hash, so each master has some of any range, and its page ends at another key:
+//!
+//! ```text
+//!   master 1:  a  c  f |           covers up to f
+//!   master 2:  b  d      h  k |    covers up to k
+//! ```
+//!
+//! This round returns 5 objects: a, b, c, d and f. Master 1 may still have g, so h and k are dropped,
+//! and the next round asks both masters for what follows f.
+//!
 //! # Invariants
 //! 1. A round gives out only the objects up to the sort key that all its pages cover. That sort key
 //!    is all that the next round knows, so tablets may move at any time.
@@ -114,6 +124,8 @@ impl RangeReader {
                 by_owner.entry(tablet.owner).or_default().push(part);
             }
         }
+        // For a table that the map lacks, one request makes the session refresh the map or report
+        // the error.
         let unrouted = tablets.is_empty().then(|| self.missing.clone());
         let groups = by_owner.into_values().chain(unrouted);
         groups.map(|hashes| self.operation(hashes)).collect()
@@ -122,6 +134,8 @@ impl RangeReader {
     fn operation(&mut self, hashes: HashRanges) -> EncodedOperation {
         let share = share(&hashes);
         let wanted = self.left.unwrap_or(self.wanted).min(MAX_ROUND_SIZE);
+        // A master's part of the next objects is binomial. The margin makes it unlikely that its
+        // page ends the round early.
         let mean = wanted as f64 * share;
         let limit = (mean + MARGIN * (mean * (1.0 - share)).sqrt()).ceil() as u32;
         self.request.limit = limit.clamp(1, MAX_RANGE_PAGE as u32);
@@ -143,6 +157,7 @@ impl RangeReader {
         &mut self,
         results: Vec<Result<Outcome, Error>>,
     ) -> Result<Vec<SortedEntry>, Error> {
+        // After an error `missing` stays empty, which restarts the round.
         let asked = std::mem::take(&mut self.missing);
         let mut missing = Vec::new();
         for result in results {
@@ -153,6 +168,7 @@ impl RangeReader {
             missing.extend(page.ok_or_else(malformed)?);
         }
         missing.sort_unstable();
+        // Answers that cover nothing would be asked for forever.
         if missing == asked || !missing.iter().all(|(first, last)| first <= last) {
             return Err(malformed());
         }

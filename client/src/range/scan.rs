@@ -14,9 +14,6 @@ pub type ScanStep = (Vec<(Bytes, Object)>, Option<u64>);
 /// table, and returns the part that all of them have covered. With `keys`, each master only
 /// [lists](ramkeep_wire::data::ScanBounds::keys) that number of keys, which needs cluster version
 /// 14.
-///
-/// # Errors
-/// Any error that `run` returns.
 pub async fn scan_step(
     table: TableId,
     cursor: u64,
@@ -42,6 +39,8 @@ pub async fn scan_step(
     }
     let next = next.map(|from| from.spot().0 >> shift);
     let hasher = hasher();
+    // The cursor is that of the master which is furthest behind. The next step returns what the
+    // others have sent beyond it.
     objects.retain(|(key, _)| {
         next.is_none_or(|next| hasher.hash(table, key).spot().0 >> shift < next)
     });

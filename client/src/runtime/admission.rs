@@ -3,6 +3,17 @@
 //! Capacity is reserved for a caller when it is woken. The caller then begins its operations
 //! itself, because it only borrows their keys and values.
 //!
+//! This is the client's backpressure. Without the queue, small calls would take each slot as it comes
+//! free, and a large batch would starve. Say that 100 slots are free, and no rpc id:
+//!
+//! ```text
+//!  ticket  needs                 result
+//!  1       1 slot, 1 rpc id      waits for an rpc id
+//!  2       1 slot                passes, because it takes nothing that 1 lacks
+//!  3       4,096 slots           waits for slots
+//!  4       1 slot                waits, so that slots add up for 3
+//! ```
+//!
 //! # Invariants
 //! 1. A caller passes an earlier one only if it needs nothing of what the earlier one lacks.
 //! 2. A caller keeps its ticket until it begins, however often it has to wait.
@@ -164,6 +175,8 @@ impl AdmissionQueue {
             }
         }
         if is_stalled {
+            // The admitted callers have not come, so their futures may never be polled again. One
+            // that does come keeps its ticket, and loses only its reservation.
             self.admitted.clear();
         }
         let needs = self.admitted.values().map(|waiter| waiter.need);

@@ -41,6 +41,7 @@ impl Admission {
         need: impl Fn() -> Capacity,
         mut begin: impl FnMut(&mut ShardState) -> Option<T>,
     ) -> Poll<T> {
+        // A new caller may not pass those that wait, even if there is capacity for it.
         let mut is_due = self.ticket.is_none() && state.queue.is_empty();
         loop {
             if let Some(ticket) = self.ticket {
@@ -56,11 +57,13 @@ impl Admission {
                 && let Some(begun) = begin(state)
             {
                 self.ticket = None;
+                // Only a tick enforces the deadline if no answer comes.
                 state.wake_driver_by(deadline);
                 return Poll::Ready(begun);
             }
             let ticket = *self.ticket.get_or_insert_with(|| state.queue.draw());
             state.queue.join(now, ticket, need(), deadline);
+            // This may admit the caller itself, so the loop checks again before it sleeps.
             state.admit();
         }
     }
@@ -139,6 +142,7 @@ impl Drop for SingleCall<'_> {
     #[inline]
     fn drop(&mut self) {
         self.admission.cancel(self.shard);
+        // A call that has returned its result has cleared `running`, and takes no lock here.
         if let Some((op, turn)) = self.running {
             cancel(self.shard, turn.call, [op]);
         }
@@ -293,6 +297,7 @@ impl BatchCall<'_> {
         mut take: impl FnMut(OpResult),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
+        // In a forked child, `run_batch` fills in the errors.
         let Ok(mut state) = self.shard.lock_own() else {
             return Poll::Ready(());
         };
@@ -305,6 +310,7 @@ impl BatchCall<'_> {
             let begin = |state: &mut ShardState| {
                 let call = state.session.open(false);
                 state.session.begin_window(now, call, rest.clone(), deadline, begun);
+                // A part of the window is progress enough. The next window begins with the rest.
                 if begun.is_empty() {
                     state.session.close(call);
                     return None;
@@ -359,6 +365,7 @@ pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
         .instrument(span.clone())
         .await;
     }
+    // These operations never began, so their error says that they were not applied.
     results.resize_with(count, || shard.check_process().and(Err(DEADLINE_EXCEEDED)));
     results
 }

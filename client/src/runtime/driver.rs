@@ -54,6 +54,7 @@ pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
             // Only the runtime that opened a socket can sleep on it.
             state.session.reconnect(clock::now());
             Shard::release(state);
+            // Closing the channel tells the starting thread that the move has succeeded.
             drop(failed);
             runtime.block_on(run(DriverState::new(shard, DriverLocation::Thread)));
         }
@@ -125,6 +126,7 @@ impl DriverState {
             watched.clear();
             watched.extend(to_watch(&state).map(|(target, up)| (target, up.clone())));
         }
+        // A link's locks come before the state's, so the driver must release the state to receive.
         drop(state);
         polled.iter().for_each(Link::unwatch);
         let mut received = false;
@@ -139,6 +141,7 @@ impl DriverState {
         if !gathers {
             shard.pump(&mut state, now);
         }
+        // The state was unlocked meanwhile, so the driver may have been stopped or replaced.
         if !drives(&state, *location) {
             return None;
         }
@@ -177,6 +180,7 @@ fn keeps_polling(shard: &Shard, state: &mut ShardGuard<'_>, now: Micros, receive
     spin::record_call_resume(ptr::from_ref(shard).addr(), || now);
     let polls = shard.polls(state, now) && !shard.stops_polling(state, now);
     if polls {
+        // The driver wakes itself, so callers can save that cost.
         state.driver = None;
     }
     polls
@@ -213,6 +217,8 @@ fn is_server(target: Target) -> bool {
 
 fn to_watch(state: &ShardState) -> impl Iterator<Item = (Target, &OpenConnection<Link>)> {
     let all = state.session.connections();
+    // During a round, lone calls poll the servers' sockets, and an answer must not wake the driver
+    // too.
     all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
 }
 
@@ -232,6 +238,7 @@ fn receive_ready(
         }
         received |= shard.receive_from(now, from, up);
     }
+    // The link has not returned `Pending`, so nothing else is sure to wake the driver for the rest.
     cx.waker().wake_by_ref();
     received
 }

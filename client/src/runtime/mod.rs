@@ -6,6 +6,15 @@
 //!
 //! A *call* is what one caller awaits, as in [`crate::session`].
 //!
+//! ```text
+//!  caller --> admission queue --> shard: session --> links --> servers
+//!                                   ^
+//!         watchdog --checks--> driver task
+//! ```
+//!
+//! Watches have one further shard, and the thread of the lock `keeper` has its own. Read `call` first,
+//! then `turn`, `shard` and `driver`.
+//!
 //! # Invariants
 //! 1. Locks are taken in this order: a link's receive lock, its send lock, a shard's state. Nothing
 //!    is sent, received, woken or awaited under the state's. The state of a client's shard is locked before

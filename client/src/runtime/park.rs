@@ -33,6 +33,7 @@ pub(super) fn is_blocking(waker: &Waker) -> bool {
 
 /// Runs `call` to its end on the calling thread.
 pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
+    // A destructor of another thread-local can make a call after this one is gone.
     let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
     let mut call = pin!(call);
     loop {

@@ -119,6 +119,8 @@ pub(super) async fn end_under(
             CommitTry::Again { .. } if required.iter().any(RequiredLock::is_renewed) => {}
             CommitTry::Again { max_group: next } => max_group = next,
             CommitTry::Ended(Err(error @ (Error::Conflict | Error::TableNotFound))) => {
+                // The error does not name its key. A lost lock ends the transaction, a renewal
+                // repeats only the commit, and any other conflict repeats the body.
                 for lock in required.iter() {
                     Box::pin(lock.verify(&transaction.shard, transaction.attempt.deadline()))
                         .await?;
@@ -148,6 +150,7 @@ async fn try_commit(
         let prepares = prepares.holding(permits);
         return Ok(CommitTry::Ended(run_commit(shard, &prepares, transaction.left()).await));
     }
+    // The permits of some locks must not stay taken while this commit waits for another's.
     drop(permits);
     let is_on_one_master = shard.lock_own()?.session.commits_in_one_phase(&prepares);
     let (reply, replied) = oneshot::channel();
@@ -166,5 +169,6 @@ async fn try_commit(
         locks.iter().min_by_key(|required| required.lock.gate.permits.available_permits());
     let queue = &busiest.expect("a lock has had no permit").lock.queue;
     queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
+    // The keeper may have sent the commit before it ended.
     replied.await.map_err(|_| MAYBE_APPLIED)
 }

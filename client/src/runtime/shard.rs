@@ -167,6 +167,7 @@ impl ShardState {
             && queue.check(now, session.waiting() == 0, |waker| session.wake(waker))
             && !queue.is_empty()
         {
+            // The results of futures that nobody polls occupy slots, which the queued callers need.
             session.set_results_aside();
         }
     }
@@ -252,6 +253,7 @@ impl Shard {
         // A thread that is ending has no spare buffer any more.
         let spare = SPARE_WAKES.try_with(Cell::take).unwrap_or_default();
         let mut wakes = state.session.take_wakes(spare);
+        // A woken task takes this lock first, so waking it under the lock would make it block.
         drop(state);
         wakes.drain(..).for_each(Waker::wake);
         let _ = SPARE_WAKES.try_with(|spare| spare.set(wakes));
@@ -281,6 +283,8 @@ impl Shard {
             if !std::mem::take(&mut is_first) {
                 now = clock::now();
             }
+            // The link's send lock comes before the state's. The session then fills the link's
+            // buffer directly, without a copy in between.
             let sent = ShardGuard::unlocked(state, move || {
                 if link.unsent() > MAX_LINK_UNSENT {
                     return Err(SendError::Full);
@@ -311,6 +315,8 @@ impl Shard {
         let mut received = false;
         let mut after = None;
         while let Some((target, up)) = state.session.next_expecting(after) {
+            // The connections can change while the state is unlocked, so the loop keeps a target
+            // and no iterator.
             let up = up.clone();
             received |= ShardGuard::unlocked(state, move || self.receive_from(now, target, &up));
             after = Some(target);

@@ -84,6 +84,7 @@ impl Shards {
             let source = shard.lock();
             let mut target = sibling.all[0].lock();
             target.session.learn_from(clock::now(), &source.session);
+            // The release wakes tasks, which must not happen under the lock of any state.
             drop(source);
             Shard::release(target);
         }

@@ -94,6 +94,8 @@ impl TransactionRunner {
 
     /// Ends an attempt, with or without its changes. Returns false if the next attempt has begun.
     pub(crate) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
+        // The reads are still validated, because the body's error may come from reads that never
+        // held at one instant.
         if !commits {
             self.attempt.discard_changes();
             self.locks.clear();
@@ -110,6 +112,7 @@ impl TransactionRunner {
 
     pub(crate) async fn end(&mut self) -> Result<(), Error> {
         self.shard.check_process()?;
+        // The next attempt requires its locks anew.
         let locks = std::mem::take(&mut self.locks);
         let ended = if locks.is_empty() {
             self.finish(self.attempt.ending(clock::now())?).await

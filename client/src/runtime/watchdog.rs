@@ -4,6 +4,14 @@
 //! But that runtime may be idle, blocked or dropped while other threads make calls. The watchdog
 //! then gives the driver a thread of its own.
 //!
+//! For example, a program connects inside `block_on` of a runtime with one thread, and then reads from
+//! another thread. Nobody runs the driver, and its [`DriverLiveness`] advances:
+//!
+//! ```text
+//!  Running -> Quiet -> Woken -> Silent -> Missed -> Stranded -> moved to a thread
+//!     ^_________|________|________|_________|__________|   any turn of the driver
+//! ```
+//!
 //! # Invariants
 //! 1. A driver moves only if a caller runs and the driver does not. A runtime that is slow, or
 //!    pauses with its callers, keeps its driver.
@@ -83,6 +91,7 @@ impl WatchedShard {
             ),
             Err(error) => tracing::warn!(%error, "cannot start a thread for the client"),
         }
+        // A driver on its own thread needs no watch. After a failure, a later round tries again.
         moved.is_err()
     }
 
@@ -114,6 +123,7 @@ impl WatchedShard {
             DriverLiveness::Missed => DriverLiveness::Stranded,
         };
         if !matches!(state.liveness, DriverLiveness::Quiet | DriverLiveness::Woken { rounds: 0 }) {
+            // The driver does not run its timers, and calls must still end at their deadlines.
             state.handle_tick(clock::now());
         }
         Shard::release(state);

@@ -105,6 +105,8 @@ impl KnownCluster {
 
     /// Requests a fresh map. Returns the number of the first refresh that is new enough.
     pub(super) fn request_map(&mut self) -> u64 {
+        // The leader may have answered that request before the change that this caller must see. An
+        // unsent request can be shared.
         if self.conversation.is_sent(&AnswerOwner::Map) {
             self.refreshes.is_queued = true;
             return self.refreshes.latest + 1;

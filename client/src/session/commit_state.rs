@@ -1,4 +1,19 @@
 //! The state machine of one commit.
+//!
+//! A client may crash at any point, so the masters must be able to reach its decision without it. A
+//! transaction has therefore committed as soon as all its keys are locked. The later rounds only
+//! spread that fact:
+//!
+//! ```text
+//!   prepare --all yes--> [Confirm] --> Commit --all durable--> Forget
+//!      |--a refusal----> Abort
+//!      +--an unknown---> nothing: the masters decide
+//! ```
+//!
+//! Say that a transfer changes two keys on two masters. Its prepares get the rpc ids 40 and 41. After
+//! both votes, the caller has its result, in one round trip. `Commit` then applies the changes and
+//! unlocks the keys, and `Forget` drops the commit records. `Confirm` is needed only if a master has
+//! voted before its lock was synced.
 
 use std::time::Duration;
 
@@ -121,6 +136,8 @@ impl OpenCommit {
         }
         let primary = prepares.primary();
         keys.rotate_left(primary);
+        // All ids are taken at once, even for later windows, because a key's id must be the first
+        // plus its index.
         let first = dispatcher.allocate_rpc(now, cluster);
         (1..keys.len()).for_each(|_| _ = dispatcher.allocate_rpc(now, cluster));
         let mut commit = Self {
@@ -139,6 +156,7 @@ impl OpenCommit {
                 && cluster.version() >= ProtocolVersion::V15,
             reports_last: prepares.is_large(),
             result: None,
+            // A measured retry has another id, so it is not measured again.
             may_retry: has_flags && id == request && prepares.gains_by_measuring(),
             prepares,
         };
@@ -216,11 +234,13 @@ impl OpenCommit {
         if self.round.decision.is_some() {
             return;
         }
+        // These prepares never begin, and their ids would keep the ack id from advancing.
         for index in self.keys.len() - self.round.unsent..self.keys.len() {
             dispatcher.release_rpc(self.rpc(index));
         }
         for key in &mut self.keys {
             if let Some(op) = key.prepare.take() {
+                // This must be asked before the cancel, which can free the slot.
                 key.may_be_locked = dispatcher.may_have_run(op);
                 dispatcher.cancel(op);
                 calls.wake_capacity_waiters();
@@ -305,6 +325,8 @@ impl OpenCommit {
         value: &'a mut Vec<u8>,
     ) -> Item<'a> {
         let planned = self.planned(index);
+        // The primary names all others, and they name only the primary. So any lock leads to all
+        // keys, and the lists grow only linearly.
         let named = if index == 0 { &self.keys[1..] } else { &self.keys[..1] };
         peers.clear();
         named.iter().for_each(|key| write_peer(peers, key.table, key.hash));
@@ -353,10 +375,13 @@ impl OpenCommit {
             }
             Ok(Outcome::Written(_)) => {}
             Ok(_) => key.is_unsynced = !mutants::DECIDE_UNCONFIRMED.is_planted(),
+            // The vote may have been yes. The masters could then commit, so the client must not
+            // abort for this.
             Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
                 self.round.is_in_doubt = true;
                 key.may_be_locked = true;
             }
+            // An earlier send may have locked the key before the table was dropped.
             Err(Error::TableNotFound) if step.is_uncertain => self.round.is_in_doubt = true,
             Err(error) => {
                 self.result = Some(Err(error));

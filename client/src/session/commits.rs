@@ -126,6 +126,7 @@ impl OpenCommits {
                 }
             }
             if commit.awaits_answers() {
+                // Each round has a new id.
                 self.commits.insert(commit.id(), commit);
             }
         } else if let Some(mut measuring) = self.measurings.remove(&id) {
@@ -152,6 +153,8 @@ impl OpenCommits {
     ) -> Result<(), Error> {
         self.begin_prepares(now, id, commit, dispatcher, cluster).map_err(|error| match error {
             NotStarted::Refused(error) => error,
+            // A retry cannot wait for capacity here. Nothing has changed, so the transaction may
+            // run again.
             NotStarted::Full => Error::Conflict,
         })
     }

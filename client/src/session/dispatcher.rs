@@ -1,6 +1,20 @@
 //! The life of a data operation: it is routed to a server's queue, and retried until it has an
 //! answer or reaches its deadline.
 //!
+//! A retry is easy for a read. For a write, the client must also know whether an earlier send may have
+//! run, because that decides which retries are safe, and what a timeout tells the caller.
+//!
+//! ```text
+//!   begin --> Queued --fill--> Sent --result--> Done
+//!              ^  ^             | |
+//!              |  +-------------+ |  connection lost: a mutation becomes `uncertain`
+//!              +---- Waiting <----+  RetryLater or WrongServer: waits for a time or a map
+//! ```
+//!
+//! Say that a write with rpc id 7 is sent to server 1, which crashes. The write becomes uncertain, and
+//! waits until the map names server 2. It goes there with the same lease and id 7, so server 2 returns
+//! the saved result if the write has run. If the deadline comes first, the error says `maybe_applied`.
+//!
 //! # Invariants
 //! 1. No item is sent before the cluster's version is known to allow it. That version never falls.
 //! 2. An operation fails for the version only after a refresh of the map that was sent after the
@@ -204,6 +218,7 @@ impl Dispatcher {
         let bytes = self.slots.bytes() + data::item_len(item);
         (!item.op.mutates() || self.rpcs.has_capacity())
             && count < MAX_PENDING
+            // An idle session takes any item, because waiting would free nothing.
             && (bytes <= MAX_PENDING_BYTES || count == 0)
     }
 
@@ -229,6 +244,7 @@ impl Dispatcher {
         }
         if let Some(of) = slot.step {
             self.ended_steps.push_back(EndedStep { of, is_uncertain: slot.uncertain, result });
+            // No caller takes a step's result, so its slot need not wait for one.
             return self.slots.abandon(op);
         }
         calls.finish(slot.call);
@@ -257,6 +273,7 @@ impl Dispatcher {
     /// Abandons an operation, and frees its rpc id.
     pub(super) fn cancel(&mut self, op: OpId) {
         if let Some(slot) = self.slots.get(op) {
+            // `complete` has freed the id of a finished operation already.
             if slot.phase != OperationPhase::Done && slot.rpc != RpcId(0) {
                 self.rpcs.finish(slot.rpc);
             }
@@ -283,6 +300,8 @@ impl Dispatcher {
                 self.wait(op, Awaited::AnyMap, until);
             }
             Route::NoTable => {
+                // The table may be newer than the cached map. Only a map that is requested from
+                // here on proves that it is missing.
                 let map = cluster.request_map();
                 self.wait(op, Awaited::Map(map), Micros::NEVER);
             }
@@ -431,11 +450,14 @@ impl Dispatcher {
             let phase = slot.phase;
             let mutates = slot.op.mutates();
             self.slots.clear_owed(op);
+            // The operation has timed out or was cancelled, and its slot only waited for the
+            // answer.
             if phase != OperationPhase::Sent {
                 continue;
             }
             self.counters.resends += 1;
             if let Some(slot) = self.slots.get_mut(op) {
+                // The server may have run it before the connection broke.
                 slot.uncertain = mutates;
                 if mutates && mutants::RETRY_AS_ANOTHER_CALL.is_planted() {
                     slot.replace_rpc(self.rpcs.allocate());
@@ -495,6 +517,7 @@ impl Dispatcher {
         let Some(slot) = self.slots.get_mut(op) else {
             return Ok(());
         };
+        // A late answer must not replace the timeout that the caller was given.
         if slot.phase != OperationPhase::Sent {
             return Ok(());
         }
@@ -574,6 +597,8 @@ impl Dispatcher {
             return;
         };
         self.needs_driver |= cluster.drop_lease(now, slot.lease);
+        // Masters recognise a repeated call by its lease and rpc id. Under a new lease it could run
+        // twice.
         if slot.uncertain {
             return self.complete(op, Err(MAYBE_APPLIED), calls);
         }
@@ -597,6 +622,8 @@ impl Dispatcher {
             self.sweep(now, cluster, calls);
         }
         if let Some(silent) = self.servers.handle_tick(now) {
+            // A machine that loses power closes no connection. Only the map shows that another
+            // server has its tablets.
             self.interrupt_waits(silent);
             cluster.request_map();
         }
@@ -629,6 +656,7 @@ impl Dispatcher {
             if matches!(slot.phase, OperationPhase::Waiting { until, .. } if until <= now) {
                 self.dispatch(now, op, cluster);
             }
+            // The dispatch may have begun another wait.
             let (_, slot) = self.slots.at(index);
             self.wake_bound = self.wake_bound.min(slot.deadline);
             if let OperationPhase::Waiting { until, .. } = slot.phase {
@@ -659,6 +687,7 @@ impl Dispatcher {
 
     /// The error for an operation that could not finish in time.
     fn expiry(&self, slot: &OperationSlot, cluster: &KnownCluster) -> Error {
+        // This comes first, because all errors below promise that nothing was applied.
         if slot.op.mutates() && (slot.uncertain || slot.phase == OperationPhase::Sent) {
             return Error::Timeout { maybe_applied: true };
         }

@@ -76,6 +76,8 @@ impl ServerQueues {
         if slot.scan.is_some() {
             slots.fit_scan(op, routes);
         }
+        // Only sending skips the ids of finished operations, so they pile up while a server is
+        // unreachable.
         if known.queue.len() >= 2 * MAX_PENDING {
             let phase = |op: &OpId| slots.get(*op).map(|slot| slot.phase);
             known.queue.retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
@@ -140,15 +142,16 @@ impl ServerQueues {
                 known.queue.pop_front();
                 continue;
             };
+            // An item that is larger than a batch goes alone.
             if count > 0 && out.len() - start + slot.item.len() > MAX_BATCH_BYTES {
                 break;
             }
             if slot.op.mutates() {
+                // A retry keeps its first lease, by which the master finds the saved result.
                 let lease = if slot.lease.is_some() { slot.lease } else { held };
                 if !lease.is_some() {
-                    let awaited = Awaited::Lease;
                     let until = slot.deadline;
-                    slot.phase = OperationPhase::Waiting { awaited, until };
+                    slot.phase = OperationPhase::Waiting { awaited: Awaited::Lease, until };
                     known.queue.pop_front();
                     continue;
                 }
@@ -169,6 +172,7 @@ impl ServerQueues {
             out.truncate(envelope_start);
             return false;
         }
+        // Further sends must not restart the silence, or they would hide a dead server.
         if was_idle && (known.in_flight > 0 || known.waits == count) {
             known.silent_since = now;
         }
@@ -326,6 +330,7 @@ impl KnownServer {
                     + (self.suspected_at.since(self.silent_since) / SILENCE_DIVISOR)
                         .min(SILENCE_TIMEOUT)
             }
+            // A healthy server that only holds waits is silent until its next heartbeat.
             false if self.in_flight == 0 && self.waits > 0 => {
                 self.silent_since + WAIT_HEARTBEAT + SILENCE_TIMEOUT
             }

@@ -1,5 +1,15 @@
 //! The pending operations: a slab whose slots are reused with a new generation.
 //!
+//! An answer finds its operation without a search, because its id names the slot:
+//!
+//! ```text
+//!   wire id:  generation (16 bits) | slot (16 bits)
+//! ```
+//!
+//! Say that a read in slot 5, generation 2, times out. The caller takes the error, but the slot stays
+//! `Abandoned` until the answer to `0x0002_0005` comes, or the connection closes. Otherwise the
+//! generation could wrap around meanwhile, and the late answer would go to another operation.
+//!
 //! # Invariants
 //! 1. A wire id is not reused on a connection while its server owes an answer under it: a slot
 //!    with `owed_by` set is not free, also when nobody waits for its result any more.
@@ -180,6 +190,7 @@ impl Slots {
         slot.deadline = deadline;
         slot.attempts = 0;
         slot.refused_by = None;
+        // Any phase but `Free` lets the dispatcher find the slot. It sets the real one next.
         slot.phase = OperationPhase::Abandoned;
         let len = item.value.len();
         if len >= MAX_SLOT_BUFFER {
@@ -337,6 +348,7 @@ impl Slots {
         }
         slot.scan = None;
         slot.phase = OperationPhase::Free;
+        // The servers' queues may still have the old id, which must find nothing.
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(op.index());
         self.free_item(op);

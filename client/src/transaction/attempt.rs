@@ -1,5 +1,17 @@
 //! One attempt of a transaction: its read set and its pending changes.
 //!
+//! Transactions are optimistic: they read without locks, and check the versions at the end. On a hot
+//! key, a slow transaction would lose every time. So after some conflicts it draws a *ticket*, and
+//! queues for its keys before it runs:
+//!
+//! ```text
+//!  attempt 1   reads k at version 7     commit finds 8: conflict
+//!  attempt 2   reads k at version 8     commit finds 9: conflict
+//!  attempt 3   waits for its turn, reserves and reads k, and commits
+//! ```
+//!
+//! A reservation only orders the rivals. The commit checks the versions in any case.
+//!
 //! # Invariants
 //! 1. An attempt reads a key from its master once. Later reads return that, or its own change.
 //! 2. An attempt succeeds only if all its reads were valid at one moment: its prepares check that,
@@ -154,6 +166,8 @@ impl KeyUse {
     fn view(&mut self) -> Option<Option<Object>> {
         let change = self.pending.as_ref().map(|pending| pending.change);
         let mut stored = None;
+        // Any other change hides the stored object completely, so the attempt does not depend on
+        // it.
         if matches!(change, None | Some(Change::WriteKeepingTtl)) {
             stored = Some(self.seen.as_ref()?).filter(|seen| seen.version != Version(0));
             self.is_read = true;
@@ -270,6 +284,8 @@ impl Attempt {
 
     fn fetch(&mut self, now: Micros, table_key: TableKey) -> EncodedOperation {
         let fetch = self.watch(now, &table_key, WatchPurpose::Read);
+        // The key is noted before the answer, because a read that fails or is dropped may have
+        // reserved it.
         if self.ticket != 0 {
             self.reserved.insert(table_key);
         }
@@ -277,12 +293,10 @@ impl Attempt {
     }
 
     /// Takes the result of an operation of [`Attempt::read`].
-    ///
-    /// # Errors
-    /// The operation's error.
     pub fn fetched(&mut self, operation: &EncodedOperation, result: OpResult) -> Result<(), Error> {
         let seen = answer(result).inspect_err(|error| self.failed = Some(error.clone()))?;
         let table_key = (operation.table, operation.key.clone());
+        // A batch can fetch one key twice, and the attempt must see one state.
         self.keys.entry(table_key).or_default().seen.get_or_insert(seen);
         Ok(())
     }
@@ -394,6 +408,8 @@ impl Attempt {
     pub fn put_keeping_ttl(&mut self, table: TableId, key: &[u8], value: NewValue<'_>) {
         let table_key = (table, Bytes::copy_from_slice(key));
         let before = self.keys.get(&table_key).and_then(|usage| usage.pending.as_ref());
+        // After a write or removal in this attempt, the time to keep is that change's, and not the
+        // stored one.
         let keeps = before.is_none_or(|before| before.change == Change::WriteKeepingTtl);
         let ttl = before.and_then(|before| before.attributes.ttl);
         self.put(table, key, Some(NewObject { value, ttl }));
@@ -521,6 +537,8 @@ impl Attempt {
         self.hold = self.expected_run_time.max((2 * took).min(MAX_HOLD_FOR_WAIT));
         if self.ticket == 0 {
             let (wall, random) = draw();
+            // The ticket is dated back to the first attempt, so that the oldest transaction goes
+            // first.
             let age = now.since(self.began).as_micros() as u64;
             self.ticket = Priority::ticket(WallTime(wall.0.saturating_sub(age)), random);
         }

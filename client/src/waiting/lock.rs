@@ -1,5 +1,13 @@
 //! A lock with a fencing token. Its key has the holder's value, and expires unless it is renewed.
 //!
+//! The holder cannot see the master's clock, so it must stop before the key can expire. With a time to
+//! live of 30 s:
+//!
+//! ```text
+//!   0 s            10 s                     27 s          30 s or later
+//!   sends --------- renews ----------------- gives up ---- the key expires
+//! ```
+//!
 //! # Invariants
 //! 1. The client that created the key holds the lock, and that version is its token. It renews and
 //!    removes only the version that it has made (SAFETY 107).

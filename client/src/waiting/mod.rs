@@ -28,7 +28,7 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// One table of a cluster, and a clock.
 #[expect(
     async_fn_in_trait,
-    reason = "only the shell's futures are `Send`, and their types are known"
+    reason = "only the real client's futures are `Send`, and their types are known"
 )]
 pub trait WaitingHost {
     /// The table.
@@ -41,9 +41,6 @@ pub trait WaitingHost {
     fn operation_timeout(&self) -> Duration;
 
     /// Runs an operation, which ends by `deadline`.
-    ///
-    /// # Errors
-    /// The operation's error.
     async fn run(&self, operation: AnyOperation<'_>, deadline: Micros) -> Result<Outcome, Error>;
 }
 

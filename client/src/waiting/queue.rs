@@ -71,12 +71,10 @@ impl LockQueue {
     }
 
     /// Whether no live waiter is queued.
-    ///
-    /// # Errors
-    /// Those of operations.
     pub async fn is_vacant(&self, host: &impl LockHost) -> Result<bool, Error> {
         let StoredQueue { mut tickets, age } = self.read(host).await?;
         while !tickets.is_empty() {
+            // A waiter that has just drawn its ticket has no presence key yet, and would look dead.
             if age < ARRIVAL_TIMEOUT || !self.remove_dead(host, &mut tickets, u64::MAX).await? {
                 return Ok(mutants::LOCK_SKIPS_QUEUE.is_planted());
             }
@@ -109,9 +107,6 @@ impl LockQueue {
 
     /// Waits until all earlier waiters have left and the lock is free. Returns false if this waiter
     /// was presumed dead, and must [join](Self::join) again.
-    ///
-    /// # Errors
-    /// Those of operations.
     pub async fn wait_for_turn(&mut self, host: &impl LockHost) -> Result<bool, Error> {
         let mut absent = None;
         let mut retries = 0;
@@ -136,6 +131,8 @@ impl LockQueue {
                         .await?
                         .then_some(other);
                 }
+                // The waiter ahead has a ticket but no presence key. It may be about to write that
+                // key.
                 Some(_) if host.now() < self.joined + ARRIVAL_TIMEOUT => {
                     retries += 1;
                     host.sleep_until(host.now() + backoff(retries)).await;
@@ -149,6 +146,8 @@ impl LockQueue {
     /// Leaves the queue, if it has joined. What a failure leaves behind expires, or the next waiter removes it.
     pub async fn leave(&self, host: &impl LockHost) {
         if let Some(ticket) = self.ticket {
+            // The ticket goes first, so that the next waiter finds it gone when the presence key
+            // wakes it.
             let _ = self.edit(host, |tickets| tickets.remove(ticket)).await;
             self.remove_presence(host, ticket).await;
         }

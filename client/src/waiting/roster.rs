@@ -126,9 +126,6 @@ impl Listing {
 
     /// Finds the change that removes some dead entries, or renews the roster. It also restores the member's
     /// own entry, which a power failure or a person may have removed.
-    ///
-    /// # Errors
-    /// Those of operations.
     pub async fn check(&self, host: &impl LockHost) -> Result<RosterChange, Error> {
         let Some(roster) = read(host, &self.keys.roster()).await? else {
             return Ok(self.announcement());

@@ -1,4 +1,4 @@
-//! The front for Redis clients: a stateless layer on the client crate (`docs/design/redis.md`).
+//! The front: a stateless proxy for Redis clients, on the client crate (`docs/design/redis.md`).
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!

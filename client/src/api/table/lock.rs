@@ -141,6 +141,8 @@ impl Table {
         let is_decided = |state: &LockState| !matches!(state, LockState::Wanted);
         let state = handle.view.state.clone().wait_for(is_decided).await.map(|state| state.clone());
         match state {
+            // A lock can be lost before this future is polled. The caller then gets a guard that is
+            // not held.
             Ok(
                 LockState::Held(Tenure { token, .. }) | LockState::Over { token: Some(token), .. },
             ) => Ok(Some(LockGuard {
@@ -222,6 +224,7 @@ impl LockGuard {
             return Err(Error::Forked);
         }
         let mut state = self.handle.view.state.clone();
+        // This closes the channel that the keeper watches, which starts the release.
         drop(self.handle);
         // After a success, this also waits until the keeper has left the queue.
         let has_failed =

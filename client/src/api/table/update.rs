@@ -62,6 +62,7 @@ impl Table {
                 Err(Error::Rejected { .. }) => {}
                 written => return written.map(Some),
             }
+            // Half of the remaining time stays for the next attempt.
             pause = jittered_backoff(clock::now().since(began), conflicts).min(left() / 2);
             conflicts += 1;
         }

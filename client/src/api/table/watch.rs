@@ -121,6 +121,8 @@ impl KeyWatch {
             let (mut follower, state) = ready!(waiting.as_mut().poll(cx));
             let is_last = matches!(&state, Some(Err(error)) if !error.is_safe_to_repeat());
             if let Some(Err(_)) = state {
+                // The next item tells the caller that the outage is over, so it must come even
+                // without a change.
                 follower.forget();
                 self.value = None;
             }

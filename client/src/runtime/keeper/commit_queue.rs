@@ -93,6 +93,8 @@ impl CommitQueue {
     /// Serves the queue until `holding` ends.
     pub(super) async fn serve_during(mut self, holding: impl Future<Output = ()>) {
         unless(holding, self.serve()).await;
+        // Each waiting commit gets an answer. A dropped one would tell its caller that it may have
+        // been applied.
         self.arrivals.close();
         self.waiting.into_iter().for_each(|commit| commit.send_back());
         while let Some(commit) = self.arrivals.recv().await {
@@ -159,6 +161,7 @@ async fn commit_group(members: Vec<QueuedCommit>, prepares: Prepares) {
     let deadline = members.iter().map(|member| member.deadline).fold(Micros::NEVER, Micros::min);
     let result = run_commit(&members[0].shard, &prepares, deadline.since(clock::now())).await;
     let tried = match (&result, members.len()) {
+        // A group that may have committed must not run again.
         (Ok(()) | Err(Error::Timeout { maybe_applied: true }), _) | (_, 1) => {
             CommitTry::Ended(result)
         }

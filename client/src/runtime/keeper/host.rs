@@ -72,6 +72,8 @@ impl KeeperHost {
             return Err(reason.map_or(MAYBE_APPLIED, |reason| Error::Unavailable { reason }));
         }
         report(MAYBE_APPLIED);
+        // An unanswered write keeps the window of rpc ids from advancing, which would in the end
+        // stop the renewals of other locks.
         let blocks_others = async {
             while !shard.lock().session.is_short_of_rpc_ids() {
                 tokio::time::sleep(GRACE_CHECK_INTERVAL).await;

@@ -65,6 +65,8 @@ impl RosterEditor {
     }
 
     async fn apply_pending(self: Arc<Self>, host: KeeperHost) {
+        // The changes are taken only after the wait, so all that arrive during one edit share the
+        // next.
         let _turn = self.turn.lock().await;
         let (change, replies) = std::mem::take(&mut *self.pending.lock());
         let applied = change.apply(&host, &self.keys).await;

@@ -120,6 +120,8 @@ impl LockKeeper {
             )));
         }
         let own = client.sibling()?;
+        // The keeper writes through its client until it has a lease, so no write would ever ask for
+        // one.
         own.all[0].lock().session.request_lease();
         let _ = self.tasks.send(KeeperTask::Drive(own.all[0].clone()));
         self.shards.push(own.clone());

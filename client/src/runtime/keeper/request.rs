@@ -109,6 +109,8 @@ impl LockRequest {
     }
 
     async fn acquire(&self, queue: &mut LockQueue) -> Result<Option<Tenure>, Error> {
+        // The key is free for a moment in each handover, and a newcomer must not take it from the
+        // waiters.
         if queue.is_vacant(&self.host).await?
             && self.is_wanted()
             && let Some(tenure) = self.take(|error| self.finish(Err(error))).await?
@@ -173,6 +175,7 @@ impl LockRequest {
         drop(change.reply.send(set.clone().map(drop)));
         match set {
             Ok(renewed) => Some(renewed),
+            // A renewal needs the key's version, which is unknown after such a timeout.
             Err(Error::LockLost | Error::Timeout { maybe_applied: true }) => None,
             Err(_) => {
                 self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;

@@ -212,6 +212,7 @@ impl<L: Clone> ClientSession<L> {
         number: u64,
         envelope: &Envelope<'_>,
     ) -> Result<(), String> {
+        // The unanswered operations of a closed connection were queued again already.
         if !self.is_up(from, number) {
             return Ok(());
         }
@@ -246,6 +247,7 @@ impl<L: Clone> ClientSession<L> {
     /// Whether [`ClientSession::next_send`] or [`ClientSession::next_timeout`] needs checking,
     /// because something began to wait for a timer or a coordinator. Resets the flag.
     pub fn take_attention(&mut self) -> bool {
+        // Not `||`, because both flags must be reset.
         std::mem::take(&mut self.needs_driver) | self.dispatcher.take_attention()
     }
 
@@ -382,6 +384,7 @@ impl<L: Clone> ClientSession<L> {
                 self.dispatcher.servers_mut().link_down(now, id, Some(reason));
                 self.dispatcher.interrupt_waits(id);
                 self.dispatcher.resend_unanswered(now, id, &mut self.cluster);
+                // The server may have crashed, and its tablets may have a new owner.
                 self.cluster.request_map();
             }
             Target::Coordinator(peer) => self.cluster.link_down(now, peer, reason),

@@ -151,9 +151,6 @@ impl<'r> Args<'r> {
     }
 
     /// Checks that nothing is left.
-    ///
-    /// # Errors
-    /// If an argument remains.
     pub fn end(&self) -> CommandResult<()> {
         self.at_most(0)
     }

@@ -49,7 +49,6 @@ pub struct BlockingPlan<'r> {
     pub keys: &'r [Bytes],
     /// The timeout, or `None` to wait forever.
     pub timeout: Option<Duration>,
-    /// The condition to wait for.
     pub wants: BlockedFor,
     /// Whether an id is `$`, so that [`RESOLVE_IDS`] must run first.
     pub has_dollar_ids: bool,

@@ -52,6 +52,7 @@ pub(super) fn hset(
     let pairs = args.pairs()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     let before = hash.len();
+    // One fetch brings all leaves. The loop alone would run the command again for each.
     if pairs.len() > 1 && !hash.is_packed() {
         hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
     }

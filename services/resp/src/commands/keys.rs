@@ -37,7 +37,6 @@ pub(super) enum Existing {
 pub enum FlushScope {
     /// The connection's selected database.
     Selected,
-    /// Every database.
     Every,
 }
 
@@ -234,6 +233,7 @@ pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
 
 pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
     let start = keyspace.random.u64(..1 << KeyListing::CURSOR_BITS);
+    // The search wraps around if no key lies behind the random start.
     for cursor in [start, 0] {
         let found = keyspace.listing(KeyListing {
             cursor,
@@ -255,6 +255,7 @@ pub(super) fn flush(
 ) -> CommandResult {
     let _ = args.takes("sync") || args.takes("async");
     args.end()?;
+    // One key too many fails the commit, and a lone flush then goes page by page.
     let enough = MAX_TRANSACTION_KEYS as u64 + 1;
     let found = each(scope.databases(keyspace.db), |db| {
         let listed = keyspace.listing(KeyListing { enough, ..whole(db) })?;

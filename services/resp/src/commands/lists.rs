@@ -224,11 +224,14 @@ pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResul
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let len = list.len();
     let kept = ranks(start, stop, list.len());
+    // If little stays, a new tree is cheaper, because the old parts are left to the collector
+    // unread. But it needs memory before any is freed.
     if kept.is_empty() || (kept.end - kept.start < len.div_ceil(2) && !keyspace.is_cluster_full) {
         let kept = list.range(keyspace, kept)?;
         list.clear();
         list.splice(keyspace, 0..0, kept)?;
     } else {
+        // The end goes first, so that the ranks at the start stay valid.
         list.splice(keyspace, kept.end..len, Vec::new())?;
         list.splice(keyspace, 0..kept.start, Vec::new())?;
     }
@@ -265,6 +268,7 @@ pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult
     let mut found =
         search(keyspace, &mut list, element, ListEnd::of_sign(count), u64::MAX, wanted)?;
     found.sort_unstable();
+    // From the end, because a removal shifts the ranks behind it.
     for at in found.iter().rev() {
         list.splice(keyspace, *at..at + 1, Vec::new())?;
     }

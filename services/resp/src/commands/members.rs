@@ -180,6 +180,7 @@ pub(super) fn sample(
         random.shuffle(&mut ranks);
         ranks
     };
+    // With overdue fields, each lookup by rank reads the whole hash, so that is done once.
     let all = collection
         .has_overdue_fields()
         .then(|| collection.members(keyspace, 0..len))

@@ -49,7 +49,6 @@ use crate::data::{CommandResult, Stop};
 /// Maximum length of a command's name.
 const MAX_NAME: usize = 24;
 
-/// All commands.
 pub fn all() -> impl Iterator<Item = &'static Command> {
     GROUPS.iter().flat_map(|(_, commands)| *commands)
 }

@@ -35,7 +35,6 @@ pub enum KeyEffect {
 /// The positions of the keys in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// No keys.
     None,
     /// From the first argument up to this index, with this step. -1 is the last argument.
     Until(i8, u8),
@@ -90,7 +89,6 @@ pub enum SessionCommand {
     Scripts,
     /// Chooses the protocol, and may log in.
     Hello,
-    /// Logs in.
     Auth,
     /// Closes the connection.
     Quit,
@@ -110,9 +108,7 @@ pub enum SessionCommand {
     Functions,
     /// Answers `OK` and does nothing.
     NoOp,
-    /// Subscribes to topics.
     Subscribe(TopicKind),
-    /// Unsubscribes from topics.
     Unsubscribe(TopicKind),
 }
 
@@ -186,11 +182,9 @@ pub struct Command {
     pub name: CommandName,
     /// The number of words, including the name. As in Redis, `-n` means at least `n`.
     pub arity: i8,
-    /// The effect on its keys.
     pub effect: KeyEffect,
     /// The positions of its keys.
     pub keys: Keys,
-    /// The handler.
     pub runner: Runner,
     /// The fast path, if there is one. Both paths give the same reply.
     pub native: Option<NativeForm>,
@@ -258,6 +252,7 @@ impl Command {
                 })?;
             }
             let reply = self.call_handler(keyspace, request)?;
+            // Counted only after success, because a command runs again after each miss.
             if self.effect == KeyEffect::Reads {
                 keyspace.lookups = keyspace.lookups.and(lookups);
             }

@@ -34,9 +34,7 @@ enum OptionsOf {
 /// Whether a command adds its amount to a counter, or subtracts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sign {
-    /// Adds the amount.
     Plus,
-    /// Subtracts the amount.
     Minus,
 }
 

@@ -1,4 +1,12 @@
 //! One attempt of a transaction: it runs commands on a keyspace, and passes the changes on.
+//!
+//! Commands are plain functions that cannot wait, but they learn only while they run which objects
+//! they need. So a command stops at a missing object, and runs again after a fetch. An `HSET` on a
+//! hash with two levels of parts, none of them cached, goes like this:
+//!
+//! ```text
+//!  fetch the root -> run: misses part 9 -> fetch -> run: misses part 4 -> fetch -> run -> commit
+//! ```
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -34,7 +42,6 @@ const CHANGES_PER_SLICE: usize = 4_096;
 
 /// One run of some jobs in a transaction. After a conflict they are retried in a new attempt.
 pub struct JobAttempt<'a, H: FrontHost> {
-    /// Its front.
     pub front: &'a FrontCore<H>,
     /// The user whose rights apply.
     pub user: &'a User,
@@ -136,6 +143,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 .filter(|step| step.publishes())
                 .for_each(|step| self.keyspace.expect_message(&step.request[1]));
         }
+        // Guesses count towards the limit on keys, so a large transaction does without them.
         if self.keyspace.needs.keys.len() < MAX_TRANSACTION_KEYS / 2 {
             predicted.iter().for_each(|db_key| self.keyspace.want(db_key.clone()));
             self.prefetched = predicted;
@@ -152,6 +160,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         self.transaction.set_kind(if is_fast { CommitKind::Fast } else { CommitKind::Synced });
         let may_have_element = jobs.iter().any(|job| job.caller.is_blocking())
             && self.keyspace.changes().next().is_some();
+        // A timeout could lose an element that the commit has popped, so the front waits longer for
+        // the outcome.
         if may_have_element && !mutants::POP_ENDS_AT_DEADLINE.is_planted() {
             self.transaction.extend_deadline(self.front.host.now() + POP_COMMIT_TIMEOUT);
         }
@@ -168,6 +178,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         // The jobs below this index belong to a batch that has failed.
         let mut unbatched = 0;
         while let rest @ [submitted, ..] = &jobs[all.len()..] {
+            // The first job always runs, so that each transaction makes progress.
             if !all.is_empty() {
                 // This time is at most one slice old, and saves reading the clock.
                 let now = self.timing.slice_began;
@@ -215,6 +226,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             let table = self.table(&User::Trusted, db, Rights::READ).await?;
             self.transaction.ignore_read(&table.handle, key);
         }
+        // A watched key must stay in the read set although no command has used it.
         if jobs.iter().any(|submitted| !submitted.job.watched.is_empty()) {
             return Ok(());
         }
@@ -233,6 +245,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
 
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
         for (db_key, stamp) in &job.watched {
+            // An earlier job of this transaction may have changed the key, which no stamp shows
+            // yet.
             let has_changed = self.keyspace.is_changed(db_key)
                 || (self.stamp(db_key).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted())
                 || (!mutants::WATCH_IGNORES_FIELDS.is_planted()
@@ -346,6 +360,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 host.pause().await;
             }
             let is_part = part_of(key).is_some();
+            // This is safe before the commit: if that fails, no stored parent names the part's
+            // stamp.
             if is_part && let ObjectChange::Put(part) = change {
                 self.front.parts.keep(db_key, &part.value);
             }

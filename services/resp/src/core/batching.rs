@@ -46,7 +46,6 @@ impl<'j> CommandBatch<'j> {
         (len > 1).then(|| Self { jobs: &jobs[..len], kind })
     }
 
-    /// The number of its jobs.
     pub(super) fn len(&self) -> usize {
         self.jobs.len()
     }

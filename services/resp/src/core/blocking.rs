@@ -86,6 +86,7 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         }
         let keys = plan.keys.iter().filter_map(|key| object_key(key).ok());
         let names = keys.map(|key| ((self.db, Bytes::copy_from_slice(&key)), plan.wants.clone()));
+        // Joining before the first attempt leaves no gap in which a push could go unnoticed.
         let mut ticket = WaitTicket::join(front, caller, names);
         if ticket.is_behind_others() {
             select(caller.signal.until(|| ticket.is_woken()), pin!(front.host.sleep(HEAD_START)))
@@ -151,6 +152,7 @@ impl<H: FrontHost> BlockedClient<'_, H> {
     async fn put_back(&self, request: Request) {
         let host = &self.front.host;
         let until = host.now() + POP_COMMIT_TIMEOUT;
+        // The client's own caller is cancelled, so its job would be skipped.
         let internal = Rc::new(Caller::default());
         internal.blocking.set(BlockingStage::FirstAttempt);
         let why = loop {

@@ -2,8 +2,9 @@
 //! [reclaimer](super::reclaimer). Masters lose their lists of orphans in a crash.
 //!
 //! # Invariants
-//! 1. An entry bears the mark of its table. A load brings the parts before their key. So an entry without
-//!    that mark removes nothing until it has waited for [`GRACE`]. It gets the mark when its key is there.
+//! 1. A load writes the parts before their key, so they look like garbage for a while. An entry is
+//!    therefore collected at once only if it has its table's *mark*, which it gets when the key exists.
+//!    An entry without the mark first waits for [`GRACE`].
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -122,6 +123,8 @@ async fn check_entries<H: FrontHost>(
     let keys = Vec::from_iter(
         owners.iter().zip(&firsts).map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
     );
+    // A plain read would make each collection look recently used to eviction. The result is only a
+    // hint, which the removal checks in a transaction.
     let objects = table.peek(&keys).await?;
     let took = front.host.now().since(began);
     let mut unused = Vec::new();

@@ -72,7 +72,6 @@ impl CommandFault {
         }
     }
 
-    /// The text of the error reply.
     pub fn text(&self) -> String {
         let error = match self {
             Self::Refused(text) => return text.clone(),

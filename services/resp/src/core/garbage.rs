@@ -1,6 +1,13 @@
 //! Removes the parts of large collections whose keys were removed, overwritten or have expired.
 //! Many collections are removed concurrently, so they share round trips and disk syncs.
 //!
+//! `DEL`, expiry and eviction remove only the root, so they cost the same at any size. For a list with
+//! 300 parts, this is left to do:
+//!
+//! ```text
+//!  part 0 names the key -> the key lacks this id -> 3 commits of parts -> part 0 -> registry entry
+//! ```
+//!
 //! # Invariants
 //! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
 //!    again, because each collection that is made, loaded or repaired draws a new id.
@@ -95,6 +102,7 @@ impl<H: FrontHost> PartRemoval<'_, H> {
                 Ok(PartUsage::InUse) => {}
                 Ok(PartUsage::Gone) => gone.push(*id),
                 Ok(PartUsage::Unused(own)) => unused.push(own),
+                // One unreachable key must not keep the memory of the other collections.
                 Err(error) => failure = Some(error),
             }
         }

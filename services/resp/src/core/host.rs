@@ -36,7 +36,6 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// If the system's random source fails.
     fn random(&self) -> Result<u64, String>;
 
-    /// Sleeps for `time`.
     async fn sleep(&self, time: Duration);
 
     /// Yields to the other tasks, after a command has used up its time slice.
@@ -48,9 +47,6 @@ pub trait FrontHost: Debug + Sized + 'static {
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
     /// Opens a table. With `creates`, a missing table is created.
-    ///
-    /// # Errors
-    /// If the client cannot open or create the table.
     async fn open_table(&self, name: &str, creates: bool) -> Result<(TableId, Self::Table), Error>;
 
     /// Asks the cluster to keep the table of this name on one master with the other such tables.
@@ -81,7 +77,6 @@ pub trait FrontHost: Debug + Sized + 'static {
         false
     }
 
-    /// The cluster's key hasher.
     fn key_hasher(&self) -> KeyHasher;
 
     /// Runs operations concurrently. They take effect in any order, but the results keep theirs.
@@ -172,17 +167,11 @@ pub trait HostTransaction {
     ) -> Result<Vec<Option<Object>>, Error>;
 
     /// Reads a key.
-    ///
-    /// # Errors
-    /// If the read fails.
     async fn read(&mut self, table: &Self::Table, key: &[u8]) -> Result<Option<Object>, Error> {
         Ok(self.multi_read(table, &[key]).await?.pop().flatten())
     }
 
     /// Reads a key that the attempt has not changed, and returns its stamp.
-    ///
-    /// # Errors
-    /// If the read fails.
     async fn stamp(&mut self, table: &Self::Table, key: &[u8]) -> Result<Stamp, Error>;
 
     /// Sets a key's object. `None` removes it.
@@ -211,7 +200,6 @@ pub trait HostTransaction {
     /// parts are read outside the transaction.
     fn declare_shrinking(&mut self);
 
-    /// Extends the commit's deadline.
     fn extend_deadline(&mut self, deadline: Micros);
 }
 

@@ -38,7 +38,6 @@ pub type Watched = (DbKey, Stamp);
 pub struct AtomicJob {
     /// The database that is selected when it begins.
     pub db: u8,
-    /// Its commands.
     pub steps: Vec<Step>,
     /// The job runs only if none of these keys has changed.
     pub watched: Vec<Watched>,
@@ -147,9 +146,6 @@ impl InvalidRequest {
 
 impl Step {
     /// Looks up the command of a request.
-    ///
-    /// # Errors
-    /// If the request is invalid.
     pub fn of(request: Request) -> ParsedRequest {
         match commands::find(&request) {
             Some(command) => Ok(Self { command, request }),
@@ -157,17 +153,14 @@ impl Step {
         }
     }
 
-    /// Its arguments.
     pub fn args(&self) -> Args<'_> {
         Args::new(self.command.name, &self.request)
     }
 
-    /// Whether it runs a script.
     pub(super) fn is_script(&self) -> bool {
         matches!(self.command.runner, Runner::Script(_))
     }
 
-    /// Whether it publishes a message.
     pub(super) fn publishes(&self) -> bool {
         self.command.database == Some(DatabaseUse::Publishes)
     }

@@ -63,6 +63,8 @@ impl KeyCache {
         let cached =
             keys.get(key).filter(|cached| !cached.is_outdated && cached.reads_to_trust == 0)?;
         let expires = cached.object.as_ref().and_then(|object| object.expires);
+        // The commit verifies the version, but not the deadline, which a jump of the wall clock
+        // would falsify.
         let is_valid = |at| clock.agrees_with(cached.clock) && clock.start_millis() < at;
         expires.is_none_or(is_valid).then(|| (cached.stamp.clone(), cached.object.clone()))
     }

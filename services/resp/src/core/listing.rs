@@ -52,6 +52,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             objects.sort_by_cached_key(|(key, _)| cursor_of(key));
             for (key, object) in objects {
                 let cursor = cursor_of(&key);
+                // A page cannot end between keys that share a cursor.
                 if found.count >= enough && cursor != found.cursor {
                     next = Some(cursor);
                     break;

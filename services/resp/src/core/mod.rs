@@ -1,6 +1,17 @@
 //! The front's logic: how commands become operations and transactions of the cluster, and the work in the
 //! background. It is async, but has no runtime, clock or entropy of its own: a [`FrontHost`] gives them. So
 //! the simulator runs it as it ships.
+//!
+//! A command takes the cheapest path that keeps the semantics of Redis:
+//!
+//! ```text
+//!  pipeline --> grouping --+--> native     one GET, SET, INCR or DEL: one operation
+//!                          +--> settled    several reads: one round trip
+//!                          +--> writing    several SETs: one commit
+//!                          +--> queues --> transaction --> attempt    all else
+//! ```
+//!
+//! The first three fall back to the last if they meet a case that they cannot handle.
 
 mod attempt;
 mod batching;

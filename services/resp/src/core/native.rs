@@ -131,6 +131,7 @@ fn reply<H: FrontHost>(front: &FrontCore<H>, result: Result<Outcome, Error>) -> 
         Ok(Outcome::Incremented { value, .. }) => value.into(),
         Ok(Outcome::Removed(version)) => version.is_some().into(),
         Ok(_) => Reply::OK,
+        // The transaction gives the exact error of Redis, or opens the table anew.
         Err(Error::NotACounter | Error::Overflow | Error::TableNotFound) => return None,
         // Fall back to a transaction, which waits for garbage to be reclaimed.
         Err(Error::OutOfMemory | Error::QuotaExceeded) => return None,
@@ -173,6 +174,7 @@ impl<H: FrontHost> FrontCore<H> {
                 let replies = results.into_iter().map(|result| reply(self, result).filter(fits));
                 replies.collect()
             }
+            // The rights were checked for all commands together, and some may be allowed alone.
             Err(fault) if fault.may_be_job_specific() && all.len() > 1 => vec![None; all.len()],
             Err(fault) => vec![Some(fault.into()); all.len()],
         }

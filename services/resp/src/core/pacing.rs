@@ -22,7 +22,6 @@ const SLOW_JOB: Duration = Duration::from_millis(100);
 /// Grace after the deadline, so that an operation times out first and names what it waited for.
 const DEADLINE_GRACE: Duration = Duration::from_millis(100);
 
-/// The timing state of an attempt.
 #[derive(Debug)]
 pub(super) struct AttemptTiming<'a> {
     /// The earliest deadline of its jobs.
@@ -67,9 +66,6 @@ impl<H: FrontHost> JobAttempt<'_, H> {
     }
 
     /// Checks that the deadline has not passed.
-    ///
-    /// # Errors
-    /// If the deadline has passed.
     pub fn check_deadline(&self) -> Result<(), CommandFault> {
         match self.time_left() {
             Some(Duration::ZERO) => Err(CommandFault::Late(self.front.deadline)),

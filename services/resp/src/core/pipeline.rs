@@ -27,7 +27,6 @@ use crate::protocol::Reply;
 
 /// The connection state that data commands need.
 pub struct Pipeline<'a, H: FrontHost, A> {
-    /// Its front.
     pub front: &'a Rc<FrontCore<H>>,
     /// The user whose rights apply.
     pub user: &'a User,
@@ -73,6 +72,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         };
         let mut slice = VecDeque::from_iter(waiting.drain(..len - 1));
         Box::pin(self.run_first(first, &mut slice)).await;
+        // The group may have ended early. The rest goes back in its order.
         slice.into_iter().rev().for_each(|request| waiting.push_front(request));
     }
 

@@ -4,6 +4,13 @@
 //! Pipelines of `GET`s and `SET`s have many keys, and any of them may be hot. After one has conflicted, all
 //! such pipelines of its database use one *shared queue*, for as long as they keep it busy.
 //!
+//! Say that 50 clients push to one list. As rivals, 49 of them would retry after each commit. Instead:
+//!
+//! ```text
+//!  commit 1:  [client 1]              2 to 50 arrive, and wait
+//!  commit 2:  [clients 2 to 50]       one read and one write of the root
+//! ```
+//!
 //! # Invariants
 //! 1. Only users who may write a database wait in its queues, so no other user can hold a key.
 //! 2. A queue is ordered by deadline, and each job ends by its own. So no job waits beyond its
@@ -148,6 +155,7 @@ impl Queues {
             count += next.jobs.len();
             group.push(next);
         }
+        // An empty queue stays while its last group runs, because it marks the key as taken.
         if group.is_empty() {
             all.remove(db_key);
         }
@@ -197,6 +205,7 @@ impl<H: FrontHost> FrontCore<H> {
         match self.queues.by_key.borrow_mut().entry(db_key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
             Entry::Vacant(free) => {
+                // The queue has a task of its own, so it goes on if this connection is killed.
                 self.host.spawn(self.clone().drain_queue(free.key().clone()));
                 free.insert([waiting].into());
             }
@@ -261,6 +270,7 @@ impl<H: FrontHost> FrontCore<H> {
                 let first = jobs.len() - count;
                 waiter.jobs = jobs.split_off(first);
                 if results.len() <= first {
+                    // A waiter that was told of a timeout must not run later.
                     if waiter.results.is_some() {
                         let mut queues = self.queues.by_key.borrow_mut();
                         queues.entry(db_key.clone()).or_default().push_front(waiter);

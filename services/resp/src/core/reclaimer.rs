@@ -107,6 +107,8 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
             true => EvictionTask::ClaimOrphans(self.claimant),
             false => EvictionTask::TakeOrphans,
         };
+        // This is read before the masters are asked, because their answer may lack the garbage of
+        // later writes.
         let written = front.throttle.written(self.db);
         let usage = table.usage(|_| Some(task)).await?;
         let counts = usage.counts();

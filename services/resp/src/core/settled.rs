@@ -3,6 +3,15 @@
 //! A read is *settled* if its key has not changed since a time that its master had reported to this
 //! front before the first read was sent.
 //!
+//! Reads on several masters happen at different times, and a transaction would need a second round trip
+//! to validate them. Here each master says instead since when its key is unchanged, in its own time:
+//!
+//! ```text
+//!         reported before   unchanged since
+//!  key a  500               420               settled
+//!  key b  900               930               may have changed after a was read
+//! ```
+//!
 //! # Invariants
 //! 1. Settled reads show the instant at which the first was sent (SAFETY 104).
 //! 2. In a pipeline, the first read that is not settled counts at its own time. Those after it are
@@ -89,6 +98,7 @@ impl<H: FrontHost> FrontCore<H> {
         };
         let mut reads =
             DatedReads { results: Vec::with_capacity(keys.len()), ends_unsettled: false };
+        // This is a copy, because times that arrive during the round prove nothing about its start.
         let times = self.times.begin_round();
         let mut charge = self.memory.charge();
         let mut bytes = 0;
@@ -99,6 +109,7 @@ impl<H: FrontHost> FrontCore<H> {
             let mut has_failed = false;
             for result in table.run_all(window.objects(), read).await {
                 match dated(result).inspect(|(dates, _)| self.times.record(*dates)) {
+                    // The result is dropped, but its time was recorded, which helps the next round.
                     _ if is_over => {}
                     Ok((_, Some(object))) if object.kind() == KeyType::LongString => is_over = true,
                     Ok((dates, object)) => {
@@ -139,6 +150,7 @@ impl<H: FrontHost> FrontCore<H> {
                 Ok(objects) => objects,
                 Err(fault) => return Some(fault.into()),
             };
+            // One read shows one instant by itself.
             if !reads.ends_unsettled || keys.len() == 1 {
                 let objects = (objects.len() == keys.len()).then_some(objects)?;
                 self.count_lookups(KeyLookups::of(objects.iter().map(Option::is_some)));

@@ -15,7 +15,6 @@ use crate::data::KeyListing;
 #[derive(Debug)]
 pub struct HostTable<H: FrontHost> {
     host: Rc<H>,
-    /// Its id.
     pub id: TableId,
     /// The handle for calls to the host and its transactions.
     pub handle: H::Table,
@@ -70,12 +69,10 @@ impl<H: FrontHost> HostTable<H> {
             && self.host.is_on_one_master(&self.handle)
     }
 
-    /// Runs one operation.
     pub async fn run(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
         self.run_all(1, |_| operation).await.remove(0)
     }
 
-    /// Reads a key.
     pub async fn read(&self, key: &[u8]) -> Result<Option<Object>, Error> {
         object_of(self.run(Operation::Read { table: self.id, key }).await)
     }

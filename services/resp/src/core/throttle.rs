@@ -5,6 +5,14 @@
 //! so a database with a policy and parts is *paced*: between two rounds it may grow only by an allowance, and by
 //! what is freed. A database whose garbage piles up is paced too.
 //!
+//! For example, a database of 640 MiB has an allowance of 10 MiB:
+//!
+//! ```text
+//!  written bytes:  ... covered |<--- 10 MiB pass --->| these wait for the reclaimer
+//! ```
+//!
+//! If the reclaimer frees 3 MiB, `covered` advances, and 3 MiB more pass.
+//!
 //! # Invariants
 //! 1. No write waits for a reclaimer that is not running, or has stalled. It stalls while a tablet is down.
 
@@ -152,6 +160,7 @@ impl WriteThrottle {
     /// Waits until parts are removed, or a round ends. Returns false at the deadline, or after a stall.
     async fn await_progress(&self, host: &impl FrontHost, deadline: Micros) -> bool {
         let now = host.now();
+        // All writes share this time, so a stall delays them once, and not each anew.
         let since = self.waiting_since.get().unwrap_or(now);
         self.waiting_since.set(Some(since));
         let deadline = deadline.min(since + STALL_TIMEOUT);
@@ -190,6 +199,7 @@ impl RefusedWrite {
     ) -> bool {
         if self.round.is_none() {
             let removals = throttle.removals.get();
+            // If the last round has freed nothing, the cluster is full of live data.
             if self.removals.replace(removals) == Some(removals) || self.rounds == MAX_ROUNDS {
                 return false;
             }

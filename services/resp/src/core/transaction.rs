@@ -1,5 +1,12 @@
 //! Runs jobs as transactions of the cluster.
 //!
+//! Jobs of different clients share a commit, but one job's fault must not fail the others. The error
+//! does not name the job, so the group is bisected. If the third of 4 jobs exceeds a quota:
+//!
+//! ```text
+//!  [1 2 3 4] fails -> [1 2] commits -> [3 4] fails -> [3] gets the error -> [4] commits
+//! ```
+//!
 //! # Invariants
 //! 1. A reply is sent only after its transaction has committed, or has validated all its reads.
 //!    That holds for errors too, because inconsistent parts cause some.
@@ -127,6 +134,8 @@ impl<H: FrontHost> FrontCore<H> {
         let (first, second) = jobs.split_at(jobs.len() / 2);
         let mut all = Box::pin(self.run_or_bisect(user, first, awaits_space)).await;
         let replies = all.iter().flatten().flatten().flat_map(|(replies, _)| replies);
+        // The second half must not overtake jobs of the first that have not run. After a slow job,
+        // the finished replies leave first.
         let goes_on = all.len() == first.len()
             && fault != CommandFault::Slow
             && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES;
@@ -169,6 +178,7 @@ impl<H: FrontHost> FrontCore<H> {
         let lookups = Cell::default();
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
+            // A meter is there only if an earlier attempt has run.
             if meter.take().is_some() {
                 self.queues.record_conflict(self.host.now(), jobs);
             }
@@ -230,6 +240,7 @@ impl<H: FrontHost> FrontCore<H> {
         keyspace: &mut Keyspace,
     ) {
         keyspace.is_cluster_full = true;
+        // Moving a part beside its root would write a new object.
         keyspace.placement = None;
         for SubmittedJob { job, .. } in jobs {
             let steps = job.steps_in_db().filter(|step| step.command.effect == KeyEffect::Replaces);

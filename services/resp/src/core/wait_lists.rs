@@ -1,5 +1,12 @@
 //! Wait lists of the clients that are blocked on a key. The front keeps one wait for each list.
 //!
+//! Waking all clients for one element would cost a transaction's work for each. Say that five clients
+//! block on a list, and one element is pushed:
+//!
+//! ```text
+//!  the key changes -> 1 pops, and leaves -> 2 and 3 find nothing, and park -> 4 and 5 never wake
+//! ```
+//!
 //! # Invariants
 //! 1. A client joins its lists before its first attempt. After each change of the key, the first
 //!    waiter is woken to retry (SAFETY 108).
@@ -43,7 +50,6 @@ struct WaitList {
     signal: TaskSignal,
 }
 
-/// The wait lists of a front.
 #[derive(Debug, Default)]
 pub(super) struct WaitLists {
     all: RefCell<BTreeMap<WaitListKey, Rc<WaitList>>>,
@@ -136,6 +142,8 @@ impl<'f, H: FrontHost> WaitTicket<'f, H> {
             return false;
         }
         for (list, was_woken) in &self.wait_lists {
+            // A client that was woken during its attempt stays woken, because the attempt may have
+            // read the key before that change.
             if *was_woken {
                 list.parked.borrow_mut().extend(list.woken.borrow_mut().remove_entry(&self.number));
                 list.signal.raise();
@@ -154,6 +162,8 @@ impl<H: FrontHost> Drop for WaitTicket<'_, H> {
         for (list, _) in &self.wait_lists {
             list.parked.borrow_mut().remove(&self.number);
             let was_woken = list.woken.borrow_mut().remove(&self.number).is_some();
+            // One change can bring several elements, or this client may leave without taking its
+            // own.
             if was_woken && list.is_exclusive() && !mutants::TURN_NOT_PASSED.is_planted() {
                 list.wake(WAKE_FANOUT);
             }

@@ -31,6 +31,7 @@ pub(super) async fn wait_for_change<H: FrontHost>(
         }
         databases.host.sleep(POLL_INTERVAL).await;
         let mut object = Box::pin(table.read(key)).await?;
+        // The caller of a queued wait reads the value as a list of rival fronts.
         if let Some(object) = object.as_mut().filter(|_| wait.queued_since.is_some()) {
             object.value.clear();
         }

@@ -32,6 +32,7 @@ impl<H: FrontHost> FrontCore<H> {
         }
         let has_run = Cell::new(false);
         let body = async |transaction: &mut H::Transaction| {
+            // A second run means a conflict. The queues handle a hot key better than retries do.
             if has_run.replace(true) {
                 return Err(CommandFault::Cluster(Error::Conflict));
             }

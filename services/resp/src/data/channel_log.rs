@@ -15,13 +15,11 @@ use crate::mutants;
 
 /// The table of the log and of the subscriptions, beside the databases.
 pub const CHANNELS: u8 = REGISTRY + 1;
-/// The key of the log's head.
 pub const LOG_HEAD: &[u8] = b"log";
 
 /// The kind of topic that a client subscribes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKind {
-    /// A channel.
     Channel = 0,
     /// All channels that match a pattern.
     Glob = 1,
@@ -38,11 +36,8 @@ impl TopicKind {
 /// A message in the log.
 #[derive(Clone, Debug)]
 pub struct PublishedMessage {
-    /// The kind of its channel.
     pub kind: TopicKind,
-    /// The channel's name.
     pub channel: Bytes,
-    /// The published bytes.
     pub payload: Bytes,
 }
 

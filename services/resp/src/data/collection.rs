@@ -122,6 +122,7 @@ pub(super) fn member_key(member: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn bound(tree: &Tree) -> u32 {
+    // With powers of two, part 0 is rewritten only when the number of parts has doubled.
     tree.parts.max(FIRST_BOUND).checked_next_power_of_two().unwrap_or(u32::MAX)
 }
 
@@ -307,6 +308,8 @@ impl Collection {
         self.key = key.clone();
         self.is_changed = true;
         if !mutants::RENAME_UNREGISTERED.is_planted() {
+            // The save must rewrite part 0. With the old key there, a collector would take the
+            // parts for garbage.
             self.registered = (0, 0);
         }
     }
@@ -460,6 +463,7 @@ impl Collection {
         keyspace: &mut Keyspace,
         member: &[u8],
     ) -> CommandResult<Option<Bytes>> {
+        // The error is deferred, so that one fetch brings the leaves of both lookups.
         let is_overdue = self.is_overdue(keyspace, member);
         let (_, value) = self.rank(keyspace, &member_key(member))?;
         Ok(if is_overdue? { None } else { value })
@@ -493,6 +497,7 @@ impl Collection {
         } else if new.is_some() && keyspace.version < ProtocolVersion::V15 {
             return Err("a time to live of a field needs `ramkeep upgrade finish`".into());
         }
+        // Removals so keep up with a client that sets many deadlines in each command.
         self.purge_limit += 1;
         self.is_changed |= self.deadlines.replace(&mut self.tree, keyspace, field, new)? != new;
         Ok(())
@@ -553,6 +558,7 @@ impl Collection {
         members: &[Bytes],
     ) -> CommandResult<u64> {
         let before = self.len();
+        // One fetch brings all leaves. The loop alone would run the command again for each.
         self.get_all(keyspace, members)?;
         for member in members {
             self.set(keyspace, member, None)?;
@@ -613,6 +619,8 @@ impl Collection {
         let first = rank_of(self, keyspace, cursor)?;
         let count = if self.is_packed() { u64::MAX } else { count };
         let last = self.stored_members(keyspace, first..first.saturating_add(count))?.pop();
+        // Members can share a spot, and a cursor cannot point between them. So the page takes all
+        // of its last spot.
         let next = last.map_or(u64::MAX, |last| u64::from(spot(&last.key)) + 1);
         let end = rank_of(self, keyspace, next)?;
         Ok((

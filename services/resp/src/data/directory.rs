@@ -22,11 +22,9 @@ pub struct DirectoryBucket(u32);
 /// The subscribers of a topic at one front.
 #[derive(Clone, Debug)]
 pub struct TopicCount {
-    /// The kind of the topic.
     pub kind: TopicKind,
     /// A channel or a pattern.
     pub name: Bytes,
-    /// The number of subscribers.
     pub subscribers: u64,
 }
 
@@ -51,21 +49,17 @@ fn live_sections(mut value: Bytes, now: i64) -> impl Iterator<Item = FrontSectio
 }
 
 impl DirectoryBucket {
-    /// The bucket of all patterns.
     pub const PATTERNS: Self = Self(CHANNEL_BUCKETS);
 
-    /// The bucket of a topic.
     #[must_use]
     pub fn of(kind: TopicKind, name: &[u8]) -> Self {
         if kind == TopicKind::Glob { Self::PATTERNS } else { Self(crc32c(name) % CHANNEL_BUCKETS) }
     }
 
-    /// All buckets for channels.
     pub fn of_channels() -> impl Iterator<Item = Self> {
         (0..CHANNEL_BUCKETS).map(Self)
     }
 
-    /// The key of the bucket's object.
     #[must_use]
     pub fn db_key(self) -> DbKey {
         (CHANNELS, format!("subscriptions-{}", self.0).into())

@@ -1,5 +1,14 @@
 //! The times to live of a hash's fields (`docs/format.md`).
 //!
+//! A read needs the deadline of one field, and a purge needs the earliest deadlines. So the tree has both
+//! orders. If `a` expires at 900, `b` never, and `c` at 700:
+//!
+//! ```text
+//!  fields: a b c | by name: a=900 c=700 | by time: 700,c 900,a
+//! ```
+//!
+//! At the time 800, one lookup of a rank finds that 1 field is overdue, so `HLEN` is 2.
+//!
 //! # Invariants
 //! 1. A field with a deadline has two further entries behind all fields: one by its name, and one by its time.
 //! 2. Reads skip overdue fields. Each write removes some. While others remain, the root has a *horizon*:

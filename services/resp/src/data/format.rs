@@ -25,17 +25,13 @@ pub(super) fn scaled(bytes: usize, node_bytes: usize) -> usize {
     bytes / NODE_BYTES * node_bytes * node_bytes / NODE_BYTES
 }
 
-/// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum KeyType {
     /// Bytes, or a counter.
     String = ESCAPED,
-    /// Fields and their values.
     Hash = 1,
-    /// Elements in order.
     List = 2,
-    /// Members.
     Set = 3,
     /// Members with scores.
     SortedSet = 4,
@@ -102,7 +98,6 @@ impl KeyType {
 /// An object as commands see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredValue {
-    /// Its value.
     pub value: Bytes,
     /// Whether the value is an `i64`.
     pub is_counter: bool,
@@ -186,7 +181,6 @@ impl StoredValue {
         [MARK, &[kind as u8], kind.guard()].concat()
     }
 
-    /// Its type.
     #[must_use]
     pub fn kind(&self) -> KeyType {
         KeyType::of(&self.value)

@@ -47,7 +47,6 @@ pub type DbKey = (u8, Bytes);
 /// A change that a commit applies to an object.
 #[derive(Clone, Copy, Debug)]
 pub enum ObjectChange<'a> {
-    /// Removes it.
     Remove,
     /// Sets value and deadline.
     Put(&'a StoredValue),
@@ -94,7 +93,6 @@ impl KeyLookups {
         found.into_iter().map(count).fold(Self::default(), Self::and)
     }
 
-    /// Adds two sets of counts.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { hits: self.hits + other.hits, misses: self.misses + other.misses }
@@ -212,7 +210,6 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// Creates an empty keyspace.
     #[must_use]
     pub fn new(db: u8, now: i64, seed: u64) -> Self {
         Self::charged_to(&WorkMemory::default(), db, now, seed)
@@ -275,6 +272,8 @@ impl Keyspace {
                 self.replace(&db_key, before);
             }
             self.db = db;
+            // With other numbers, the next run could need other parts than those that are fetched
+            // for it.
             self.random = random;
             self.changes.deleted.truncate(deleted);
             self.growth = Default::default();
@@ -282,6 +281,7 @@ impl Keyspace {
             self.count_growth(slack);
             for (db_key, before) in self.undo.drain(..) {
                 if let Some(savepoint) = &mut self.savepoint {
+                    // Only the first change after the savepoint knows the state to restore.
                     savepoint.objects.entry(db_key).or_insert(before);
                 }
             }
@@ -289,6 +289,7 @@ impl Keyspace {
             let Changes { objects, deleted: keys, .. } = &mut self.changes;
             keys.extract_if(deleted.., |(db_key, _)| objects[db_key].is_some()).for_each(drop);
         }
+        // A command that runs again needs its listings. The next command must not see them.
         if !matches!(ran, Err(Stop::Missing)) {
             self.needs = Needs::default();
             self.listed.clear();
@@ -441,6 +442,8 @@ impl Keyspace {
         self.changes.objects.iter().map(|(db_key, new)| {
             let had = self.fetched(db_key).and_then(|old| old.expires);
             let change = match new {
+                // Converting the deadline back to a time to live would shift it a little with each
+                // write.
                 Some(new) if had.is_some() && had == new.expires => {
                     ObjectChange::PutKeepingTtl(new)
                 }

@@ -10,7 +10,6 @@ use crate::limits::WORD_BYTES;
 /// A request to scan the keys of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyListing {
-    /// The database.
     pub db: u8,
     /// The start cursor. 0 is the beginning.
     pub cursor: u64,

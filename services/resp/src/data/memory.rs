@@ -122,7 +122,6 @@ impl WorkMemory {
         self.used() > self.max_charge()
     }
 
-    /// Creates an empty charge.
     #[must_use]
     pub fn charge(&self) -> Charge {
         Charge { memory: self.clone(), bytes: 0 }
@@ -141,7 +140,6 @@ impl WorkMemory {
 }
 
 impl Charge {
-    /// The charged bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -63,6 +63,7 @@ impl MergePass<'_> {
     }
 
     fn visit_children(&mut self, node: &mut TreeNode) -> CommandResult<()> {
+        // Backwards, because a split shifts the entries behind it.
         for at in (0..node.len()).rev() {
             let child = node.child(at);
             if self.tree.changed_node(child).is_none() {
@@ -97,6 +98,7 @@ impl MergePass<'_> {
         let joined = pair.map(|child| &self.tree.node(Some(child.number)).body[..]).concat();
         self.keyspace.meter.work(SPLICE_STEPS + joined.len())?;
         let nodes = split(TreeNode::new(parent.level - 1, joined), node_bytes);
+        // Such a result is no progress, and the caller would merge the same pair forever.
         if nodes.len() > 1 && nodes.iter().any(|node| is_sparse(node, node_bytes)) {
             return Ok(false);
         }

@@ -19,7 +19,6 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Creates a meter at zero.
     #[must_use]
     pub fn new(memory: &WorkMemory) -> Self {
         Self {
@@ -49,7 +48,6 @@ impl Meter {
         self.settle()
     }
 
-    /// Releases held bytes.
     pub fn release(&mut self, bytes: usize) {
         self.held -= bytes;
         let _ = self.settle();

@@ -97,6 +97,7 @@ pub fn each<I, T>(
             (Ok(result), Ok(results)) => results.push(result),
             (Ok(_), Err(_)) => {}
             (Err(Stop::Missing), _) => all = Err(Stop::Missing),
+            // An earlier miss wins, because that step may fail first when it has its objects.
             (Err(error), _) => return all.and(Err(error)),
         }
     }

@@ -1,5 +1,11 @@
 //! A node of a collection's tree. It stays encoded, so a change copies its bytes and takes no entry apart.
 //!
+//! ```text
+//!  part:    stamp u64 | level | entry ...
+//!  entry:   key length | key | value length | value       the lengths are varints
+//!  child:   number u32 | count u64 | stamp u64            big-endian
+//! ```
+//!
 //! # Invariants
 //! 1. Each entry of an inner node has one [`Child`] as its value.
 //! 2. The value of a *long* entry of a leaf lists the *pieces* that hold the element.
@@ -26,7 +32,6 @@ const USUAL_ENTRIES: usize = 48;
 pub struct Entry {
     /// The sort key, which is empty in a list.
     pub key: Bytes,
-    /// The payload.
     pub value: Bytes,
 }
 

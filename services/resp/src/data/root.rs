@@ -21,7 +21,6 @@ const MIN_FILL_DIVISOR: u64 = 3;
 /// The value of a collection's key.
 #[derive(Clone, Debug)]
 pub struct CollectionRoot {
-    /// The collection's type.
     pub kind: KeyType,
     pub(super) added: u64,
     pub(super) tree: Tree,
@@ -102,7 +101,6 @@ impl CollectionRoot {
         bound(&self.tree)
     }
 
-    /// The number of its elements.
     #[must_use]
     pub fn elements(&self) -> u64 {
         self.deadlines.fields(&self.tree) >> u8::from(self.kind == KeyType::SortedSet)

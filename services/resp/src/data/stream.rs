@@ -266,6 +266,7 @@ impl OpenStream {
         ids: &RangeInclusive<StreamId>,
     ) -> CommandResult<Range<u64>> {
         let mut above = ids.end().key(prefix);
+        // This is the lowest key above the last id, also if that id has no successor.
         above.push(0);
         self.ranks_between(keyspace, &ids.start().key(prefix), &above)
     }
@@ -285,6 +286,7 @@ impl OpenStream {
         first: &[u8],
         above: &[u8],
     ) -> CommandResult<Range<u64>> {
+        // Both lookups run before either error returns, so they share their fetches.
         let [start, end] = [first, above].map(|key| self.tree.rank(keyspace, key));
         let start = start?.0;
         Ok(start..end?.0.max(start))

@@ -1,6 +1,18 @@
 //! A B-tree whose nodes count their entries, so that an entry is found by its key or by its rank. The
 //! root is in the collection's object, and each other node is a part.
 //!
+//! A collection in one object would be rewritten and replicated whole for each change. The tree bounds
+//! that write amplification to one path:
+//!
+//! ```text
+//!   root:   [ "a": part 1, 40 entries | "k": part 3, 35 entries | "t": part 2, 25 entries ]
+//!                     |                          |                         |
+//!   leaves:      ranks 0..40                ranks 40..75              ranks 75..100
+//! ```
+//!
+//! Rank 50 is entry 10 of part 3. An insert there writes part 3 with a new random *stamp*, and the root
+//! with that stamp and the count 36. A reader that has the old root sees that the stamp does not fit.
+//!
 //! # Invariants
 //! 1. An inner entry has the first key of its child, the child's number, count and stamp. No child is
 //!    empty.
@@ -203,7 +215,6 @@ impl Tree {
         self.root.count
     }
 
-    /// The memory of its root.
     pub(super) fn root_memory(&self) -> usize {
         self.root.memory()
     }
@@ -264,6 +275,7 @@ impl Tree {
             if node.level == 0 {
                 return Ok((number, before));
             }
+            // A key below all others belongs to the first child.
             let at = node.partition_point(|other| other <= key).saturating_sub(1);
             let child = node.child(at);
             number = Some(child.number);
@@ -295,6 +307,7 @@ impl Tree {
                     at += 1;
                 }
             }
+            // A whole level is requested together, so a range takes one fetch for each level.
             level = each(children, |(child, first)| {
                 self.load(keyspace, child).map(|()| (Some(child.number), first))
             })?;
@@ -462,6 +475,8 @@ impl Tree {
         if self.free.len() < MAX_FREE {
             self.free.push(number);
         } else {
+            // Each change rewrites the root, so its list must stay short. The freed part stores the
+            // full list instead.
             self.write_free(chain.insert(Vec::new()));
             self.more_free = number;
             self.free = Vec::new();
@@ -577,6 +592,7 @@ impl Tree {
             self.parts = self.parts.checked_add(1).ok_or_else(damaged)?;
             return Ok(self.parts);
         }
+        // The part's list moves into the root, which frees the part's own number.
         (self.more_free, self.free) =
             read_free(&mut self.part(keyspace, number, None)?).ok_or_else(damaged)?;
         Ok(number)

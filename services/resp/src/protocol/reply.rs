@@ -28,7 +28,6 @@ pub enum Reply {
     Status(Cow<'static, str>),
     /// An error code such as `ERR`, and a message.
     Error(String),
-    /// A number.
     Integer(i64),
     /// A string.
     Bulk(Bytes),
@@ -123,10 +122,8 @@ fn simple(kind: u8, text: &str, out: &mut Vec<u8>) {
 }
 
 impl Reply {
-    /// `+OK`.
     pub const OK: Self = Self::Status(Cow::Borrowed("OK"));
 
-    /// An array.
     pub fn list(items: impl IntoIterator<Item = impl Into<Self>>) -> Self {
         Self::Array(items.into_iter().map(Into::into).collect())
     }

@@ -56,6 +56,8 @@ fn short_length(kind: u8, input: &[u8]) -> Option<(usize, &[u8])> {
     while let [digit @ b'0'..=b'9', after @ ..] = rest {
         length = 10 * length + usize::from(digit - b'0');
         rest = after;
+        // Further digits would follow a leading zero, or could overflow. The general parser handles
+        // both.
         if length == 0 || length > MAX_LINE {
             break;
         }

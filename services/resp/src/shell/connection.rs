@@ -119,6 +119,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         let mut unsent = memory.charge();
         loop {
             deadline = deadline.filter(|_| session.user.is_none());
+            // Before a login, requests are parsed one at a time, because an `AUTH` changes the
+            // limit for the next.
             let (cap, bytes) = match session.user {
                 Some(_) => (MAX_GROUP, MAX_REQUEST),
                 None => (1, MAX_PRE_AUTH_REQUEST),
@@ -251,6 +253,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
             }
             unsent.force(self.output.len());
+            // Commands that never wait would otherwise keep the thread from other connections.
             tokio::task::coop::consume_budget().await;
         }
         self.try_send().await?;
@@ -357,6 +360,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         .await;
         drop(answering);
         session.finish_message(&mut self.output);
+        // The probe has sent the reply's first byte already.
         self.output.extend(reply.strip_prefix(PROBE).filter(|_| has_probed).unwrap_or(&reply));
     }
 
@@ -373,6 +377,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
 
     /// Ready when the stream has taken all replies.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Waiting for half of the buffer keeps the total cost of these moves linear.
         if self.sent > self.output.len() / 2 {
             self.output.drain(..std::mem::take(&mut self.sent));
             self.output.shrink_to(2 * self.output.len().max(SEND_BYTES));

@@ -56,6 +56,7 @@ impl Logins {
         let name = name.to_owned();
         let password = password.to_vec();
         let hash = move || passwords.verify(&name, &password);
+        // Another connection may have verified the same login while this one waited for its turn.
         let is_valid = is_verified() || tokio::task::spawn_blocking(hash).await.unwrap_or(false);
         self.verified.borrow_mut().extend(is_valid.then_some(digest));
         is_valid

@@ -43,7 +43,6 @@ use crate::protocol::Reply;
 /// Interval at which a draining front checks whether its commands have ended.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The configuration of a front.
 #[derive(Clone, Debug, Default)]
 pub struct FrontSettings {
     /// The copies that the cluster keeps of each write.
@@ -65,7 +64,6 @@ pub struct FrontSettings {
 /// A front. It keeps nothing that another front lacks, except caches.
 #[derive(Debug)]
 pub struct Front {
-    /// Its logic.
     pub core: Rc<FrontCore<ClientHost>>,
     /// The copies that writes have.
     pub copies: WriteCopies,

@@ -134,6 +134,7 @@ impl RespSession<'_> {
         }
         let watched = self.front.core.watch(self.user(), self.db, keys).await;
         for (db_key, stamp) in watched? {
+            // A second `WATCH` must not hide a change since the first.
             if !self.watched.keys.contains_key(&db_key) {
                 self.watched.bytes += db_key.1.len() + 2 * size_of::<Watched>() + WORD_BYTES;
                 self.watched.keys.insert(db_key, stamp);

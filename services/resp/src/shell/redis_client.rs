@@ -20,7 +20,6 @@ pub struct RedisClient<S = TcpStream> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RedisClient<S> {
-    /// Wraps an open stream.
     pub fn new(stream: S) -> Self {
         Self { stream, input: BytesMut::new() }
     }

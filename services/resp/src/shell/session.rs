@@ -87,6 +87,7 @@ impl<'f> RespSession<'f> {
         if self.replies == ReplyMode::SkipsNext {
             self.replies = ReplyMode::Skips;
         }
+        // Only one reply is skipped, so this command must not be grouped with the next.
         let waiting = if self.replies == ReplyMode::Skips { &mut alone } else { requests };
         self.run(parsed, waiting, out).await;
         if self.replies != ReplyMode::On && !own.is_some_and(SessionCommand::changes_subscriptions)

@@ -25,14 +25,12 @@ use crate::mutants;
 pub struct CollectionFinding {
     /// The key, as Redis clients name it.
     pub key: Bytes,
-    /// The state of its collection.
     pub state: CollectionState,
 }
 
 /// The state of a collection that a check reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CollectionState {
-    /// The collection is damaged.
     Damaged(KeyType, CollectionDamage),
     /// The key holds the salvaged elements. If there were none, the key was removed.
     Repaired(KeyType, CollectionDamage),
@@ -55,7 +53,6 @@ pub enum CollectionState {
 pub struct CheckFailure {
     /// The key of the collection that was being checked.
     pub key: Option<Bytes>,
-    /// The cause.
     pub error: Error,
 }
 
@@ -287,6 +284,7 @@ impl<H: FrontHost> TableCollections<H> {
             Ok(self.replace(key, &root, contents).await?.then_some(damage))
         };
         let repaired = repair.await;
+        // An inverted root would keep clients even from the intact elements.
         if repaired.is_err() {
             let upright = root.clone().inverted().value();
             self.swap(key, &root, Some(&upright)).await?;

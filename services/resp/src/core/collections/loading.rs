@@ -26,9 +26,6 @@ pub struct AssembledCollection {
 impl<H: FrontHost> TableCollections<H> {
     /// Puts a root together with its parts. It looks in the table for those that the export lacks, because
     /// an export may be loaded in pieces.
-    ///
-    /// # Errors
-    /// If a read fails.
     pub async fn assemble(
         &self,
         key: Bytes,

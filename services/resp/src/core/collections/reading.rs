@@ -27,7 +27,6 @@ const READ_BATCH: usize = 256;
 pub enum ExportedKey {
     /// The parts of its collection, and then its own object. Nothing if the key has gone meanwhile.
     Objects(Vec<(Bytes, Object)>),
-    /// Its collection is damaged.
     Damaged,
 }
 
@@ -171,6 +170,7 @@ impl<H: FrontHost> TableCollections<H> {
         root: &CollectionRoot,
         reading: &CollectionReading,
     ) -> Result<bool, Error> {
+        // The key holds another collection, whose parts have the same numbers.
         if reading.id.replace(root.id()) != root.id() {
             reading.parts.take();
         }

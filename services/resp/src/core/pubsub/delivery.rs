@@ -61,6 +61,8 @@ pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
         if channels.topics.borrow().is_empty() {
             continue;
         }
+        // A wait that is still current is kept, because an abandoned one holds its slot until the
+        // master answers.
         waiting.take_if(|(seen, _)| *seen != follower.seen);
         let (_, answer) = waiting.get_or_insert_with(|| wait(follower.seen));
         let timer = pin!(host.sleep(renews.since(host.now())));
@@ -86,6 +88,7 @@ impl<H: FrontHost> LogFollower<'_, H> {
         if !changes.is_empty() && !mutants::SUBSCRIBE_WITHOUT_READ.is_planted() {
             read = self.catch_up().await;
         }
+        // The failure has cleared the cached table, so the second try opens or creates the new one.
         if read == Err(Error::TableNotFound.into()) {
             read = self.catch_up().await;
         }

@@ -111,6 +111,8 @@ impl UnreadPushes {
                 push.reply.write(protocol, out);
                 continue;
             };
+            // The header is encoded with an empty payload, whose length is then replaced. So the
+            // payload is never copied whole.
             Reply::Push([header, &[Bytes::new().into()]].concat()).write(protocol, out);
             out.truncate(out.len() - EMPTY_STRING.len());
             out.extend(format!("${}\r\n", payload.len()).bytes());

@@ -31,7 +31,6 @@ const PIECE_BYTES: usize = 512 << 10;
 /// The seconds for which a collection under construction outlives its last change.
 const SCRATCH_TTL: &str = "60";
 
-/// The options of a copy.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyOptions {
     /// Whether keys that the cluster has are replaced.
@@ -40,7 +39,6 @@ pub struct CopyOptions {
     pub persists_fields: bool,
 }
 
-/// Why a key is skipped.
 #[derive(Clone)]
 enum CopySkipReason {
     /// The key expired or was removed during its copy, which is not a failure.
@@ -51,7 +49,6 @@ enum CopySkipReason {
 /// The result of copying one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Copied {
-    /// The key was copied.
     Done,
     /// The key already exists in the cluster, and was kept.
     Kept,
@@ -88,6 +85,7 @@ fn fill_jobs(
     let mut all = Vec::<Request>::new();
     let mut bytes = PIECE_BYTES;
     for element in elements.chunks_exact_mut(kind.width) {
+        // Redis lists a member before its score, and `ZADD` takes the score first.
         if kind.add == "ZADD" {
             element.reverse();
         }

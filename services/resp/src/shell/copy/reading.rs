@@ -41,7 +41,6 @@ const TYPES: [CopyCommands; 5] = [
 /// The deadlines of expiring fields, by [`now_ms`].
 pub(super) type FieldTimes = BTreeMap<Bytes, i64>;
 
-/// A key of the source.
 #[derive(Debug)]
 pub(super) struct SourceKey {
     pub(super) key: Bytes,

@@ -23,7 +23,6 @@ const IO_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct RedisSource {
     /// Its name or address.
     pub host: String,
-    /// Its port.
     pub port: u16,
     /// The TLS settings, if it uses TLS.
     pub tls: Option<SourceTls>,

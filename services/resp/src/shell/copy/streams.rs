@@ -20,7 +20,6 @@ impl From<String> for StreamCopyError {
     }
 }
 
-/// The copy of one stream.
 struct StreamCopy<'c, 'a> {
     copier: &'c mut Copier<'a>,
     key: &'c Bytes,

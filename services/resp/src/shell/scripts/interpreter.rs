@@ -320,6 +320,7 @@ impl ScriptRun<'_> {
             (None, None) => self.thread.resume(()),
         };
         self.interpreter.turn.set(None);
+        // The clock decides and not the result, because a script can catch errors.
         if clock.is_over(Instant::now()) {
             return Err(ScriptError::Time);
         }

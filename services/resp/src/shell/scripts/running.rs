@@ -66,6 +66,7 @@ impl JobAttempt<'_, ClientHost> {
         let mut charged = 0;
         let driven = self.drive(&interpreter, &call, &mut charged);
         let ran = interpreter.clock.measure(limits.time, time_left, driven).await;
+        // A script's `SELECT` ends with the script.
         self.keyspace.db = db;
         self.keyspace.meter.release(charged);
         scripts.return_interpreter(interpreter);
@@ -79,6 +80,7 @@ impl JobAttempt<'_, ClientHost> {
         let sha = &call.script.sha;
         let overrun = match ran? {
             Ok(reply) => return Ok(reply),
+            // As in Redis, a script that raises an error keeps its earlier changes.
             Err(ScriptError::Raised(text, line)) => {
                 return Ok(Reply::Error(format!("{text} script: {sha}, on @user_script:{line}.")));
             }
