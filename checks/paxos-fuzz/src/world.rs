@@ -15,6 +15,9 @@ use crate::peer::SimulatedPeer;
 use crate::plan::{MILLI, Micros, SeedPlan};
 use crate::proposer::Proposer;
 
+/// A peer's invariants are checked after about one input in this many.
+const CHECK_INTERVAL: u64 = 16;
+
 #[derive(Debug)]
 pub(crate) enum GroupEvent {
     Deliver(Box<Envelope>),
@@ -180,12 +183,18 @@ impl GroupWorld {
 
     /// Gives a peer an input, and performs the resulting actions.
     pub(crate) fn input(&mut self, id: PeerId, input: impl FnOnce(&mut Node, paxos::Time)) {
+        // A planted fault tests the check that is named for it, which an assert would forestall.
+        let is_checked = self.order.is_multiple_of(CHECK_INTERVAL)
+            && !paxos::mutants::ALL.iter().any(|mutant| mutant.is_planted());
         let now = self.now;
         let peer = self.peer(id);
         let time = peer.clock(now);
         let Some(node) = &mut peer.node else { return };
         let before = node.stats().elections;
         input(node, time);
+        if is_checked {
+            node.check_invariants();
+        }
         self.counts.elections += node.stats().elections - before;
         self.carry_out(id);
     }

@@ -1,63 +1,80 @@
-//! The acceptor's state: its promise, and the entry accepted in each slot.
+//! What a peer has bound itself to: its promise, and the lease that it granted.
+//!
+//! # Invariants
+//! 1. The acceptor refuses every ballot below the promised one.
+//! 2. While a grant runs, it promises nothing to another candidate.
 
-use std::collections::BTreeMap;
+use super::context::PeerContext;
+use crate::limits::MAX_JUMP;
+use crate::message::Body;
+use crate::mutants;
+use crate::types::{Ballot, Group, PeerId, Time};
 
-use crate::message::Reported;
-use crate::types::{Ballot, Entry, Slot};
-
-/// An entry as accepted.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Accepted {
-    pub(super) ballot: Ballot,
-    pub(super) entry: Entry,
+/// A lease granted to a leader: until then no other ballot is promised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Grant {
+    /// The leader; `None` after a restart, when it is unknown.
+    to: Option<PeerId>,
+    until: Time,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Acceptor {
-    pub(super) promised: Ballot,
-    pub(super) log: BTreeMap<Slot, Accepted>,
-    /// Slots up to here are not in the log any more.
-    pub(super) trimmed: Slot,
+    promised: Ballot,
+    /// The highest ballot seen anywhere.
+    highest: Ballot,
+    grant: Option<Grant>,
 }
 
 impl Acceptor {
-    /// The first slot to keep in the log when a snapshot covers all slots up to `saved`.
-    pub(super) fn kept_from(&self, saved: Slot, kept_bytes: usize) -> Slot {
-        let mut from = saved.next();
-        let mut bytes = 0;
-        for (slot, accepted) in self.log.range(..=saved).rev() {
-            bytes += accepted.entry.size();
-            if bytes > kept_bytes || slot.next() != from {
-                break;
-            }
-            from = *slot;
-        }
-        from
+    pub(super) fn promised(&self) -> Ballot {
+        self.promised
     }
 
-    /// Drops the entries up to `saved`, which a durable snapshot covers, except the last
-    /// `kept_bytes`.
-    pub(super) fn trim(&mut self, saved: Slot, kept_bytes: usize) {
-        let from = self.kept_from(saved, kept_bytes);
-        self.log = self.log.split_off(&from);
-        self.trimmed = self.trimmed.max(Slot(from.0 - 1));
+    /// Makes sure that this peer's next ballot exceeds `ballot`.
+    pub(super) fn observe(&mut self, ballot: Ballot) {
+        self.highest = self.highest.max(ballot);
     }
 
-    /// One page of accepted entries, starting at `from`, and the first slot of the next page.
-    pub(super) fn report(&self, from: Slot, page_bytes: usize) -> (Vec<Reported>, Option<Slot>) {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for (slot, accepted) in self.log.range(from..) {
-            bytes += accepted.entry.size();
-            if bytes > page_bytes && !page.is_empty() {
-                return (page, Some(*slot));
-            }
-            page.push(Reported {
-                slot: *slot,
-                ballot: accepted.ballot,
-                entry: accepted.entry.clone(),
-            });
-        }
-        (page, None)
+    pub(super) fn promise(&mut self, cx: &mut PeerContext, ballot: Ballot) {
+        assert!(ballot > self.promised, "promises only rise");
+        self.load_promise(ballot);
+        cx.journal.record_promise(ballot);
+    }
+
+    pub(super) fn load_promise(&mut self, ballot: Ballot) {
+        self.promised = self.promised.max(ballot);
+        self.observe(ballot);
+    }
+
+    pub(super) fn grant_lease(&mut self, cx: &PeerContext, to: Option<PeerId>) {
+        self.grant = Some(Grant { to, until: cx.now + cx.setup.timing.grant() });
+    }
+
+    pub(super) fn granted_until(&self) -> Option<Time> {
+        self.grant.map(|grant| grant.until)
+    }
+
+    /// Whether a lease granted to a peer other than `peer` may still run.
+    pub(super) fn granted_to_other(&self, now: Time, peer: PeerId) -> bool {
+        let grant = self.grant.filter(|grant| now < grant.until);
+        grant.is_some_and(|grant| grant.to != Some(peer)) && !mutants::PROMISE_IN_GRANT.is_planted()
+    }
+
+    /// The highest round that this peer knows of.
+    fn highest_round(&self, cx: &PeerContext) -> u64 {
+        let first = cx.groups.current().map_or(0, Group::first_round);
+        self.highest.round.max(first)
+    }
+
+    pub(super) fn next_ballot(&self, cx: &PeerContext) -> Ballot {
+        Ballot { round: self.highest_round(cx) + 1, peer: cx.setup.me }
+    }
+
+    /// Whether a message has an impossibly high round.
+    pub(super) fn has_impossible_round(&self, cx: &PeerContext, body: &Body) -> bool {
+        let limit = self.highest_round(cx).saturating_add(MAX_JUMP);
+        // A peer without a group has no round to compare with.
+        cx.groups.current().is_some() && body.implied_round().is_some_and(|round| round > limit)
     }
 }

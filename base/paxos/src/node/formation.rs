@@ -1,183 +1,178 @@
 //! How a group is founded, and how a peer without a group finds it.
 //!
+//! An empty disk does not tell a new cluster from a wiped member. If a wiped peer founded a group,
+//! two groups would decide. So the founder first asks every configured peer, and a majority of
+//! answers is not enough: the one silent peer may have the group.
+//!
 //! # Invariants
 //! 1. A peer with an empty disk adopts exactly one group, and takes part only once that is durable.
 //! 2. Only the peer with the lowest id founds a group, and only if it is configured to. All others
 //!    must first tell its current incarnation that they have no group. So a founder with a wiped
 //!    disk learns of any group that has decided something.
 
-use super::{Action, Node, NodeRole};
+use std::collections::BTreeMap;
+
+use super::context::PeerContext;
+use super::election::ElectionTask;
+use super::interface::Action;
+use super::log::SlotLog;
 use crate::message::Body;
 use crate::record::Record;
-use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot};
+use crate::types::{Group, GroupId, Incarnation, Member, PeerId, Slot, Time};
 
-impl Node {
-    pub(super) fn formation_timeout(&mut self) {
-        if self.formation.due.is_none_or(|due| self.now < due) {
+/// The state of group discovery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Formation {
+    /// When to resend the request.
+    due: Option<Time>,
+    /// The peers that answered that they have no group, with their incarnations.
+    fresh: BTreeMap<PeerId, Incarnation>,
+    /// The peers to which this peer answered that it has no group.
+    fresh_sent: BTreeMap<PeerId, Incarnation>,
+    /// Whether another peer has replaced this one for good.
+    is_removed: bool,
+}
+
+impl Formation {
+    pub(super) fn new(now: Time) -> Self {
+        Self { due: Some(now), ..Self::default() }
+    }
+
+    pub(super) fn due(&self) -> Option<Time> {
+        self.due
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    /// Repeats a request until the group has this peer as a member, at its present address.
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &mut PeerContext,
+        election: &mut ElectionTask,
+        decided: Slot,
+    ) {
+        if self.due.take_if(|due| *due <= cx.now).is_none() || self.is_removed {
             return;
         }
-        self.formation.due = Some(self.now + self.setup.timing.retry);
-        if self.removed || (self.is_member() && !self.announce_move()) {
-            self.formation.due = None;
-        } else if self.is_member() {
-            // `announce_move` repeats the new address until the group records it.
-        } else if self.group.is_some() {
-            self.request_join();
+        self.due = Some(cx.now + cx.setup.timing.retry);
+        if let Some(address) = cx.has_moved_to().map(str::to_owned) {
+            cx.broadcast(&Body::Moved { address });
+        } else if cx.is_member() {
+            self.due = None;
+        } else if cx.groups.current().is_some() {
+            cx.broadcast(&Body::Join { address: cx.setup.address.clone(), decided });
         } else {
-            for peer in self.configured_peers() {
-                self.request_group(peer);
-            }
-            self.try_bootstrap();
+            configured_peers(cx).into_iter().for_each(|peer| cx.request_group(peer));
+            self.try_bootstrap(cx, election);
         }
     }
 
-    pub(super) fn request_group(&mut self, peer: PeerId) {
-        let address = self.setup.address.clone();
-        self.send(peer, Body::Ask { address });
+    pub(super) fn handle_ask(&mut self, cx: &mut PeerContext, to: PeerId, asker: Incarnation) {
+        if cx.groups.current().is_some() {
+            cx.send_group(to);
+        } else {
+            self.fresh_sent.insert(to, asker);
+            cx.send(to, Body::Fresh { asker });
+        }
     }
 
-    fn configured_peers(&self) -> Vec<PeerId> {
-        let configured = self.setup.peers.iter().map(|(id, _)| *id);
-        configured.filter(|id| *id != self.setup.me).collect()
-    }
-
-    fn request_join(&mut self) {
-        let body =
-            Body::Join { address: self.setup.address.clone(), decided: self.learning.decided };
-        self.broadcast(&body);
+    /// Handles the answer of a peer that has no group.
+    pub(super) fn handle_fresh(
+        &mut self,
+        cx: &mut PeerContext,
+        election: &mut ElectionTask,
+        from: PeerId,
+        of: Incarnation,
+    ) {
+        if cx.groups.current().is_none() {
+            self.fresh.insert(from, of);
+            self.try_bootstrap(cx, election);
+        }
     }
 
     /// Founds the group if this peer is the founder and no other peer has a group.
-    fn try_bootstrap(&mut self) {
-        let me = self.setup.me;
-        let is_founder = self.setup.peers.iter().map(|(id, _)| *id).min() == Some(me);
-        let others = self.configured_peers();
-        let all_fresh = others.iter().all(|id| self.formation.fresh.contains_key(id));
-        if !self.setup.founds || !is_founder || !all_fresh || self.group.is_some() {
+    fn try_bootstrap(&mut self, cx: &mut PeerContext, election: &mut ElectionTask) {
+        let me = cx.setup.me;
+        let is_founder = cx.setup.peers.iter().map(|(id, _)| *id).min() == Some(me);
+        let others = configured_peers(cx);
+        let all_fresh = others.iter().all(|id| self.fresh.contains_key(id));
+        if !cx.setup.founds || !is_founder || !all_fresh {
             return;
         }
         let mut members = Vec::new();
-        for (id, address) in &self.setup.peers {
-            let other = self.formation.fresh.get(id).copied();
+        for (id, address) in &cx.setup.peers {
+            let other = self.fresh.get(id).copied();
             members.push(Member {
                 id: *id,
-                incarnation: other.unwrap_or(self.setup.incarnation),
+                incarnation: other.unwrap_or(cx.setup.incarnation),
                 address: address.clone(),
             });
         }
         members.sort_by_key(|member| member.id);
-        let group = Group { id: GroupId(self.setup.seed), generation: 0, members };
+        let group = Group { id: GroupId(cx.setup.seed), generation: 0, members };
         if !group.is_valid() {
             return;
         }
-        self.adopt(group);
+        self.adopt(cx, election, group);
         for peer in others {
-            self.send_group(peer);
+            cx.send_group(peer);
         }
-        self.election_due = Some(self.now);
+        // A new group has no leader whose silence must be waited out.
+        election.set_due(Some(cx.now));
     }
 
-    /// Adopts a group, as a member or as a learner.
-    fn adopt(&mut self, group: Group) {
-        self.record(Record::Group(group.clone()));
-        if group.generation == 0 {
-            self.groups.insert(Slot(0), group.clone());
-        }
-        self.group = Some(group);
-        self.reset_election_timer();
-        self.formation.due = Some(self.now);
-    }
-
-    pub(super) fn formation_message(&mut self, from: PeerId, of: Incarnation, body: Body) {
-        match body {
-            Body::Ask { address } => {
-                self.record_requester(from, of, address);
-                self.send_group_or_fresh(from, of);
-            }
-            Body::Fresh { asker } if asker == self.setup.incarnation && self.group.is_none() => {
-                self.formation.fresh.insert(from, of);
-                self.try_bootstrap();
-            }
-            Body::Grouped { group } if group.is_valid() => self.handle_group(from, of, group),
-            _ => {}
-        }
-    }
-
-    fn send_group_or_fresh(&mut self, to: PeerId, asker: Incarnation) {
-        if self.group.is_some() {
-            self.send_group(to);
-        } else {
-            self.formation.fresh_sent.insert(to, asker);
-            self.send(to, Body::Fresh { asker });
-        }
-    }
-
-    pub(super) fn send_group(&mut self, to: PeerId) {
-        if let Some(group) = self.group.clone() {
-            self.send_after_disk(to, Body::Grouped { group });
-        }
-    }
-
-    fn handle_group(&mut self, from: PeerId, of: Incarnation, group: Group) {
-        let Some(known) = &self.group else {
-            if !self.is_stale_incarnation(from, of) {
-                self.adopt(group);
-            }
-            return;
-        };
-        if known.id != group.id || known.generation == group.generation {
-            return;
-        }
-        if known.generation > group.generation {
-            // The sender may be waiting for members that were replaced.
-            return self.send_group(from);
-        }
-        let stays = group.contains(self.setup.me, self.setup.incarnation);
-        if !self.is_member() {
-            self.group = Some(group);
-            self.reset_election_timer();
-        } else if stays {
-            // This peer lacks the slots that led to the new group. The new group has the addresses
-            // to fetch them from.
-            self.newer = Some(group);
-            self.fetch_from(from, self.learning.decided.next());
-        } else {
-            self.group = Some(group);
-            self.lose_membership();
-        }
+    /// Adopts the first group, as a member or as a learner.
+    pub(super) fn adopt(
+        &mut self,
+        cx: &mut PeerContext,
+        election: &mut ElectionTask,
+        group: Group,
+    ) {
+        cx.journal.record(Record::Group(group.clone()));
+        cx.groups.adopt(group);
+        election.reset_timer(cx);
+        self.due = Some(cx.now);
     }
 
     /// Whether the message comes from an earlier incarnation of its sender. That incarnation
     /// founded a group that no peer joined, and the current one is about to found another.
-    fn is_stale_incarnation(&self, from: PeerId, of: Incarnation) -> bool {
-        let fresh_sent = self.formation.fresh_sent.get(&from);
+    pub(super) fn is_stale_incarnation(&self, from: PeerId, of: Incarnation) -> bool {
+        let fresh_sent = self.fresh_sent.get(&from);
         fresh_sent.is_some_and(|asker| *asker != of)
     }
 
     /// Handles the loss of membership. If the group has this id with another incarnation (a late
-    /// message can cause that), the peer asks to join again. Otherwise it leaves.
-    pub(super) fn lose_membership(&mut self) {
-        if self.member(self.setup.me).is_none() {
-            return self.leave();
+    /// message can cause that), the peer asks to join again. Otherwise it leaves for good.
+    pub(super) fn lose_membership(
+        &mut self,
+        cx: &mut PeerContext,
+        election: &mut ElectionTask,
+        log: &SlotLog,
+    ) {
+        let rejoins = cx.groups.member(cx.setup.me).is_some();
+        if !rejoins && self.is_removed {
+            return;
         }
-        self.become_follower(None);
-        self.election_due = None;
-        self.formation.due = Some(self.now);
-    }
-
-    /// Leaves the group for good, because another peer replaced this one.
-    pub(super) fn leave(&mut self) {
-        if !self.removed {
-            self.removed = true;
-            if matches!(self.role, NodeRole::Leading(_)) {
-                // Only this leader knows the decision, and it may be stopped soon. Send it now.
-                for peer in self.others() {
-                    self.handle_learn(peer, self.learning.decided, None);
-                }
+        if !rejoins && election.leading().is_some() {
+            // Only this leader knows the decision, and it may be stopped soon. Send it now.
+            for peer in cx.others() {
+                log.send_page(cx, peer, log.decided(), None);
             }
-            self.become_follower(None);
-            self.election_due = None;
-            self.actions.push_back(Action::Removed);
+        }
+        election.become_follower(cx, None);
+        election.set_due(None);
+        if rejoins {
+            self.due = Some(cx.now);
+        } else {
+            self.is_removed = true;
+            cx.actions.push_back(Action::Removed);
         }
     }
+}
+
+fn configured_peers(cx: &PeerContext) -> Vec<PeerId> {
+    let configured = cx.setup.peers.iter().map(|(id, _)| *id);
+    configured.filter(|id| *id != cx.setup.me).collect()
 }

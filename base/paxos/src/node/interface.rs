@@ -1,9 +1,11 @@
-//! The types at a peer's boundary: its configuration, its actions and its counters.
+//! The types at a peer's boundary: its configuration, actions, errors and status.
+
+use std::time::Duration;
 
 use crate::limits::Timing;
 use crate::message::Envelope;
 use crate::record::{Record, Snapshot};
-use crate::types::{Ballot, Entry, Incarnation, PeerId, Slot};
+use crate::types::{Ballot, Entry, Incarnation, Member, PeerId, Slot};
 
 /// The caller's id for a proposal.
 pub type Token = u64;
@@ -114,4 +116,69 @@ pub struct Stats {
     pub heartbeats: u64,
     /// Elections started.
     pub elections: u64,
+}
+
+/// A member, as the leader knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The member's identity and address.
+    pub member: Member,
+    /// The member's last decided slot, once it has reported one.
+    pub decided: Option<Slot>,
+    /// The slot up to which its votes show this leader that its disk has every entry.
+    pub stored: Slot,
+    /// The time since its last answer; `None` if it never answered.
+    pub silent: Option<Duration>,
+}
+
+/// A learner, as the leader knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LearnerStatus {
+    /// The learner's id.
+    pub id: PeerId,
+    /// Its address.
+    pub address: String,
+    /// Its last decided slot.
+    pub decided: Slot,
+    /// The time since its last message.
+    pub silent: Duration,
+}
+
+/// Why a member is not replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplaceError {
+    /// This peer does not lead. Holds the leader, if known.
+    #[error("this peer does not lead")]
+    NotLeader(Option<PeerId>),
+    /// No such member.
+    #[error("there is no member {0}")]
+    NoMember(PeerId),
+    /// The leader can't replace itself.
+    #[error("member {0} leads; stop it first")]
+    Leads(PeerId),
+    /// The replacement has not asked to join.
+    #[error("peer {0} has not asked to join")]
+    NoLearner(PeerId),
+    /// The replacement has not caught up yet.
+    #[error("peer {0} is still {1} slots behind")]
+    Behind(PeerId, u64),
+    /// Another membership change is in progress.
+    #[error("another member is being replaced")]
+    Busy,
+}
+
+/// Why a peer cannot start from its disk.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// A decided slot is missing.
+    #[error("the journal says that slot {decided} is decided, but slot {missing} is not in it")]
+    Hole {
+        /// The first missing slot.
+        missing: Slot,
+        /// The last decided slot.
+        decided: Slot,
+    },
+    /// The journal has entries but no group.
+    #[error("the journal has entries but no group")]
+    NoGroup,
 }

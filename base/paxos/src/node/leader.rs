@@ -1,26 +1,48 @@
-//! The leader's state: promises, slots in flight, waiting commands and lease grants.
+//! The work of one ballot: collecting promises, proposing, counting votes, and keeping the lease.
+//!
+//! A new leader cannot tell which entries of its predecessors were decided. So it proposes again
+//! all that a quorum reports, before anything of its own. If it has decided slot 10:
+//!
+//! ```text
+//! slot               11             12      13             14         15
+//! its own report     A (ballot 3)
+//! peer 2's report    B (ballot 4)           C (ballot 4)
+//! it proposes        B              no-op   C              no-op      commands
+//!                                   (gap)                  (opening)
+//! ```
+//! It *leads*, that is, takes commands and answers reads, once the opening slot is decided.
+//!
+//! # Invariants
+//! 1. The current group is the group of every slot in flight: a slot that changes it is the last
+//!    in flight.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::interface::{ProposeError, Token};
-use crate::limits::{MAX_BATCH, MAX_BATCH_BYTES, MAX_COMMAND, MAX_WAITING, MAX_WAITING_BYTES};
-use crate::message::Reported;
+use super::context::PeerContext;
+use super::groups::quorum;
+use super::interface::{Action, ProposeError, ReplaceError, Token};
+use super::journal::DeferredStep;
+use super::log::SlotLog;
+use crate::limits::{
+    MAX_BATCH, MAX_BATCH_BYTES, MAX_COMMAND, MAX_IN_FLIGHT, MAX_WAITING, MAX_WAITING_BYTES,
+};
+use crate::message::{Body, Reported};
 use crate::mutants;
 use crate::types::{Ballot, Entry, Group, Member, PeerId, Slot, Time};
 
 /// A slot proposed and not decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct InFlight {
-    pub(super) votes: BTreeSet<PeerId>,
-    pub(super) tokens: Vec<Token>,
+struct InFlight {
+    votes: BTreeSet<PeerId>,
+    tokens: Vec<Token>,
 }
 
 /// The progress of a peer's paged `Promise`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum PromiseProgress {
+enum PromiseProgress {
     /// The next page begins here.
     Next(Slot),
     /// All pages have arrived.
@@ -32,7 +54,7 @@ pub(super) enum PromiseProgress {
 pub(super) struct MemberProgress {
     /// When the leader sent the last request that this member granted; `None` before the first
     /// grant under this ballot.
-    pub(super) granted: Option<Time>,
+    granted: Option<Time>,
     /// When the member last answered.
     pub(super) last_seen: Time,
     /// Its last decided slot.
@@ -42,32 +64,32 @@ pub(super) struct MemberProgress {
 /// The state of a peer that asks for promises, and leads once it has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
-    pub(super) ballot: Ballot,
+    ballot: Ballot,
     /// When the ballot began. Moved forward after a pause of the process.
-    pub(super) since: Time,
+    since: Time,
     /// Whether the ballot is durable, so that it may be used.
-    pub(super) usable: bool,
-    pub(super) reports: BTreeMap<PeerId, PromiseProgress>,
+    usable: bool,
+    reports: BTreeMap<PeerId, PromiseProgress>,
     /// For each slot not proposed yet, the report with the highest ballot.
-    pub(super) reported: BTreeMap<Slot, Reported>,
+    reported: BTreeMap<Slot, Reported>,
     /// The next slot to propose.
-    pub(super) next: Slot,
-    pub(super) in_flight: BTreeMap<Slot, InFlight>,
+    next: Slot,
+    in_flight: BTreeMap<Slot, InFlight>,
     /// The slot in flight that changes the group.
-    pub(super) barrier: Option<Slot>,
+    barrier: Option<Slot>,
     /// The leader's first new slot, after all reported ones.
-    pub(super) opening: Option<Slot>,
+    opening: Option<Slot>,
     /// Whether `opening` is decided. The leader then knows all earlier decisions.
-    pub(super) leads: bool,
+    leads: bool,
     waiting: VecDeque<(Bytes, Token)>,
     waiting_bytes: usize,
     /// The pending membership change: the old member and its replacement.
-    pub(super) change: Option<(PeerId, Member)>,
-    pub(super) progress: BTreeMap<PeerId, MemberProgress>,
+    change: Option<(PeerId, Member)>,
+    progress: BTreeMap<PeerId, MemberProgress>,
     /// For each member, the slot up to which its disk is known to have every entry.
-    pub(super) stored: BTreeMap<PeerId, Slot>,
-    pub(super) heartbeat_due: Time,
-    pub(super) retry_due: Time,
+    stored: BTreeMap<PeerId, Slot>,
+    heartbeat_due: Time,
+    retry_due: Time,
 }
 
 impl Leader {
@@ -75,34 +97,79 @@ impl Leader {
         Self { ballot, since: now, next, heartbeat_due: now, retry_due: now, ..Self::default() }
     }
 
-    /// Whether a quorum of this group has promised and sent complete reports.
-    pub(super) fn prepared(&self, group: &Group) -> bool {
-        let complete = |id| self.reports.get(&id) == Some(&PromiseProgress::Complete);
-        quorum(group, complete)
+    pub(super) fn ballot(&self) -> Ballot {
+        self.ballot
     }
 
-    /// The expiry of the lease that a quorum granted. In a group of one it never expires.
-    pub(super) fn lease_until(&self, group: &Group, me: PeerId, lease: Duration) -> Time {
-        if mutants::READ_WITHOUT_LEASE.is_planted() {
-            return Time(u64::MAX);
+    pub(super) fn leads(&self) -> bool {
+        self.leads
+    }
+
+    pub(super) fn due(&self) -> Time {
+        self.heartbeat_due.min(self.retry_due)
+    }
+
+    pub(super) fn progress(&self, member: PeerId) -> Option<&MemberProgress> {
+        self.progress.get(&member)
+    }
+
+    pub(super) fn stored(&self, member: PeerId) -> Option<Slot> {
+        self.stored.get(&member).copied()
+    }
+
+    /// Begins phase 1, because the ballot is durable.
+    pub(super) fn prepare(&mut self, cx: &mut PeerContext, log: &SlotLog) {
+        self.usable = true;
+        self.reports.insert(cx.setup.me, PromiseProgress::Complete);
+        self.merge(log.report(log.decided().next(), usize::MAX).0);
+        self.retry_due = cx.now + cx.setup.timing.retry;
+        self.send_prepares(cx, log.decided());
+    }
+
+    /// Sends `Prepare` to each member whose report is incomplete.
+    pub(super) fn send_prepares(&self, cx: &mut PeerContext, decided: Slot) {
+        if !self.usable {
+            return;
         }
-        let mut granted: Vec<Option<Time>> = Vec::with_capacity(group.members.len());
-        for member in group.members.iter().filter(|member| member.id != me) {
-            let progress = self.progress.get(&member.id);
-            granted.push(progress.and_then(|progress| progress.granted));
-        }
-        granted.sort_unstable_by(|a, b| b.cmp(a));
-        // This peer itself is one of the quorum.
-        match group.majority().checked_sub(2).map(|at| granted.get(at)) {
-            None => Time(u64::MAX),
-            Some(Some(Some(sent))) => *sent + lease,
-            Some(_) => Time(0),
+        for peer in cx.others() {
+            let from = match self.reports.get(&peer) {
+                None => decided.next(),
+                Some(PromiseProgress::Next(slot)) => *slot,
+                Some(PromiseProgress::Complete) => continue,
+            };
+            cx.send(peer, Body::Prepare { ballot: self.ballot, from });
         }
     }
 
-    pub(super) fn merge(&mut self, reported: Vec<Reported>) {
+    /// Whether a page that begins at `first` continues the member's report without a gap.
+    pub(super) fn expects_report(&self, from: PeerId, first: Slot, decided: Slot) -> bool {
+        match self.reports.get(&from) {
+            None => first <= decided.next(),
+            Some(progress) => *progress == PromiseProgress::Next(first),
+        }
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        cx: &mut PeerContext,
+        from: PeerId,
+        page: Vec<Reported>,
+        next: Option<Slot>,
+    ) {
+        self.merge(page);
+        self.reports.insert(from, next.map_or(PromiseProgress::Complete, PromiseProgress::Next));
+        if mutants::SKIP_OPENING.is_planted() && self.prepared(group(cx)) {
+            self.begin_to_lead(cx);
+        }
+        if let Some(next) = next {
+            cx.send(from, Body::Prepare { ballot: self.ballot, from: next });
+        }
+    }
+
+    fn merge(&mut self, reported: Vec<Reported>) {
         for report in reported.into_iter().filter(|r| r.slot >= self.next) {
             let known = self.reported.get(&report.slot);
+            // If an entry was decided, every higher ballot has proposed that same entry.
             let better = known.is_none_or(|known| {
                 if mutants::ADOPT_LOWEST_BALLOT.is_planted() {
                     report.ballot < known.ballot
@@ -114,6 +181,12 @@ impl Leader {
                 self.reported.insert(report.slot, report);
             }
         }
+    }
+
+    /// Whether a quorum of this group has promised and sent complete reports.
+    fn prepared(&self, group: &Group) -> bool {
+        let complete = |id| self.reports.get(&id) == Some(&PromiseProgress::Complete);
+        quorum(group, complete)
     }
 
     pub(super) fn enqueue(&mut self, command: Bytes, token: Token) -> Result<(), ProposeError> {
@@ -129,7 +202,7 @@ impl Leader {
     }
 
     /// The commands of the next slot, if any wait.
-    pub(super) fn batch(&mut self) -> Option<(Entry, Vec<Token>)> {
+    fn batch(&mut self) -> Option<(Entry, Vec<Token>)> {
         let mut commands = Vec::new();
         let mut tokens = Vec::new();
         let mut bytes = 0;
@@ -147,30 +220,293 @@ impl Leader {
         (!commands.is_empty()).then_some((Entry::Commands(commands), tokens))
     }
 
-    /// Whether the slot has a quorum of votes.
-    pub(super) fn is_chosen(&self, slot: Slot, group: &Group) -> bool {
-        let votes = self.in_flight.get(&slot).map(|slot| &slot.votes);
-        votes.is_some_and(|votes| quorum(group, |id| votes.contains(&id)))
+    /// Queues the replacement of a member. Idempotent while it is queued.
+    pub(super) fn begin_change(&mut self, out: PeerId, by: Member) -> Result<(), ReplaceError> {
+        let wanted = Some((out, by));
+        if self.change != wanted && (self.change.is_some() || self.is_blocked()) {
+            return Err(ReplaceError::Busy);
+        }
+        self.change = wanted;
+        Ok(())
     }
 
-    /// Abandons all open proposals. Returns each token, and whether it may still be decided.
-    pub(super) fn lost(&mut self) -> Vec<(Token, bool)> {
-        let in_flight = std::mem::take(&mut self.in_flight);
-        let tokens = in_flight.into_values().flat_map(|slot| slot.tokens);
-        let mut lost: Vec<(Token, bool)> = tokens.map(|token| (token, true)).collect();
-        lost.extend(self.waiting.drain(..).map(|(_, token)| (token, false)));
-        self.waiting_bytes = 0;
-        lost
+    fn is_blocked(&self) -> bool {
+        self.barrier.is_some() && !mutants::SKIP_BARRIER.is_planted()
+    }
+
+    /// Handles a decided group, which has replaced `old`.
+    pub(super) fn handle_new_group(&mut self, cx: &PeerContext, old: Option<Group>) {
+        // The pending change was meant for the previous group.
+        self.change = None;
+        let old = old.filter(|_| !mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted());
+        for member in old.iter().flat_map(|old| &old.members) {
+            // A new disk under the same id has promised and granted nothing.
+            if !group(cx).contains(member.id, member.incarnation) {
+                self.reports.remove(&member.id);
+                self.progress.remove(&member.id);
+            }
+        }
+    }
+
+    /// Proposes as many slots as possible.
+    pub(super) fn propose(&mut self, cx: &mut PeerContext, log: &mut SlotLog) {
+        let mut slots = Vec::new();
+        while let Some((slot, entry, tokens)) = self.next_proposal(cx) {
+            self.in_flight.insert(slot, InFlight { votes: BTreeSet::new(), tokens });
+            cx.stats.slots_proposed += 1;
+            log.store(cx, slot, self.ballot, entry);
+            // Only the leader's vote waits for its disk. The `Accept` leaves at once, so that all
+            // members sync at the same time.
+            cx.journal.defer(DeferredStep::Vote(self.ballot, slot));
+            slots.push(slot);
+        }
+        for body in self.accept_messages(cx, log, slots.into_iter()) {
+            cx.stats.accepts_sent += cx.broadcast(&body);
+        }
+    }
+
+    fn next_proposal(&mut self, cx: &PeerContext) -> Option<(Slot, Entry, Vec<Token>)> {
+        let group = group(cx);
+        // After a change, the new group may have decided slots of which the old one knows nothing.
+        let prepared = self.prepared(group)
+            || (mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted()
+                && cx.groups.applied().values().any(|before| self.prepared(before)));
+        let is_full = self.in_flight.len() >= MAX_IN_FLIGHT;
+        if !self.usable || !prepared || self.is_blocked() || is_full {
+            return None;
+        }
+        let slot = self.next;
+        let highest = self.reported.last_key_value().map(|(slot, _)| *slot);
+        let mut tokens = Vec::new();
+        let entry = if let Some(reported) = self.reported.remove(&slot) {
+            noop_if_stale(reported.entry, group)
+        } else if highest.is_some_and(|highest| slot < highest) {
+            if mutants::SKIP_NOOP.is_planted() {
+                self.next = slot.next();
+                return None;
+            }
+            // Slots are applied in order, so a gap would hold up all that follow it.
+            Entry::Noop
+        } else if self.opening.is_none() {
+            self.opening = Some(slot);
+            Entry::Noop
+        } else if let Some((out, by)) = self.change.take_if(|_| self.leads) {
+            Entry::Reconfigure(group.replace(out, by))
+        } else {
+            let (entry, own) = self.batch()?;
+            tokens = own;
+            entry
+        };
+        if matches!(entry, Entry::Reconfigure(_)) {
+            self.barrier = Some(slot);
+        }
+        self.next = slot.next();
+        Some((slot, entry, tokens))
+    }
+
+    /// Counts a member's votes for these slots. Its disk has them, and all slots up to `decided`.
+    pub(super) fn count_votes(&mut self, from: PeerId, slots: RangeInclusive<Slot>, decided: Slot) {
+        let stored = self.stored.entry(from).or_default();
+        *stored = decided.max(*stored);
+        // Votes behind a gap do not show that the member has every entry.
+        if *slots.start() <= stored.next() {
+            *stored = (*stored).max(*slots.end());
+        }
+        for (_, slot) in self.in_flight.range_mut(slots) {
+            slot.votes.insert(from);
+        }
+    }
+
+    /// Takes the slot after `decided` with its tokens, if a quorum has voted for it.
+    pub(super) fn take_chosen(
+        &mut self,
+        cx: &PeerContext,
+        decided: Slot,
+    ) -> Option<(Slot, Vec<Token>)> {
+        let (&slot, _) = self.in_flight.iter().find(|(slot, proposal)| {
+            (**slot == decided.next() || mutants::APPLY_OUT_OF_ORDER.is_planted())
+                && quorum(group(cx), |id| proposal.votes.contains(&id))
+        })?;
+        self.barrier.take_if(|barrier| *barrier == slot);
+        Some((slot, self.in_flight.remove(&slot)?.tokens))
+    }
+
+    /// Starts to lead if `slot` is the opening slot: all earlier decisions are then known.
+    pub(super) fn handle_applied(&mut self, cx: &mut PeerContext, slot: Slot) {
+        if self.opening.is_some_and(|opening| opening <= slot) {
+            self.begin_to_lead(cx);
+        }
+    }
+
+    fn begin_to_lead(&mut self, cx: &mut PeerContext) {
+        if !std::mem::replace(&mut self.leads, true) {
+            cx.actions.push_back(Action::Leads(self.ballot));
+        }
+    }
+
+    /// Abandons all open proposals.
+    pub(super) fn resign(self, cx: &mut PeerContext) {
+        if self.leads {
+            cx.actions.push_back(Action::Deposed);
+        }
+        // The next leader may find a slot in flight in a report, and decide it.
+        for token in self.in_flight.into_values().flat_map(|slot| slot.tokens) {
+            cx.actions.push_back(Action::Lost { token, maybe_decided: true });
+        }
+        for (_, token) in self.waiting {
+            cx.actions.push_back(Action::Lost { token, maybe_decided: false });
+        }
+    }
+
+    /// Records a member's answer to the request that was sent at `stamp`.
+    pub(super) fn record_grant(&mut self, now: Time, from: PeerId, stamp: Time, decided: Slot) {
+        if stamp > now {
+            return;
+        }
+        // The member counts from when it got the request. The leader counts from an earlier
+        // moment, so its lease ends first, however long the answer took.
+        let since = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { stamp };
+        let progress = self.progress.entry(from).or_default();
+        progress.granted = progress.granted.max(Some(since));
+        progress.decided = progress.decided.max(decided);
+        progress.last_seen = now;
+    }
+
+    /// The expiry of the lease that a quorum granted. In a group of one it never expires.
+    pub(super) fn lease_until(&self, cx: &PeerContext) -> Time {
+        if mutants::READ_WITHOUT_LEASE.is_planted() {
+            return Time(u64::MAX);
+        }
+        let group = group(cx);
+        let mut granted: Vec<Option<Time>> = Vec::with_capacity(group.members.len());
+        for member in group.members.iter().filter(|member| member.id != cx.setup.me) {
+            let progress = self.progress.get(&member.id);
+            granted.push(progress.and_then(|progress| progress.granted));
+        }
+        granted.sort_unstable_by(|a, b| b.cmp(a));
+        // This peer itself is one of the quorum. Of five members, the second newest grant counts.
+        match group.majority().checked_sub(2).map(|at| granted.get(at)) {
+            None => Time(u64::MAX),
+            Some(Some(Some(sent))) => *sent + cx.setup.timing.lease,
+            Some(_) => Time(0),
+        }
+    }
+
+    /// Whether this leader has not heard from a member for an election timeout.
+    pub(super) fn is_silent(&self, cx: &PeerContext, member: PeerId) -> bool {
+        let last_seen = self.progress(member).map_or(self.since, |progress| progress.last_seen);
+        cx.now >= last_seen + cx.setup.timing.election
+    }
+
+    pub(super) fn heartbeat(&self, now: Time, decided: Slot) -> Body {
+        Body::Heartbeat { ballot: self.ballot, commit: decided, stamp: now }
+    }
+
+    /// Sends the heartbeats and retries that are due. Returns false instead, if no quorum has
+    /// answered for two election timeouts after the lease expired.
+    pub(super) fn handle_timeout(&mut self, cx: &mut PeerContext, log: &SlotLog) -> bool {
+        let timing = cx.setup.timing;
+        let lease = self.lease_until(cx);
+        let late = cx.now.since(self.heartbeat_due);
+        if late > timing.heartbeat {
+            // A pause of this process is not silence of the others. The lease still expires.
+            self.since = self.since.max(lease) + late;
+        }
+        if cx.now >= lease.max(self.since) + timing.election * 2 {
+            return false;
+        }
+        if cx.now >= self.heartbeat_due {
+            self.heartbeat_due = cx.now + timing.heartbeat;
+            // A member follows a heartbeat even while its grant to another leader runs. That is
+            // safe only once a quorum has promised, which shows that the other's lease is over.
+            if self.prepared(group(cx)) {
+                cx.stats.heartbeats += cx.broadcast(&self.heartbeat(cx.now, log.decided()));
+            }
+        }
+        if cx.now >= self.retry_due {
+            self.retry_due = cx.now + timing.retry;
+            self.resend(cx, log);
+            for peer in cx.others() {
+                // A member with an older group or a lost disk may receive this leader's messages
+                // without knowing its address.
+                if cx.groups.has_changed() && self.is_silent(cx, peer) {
+                    cx.send_group(peer);
+                }
+            }
+        }
+        true
+    }
+
+    /// Resends unanswered `Prepare` and `Accept` messages.
+    fn resend(&self, cx: &mut PeerContext, log: &SlotLog) {
+        if !self.prepared(group(cx)) {
+            return self.send_prepares(cx, log.decided());
+        }
+        for peer in cx.others() {
+            let missing = self.in_flight.iter().filter(|(_, slot)| !slot.votes.contains(&peer));
+            for body in self.accept_messages(cx, log, missing.map(|(slot, _)| *slot)) {
+                cx.stats.accepts_resent += 1;
+                cx.send(peer, body);
+            }
+        }
+    }
+
+    /// The messages that propose `slots`. Each has consecutive slots, and fits a page.
+    fn accept_messages(
+        &self,
+        cx: &PeerContext,
+        log: &SlotLog,
+        slots: impl Iterator<Item = Slot>,
+    ) -> Vec<Body> {
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        for slot in slots {
+            let Some((_, entry)) = log.get(slot) else { continue };
+            bytes += entry.size();
+            if let Some(Body::Accept { first, entries, .. }) = messages.last_mut()
+                && first.0 + entries.len() as u64 == slot.0
+                && bytes <= cx.sizes.page_bytes
+            {
+                entries.push(entry.clone());
+            } else {
+                bytes = entry.size();
+                messages.push(Body::Accept {
+                    ballot: self.ballot,
+                    first: slot,
+                    entries: vec![entry.clone()],
+                    commit: log.decided(),
+                    stamp: cx.now,
+                });
+            }
+        }
+        messages
+    }
+
+    pub(super) fn check_invariants(&self, log: &SlotLog) {
+        let slots = self.in_flight.keys().map(|slot| slot.0);
+        assert!(slots.eq(log.decided().0 + 1..self.next.0), "undecided proposals are in flight");
+        assert!(self.in_flight.len() <= MAX_IN_FLIGHT, "the slots in flight are bounded");
+        assert!(self.usable || self.in_flight.is_empty(), "only a durable ballot proposes");
+        let is_own = |slot: &Slot| log.get(*slot).is_some_and(|(of, _)| *of == self.ballot);
+        assert!(self.in_flight.keys().all(is_own), "a leader has accepted its proposals");
+        assert!(self.barrier.is_none_or(|slot| slot.next() == self.next), "a change is last");
+        let is_open = self.opening.is_some_and(|slot| slot <= log.decided());
+        assert_eq!(self.leads, is_open, "a peer leads once its opening slot is decided");
+        let waiting: usize = self.waiting.iter().map(|(command, _)| command.len()).sum();
+        assert_eq!(self.waiting_bytes, waiting, "the waiting bytes are counted");
     }
 }
 
-/// Whether more than half of the members are in a set.
-pub(super) fn quorum(group: &Group, is_in: impl Fn(PeerId) -> bool) -> bool {
-    let count = group.members.iter().filter(|member| is_in(member.id)).count();
-    let enough = if mutants::HALF_IS_ENOUGH.is_planted() {
-        group.members.len() / 2
-    } else {
-        group.majority()
-    };
-    count >= enough.max(1)
+fn group(cx: &PeerContext) -> &Group {
+    cx.groups.current().expect("a ballot begins with a quorum of a group")
+}
+
+/// Replaces a reported entry by a no-op if it changes a group other than `group`. Its proposer
+/// missed a change in a lower slot, so it was never decided. Adopting it would bring back replaced
+/// members.
+fn noop_if_stale(entry: Entry, group: &Group) -> Entry {
+    match entry {
+        Entry::Reconfigure(next) if next.generation != group.generation + 1 => Entry::Noop,
+        entry => entry,
+    }
 }

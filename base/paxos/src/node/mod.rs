@@ -1,138 +1,210 @@
-//! One peer of a group.
+//! One peer of a group. [`Node`] holds the parts below, and `routing` passes inputs to them.
+//!
+//! | part | owns | is due |
+//! |---|---|---|
+//! | `formation` | the search for a group | when a request is repeated |
+//! | `election` | the role | when the leader was silent for too long |
+//! | `leader` | one ballot's proposals and lease | at each heartbeat and retry |
+//! | `catch_up` | the fetch of missed decisions | when a page is late |
+//! | `acceptor` | the promise and the granted lease | |
+//! | `log` | entries and the snapshot | |
+//! | `contacts` | learners and announced addresses | |
 //!
 //! # Invariants
 //! 1. Every `handle_*` call finishes all internal work. Only the actions of [`Node::poll_action`]
 //!    remain.
 //! 2. The records of one call leave as one `Persist`. Steps that depend on them wait until they are
 //!    durable.
-//! 3. As leader, `group` is the group of every slot in flight: a slot that changes it is the last
-//!    in flight.
 
-mod accepting;
 mod acceptor;
-mod disk;
+mod catch_up;
+mod contacts;
+mod context;
 mod election;
 mod formation;
+mod groups;
 mod interface;
+mod journal;
 mod leader;
-mod leading;
-mod learning;
-mod membership;
-mod moving;
-mod restore;
-mod state;
+mod log;
+mod routing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::limits::Sizes;
-use crate::message::{Body, Envelope};
-use crate::record::Snapshot;
-use crate::rng::SplitMix;
-use crate::types::{Ballot, Group, Incarnation, Member, PeerId, Slot, Time};
+use crate::message::Envelope;
+use crate::mutants;
+use crate::record::{Record, Snapshot, Stored};
+use crate::types::{Ballot, Group, Member, PeerId, Slot, Time};
 
 use acceptor::Acceptor;
-pub use interface::{Action, ProposeError, Setup, Stats, Token};
-pub use membership::{LearnerStatus, MemberStatus, ReplaceError};
-pub use restore::RestoreError;
-use state::{Formation, Grant, Learner, Learning, NodeRole, Persistence};
+use catch_up::CatchUpTask;
+use contacts::PeerContacts;
+use context::PeerContext;
+use election::ElectionTask;
+use formation::Formation;
+pub use interface::{
+    Action, LearnerStatus, MemberStatus, ProposeError, ReplaceError, RestoreError, Setup, Stats,
+    Token,
+};
+use leader::Leader;
+use log::SlotLog;
 
 /// One peer of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
-    setup: Setup,
-    sizes: Sizes,
-    rng: SplitMix,
-    now: Time,
-    /// The group after the decided slots, or a later one that another peer reported.
-    group: Option<Group>,
-    /// The groups after slots since the last snapshot.
-    groups: BTreeMap<Slot, Group>,
-    disk: Persistence,
+    cx: PeerContext,
     acceptor: Acceptor,
-    learning: Learning,
+    log: SlotLog,
+    contacts: PeerContacts,
     formation: Formation,
-    role: NodeRole,
-    /// Highest ballot seen anywhere.
-    highest: Ballot,
-    grant: Option<Grant>,
-    /// The leader, if known.
-    leader: Option<PeerId>,
-    /// When this peer starts an election.
-    election_due: Option<Time>,
-    /// Whether the election may no longer be postponed; see [`Node::postpone_after_pause`].
-    election_postponed: bool,
-    learners: BTreeMap<PeerId, Learner>,
-    /// The addresses of peers that asked for the group, or asked to join.
-    requesters: BTreeMap<PeerId, (Incarnation, String)>,
-    /// A later group that includes this member, whose slots it has not applied yet.
-    newer: Option<Group>,
-    /// The addresses that members announced, where they differ from the group's.
-    moved: BTreeMap<PeerId, String>,
-    removed: bool,
-    actions: VecDeque<Action>,
-    stats: Stats,
+    election: ElectionTask,
+    catch_up: CatchUpTask,
 }
 
 impl Node {
+    /// Starts a peer from the contents of its disk. Its first actions bring the state machine up to
+    /// the last slot known as decided.
+    ///
+    /// # Errors
+    /// If the journal is inconsistent.
+    pub fn new(now: Time, setup: Setup, stored: Stored) -> Result<Self, RestoreError> {
+        Self::with_sizes(now, setup, Sizes::default(), stored)
+    }
+
+    /// As [`Node::new`], with other sizes.
+    ///
+    /// # Errors
+    /// If the journal is inconsistent.
+    pub fn with_sizes(
+        now: Time,
+        setup: Setup,
+        sizes: Sizes,
+        stored: Stored,
+    ) -> Result<Self, RestoreError> {
+        let mut node = Self {
+            cx: PeerContext::new(now, setup, sizes),
+            acceptor: Acceptor::default(),
+            log: SlotLog::default(),
+            contacts: PeerContacts::default(),
+            formation: Formation::new(now),
+            election: ElectionTask::default(),
+            catch_up: CatchUpTask::default(),
+        };
+        let has_run = stored.snapshot.is_some() || !stored.records.is_empty();
+        node.load(stored)?;
+        let is_sole_member = node.is_member() && node.cx.others().is_empty();
+        // Grants are not on the disk, and the peer may have given one just before it stopped.
+        if has_run && !is_sole_member && !mutants::FORGET_GRANT.is_planted() {
+            node.acceptor.grant_lease(&node.cx, None);
+        }
+        if is_sole_member {
+            node.election.set_due(Some(now));
+        } else if node.group().is_some() {
+            node.election.reset_timer(&mut node.cx);
+        }
+        node.finish_input();
+        Ok(node)
+    }
+
+    fn load(&mut self, stored: Stored) -> Result<(), RestoreError> {
+        if let Some(snapshot) = &stored.snapshot {
+            self.cx.groups.apply(snapshot.slot, snapshot.group.clone());
+            self.cx.actions.push_back(Action::Restore(snapshot.clone()));
+        }
+        let mut entries = BTreeMap::new();
+        let mut decided = Slot(0);
+        for record in stored.records {
+            match record {
+                Record::Group(group) => self.cx.groups.adopt(group),
+                Record::Promised(_) if mutants::FORGET_PROMISE.is_planted() => {}
+                Record::Promised(ballot) => self.acceptor.load_promise(ballot),
+                // This was accepted while a snapshot covering the slot was being saved. It may
+                // never have been decided, but every entry below a snapshot is treated as decided.
+                Record::Accepted { slot, .. } if slot <= decided => {}
+                Record::Accepted { slot, ballot, entry } => {
+                    // This raises no promise: a vote follows its own `Promised` record, and a
+                    // learned entry promises nothing.
+                    entries.insert(slot, (ballot, entry));
+                }
+                Record::Decided(slot) => decided = decided.max(slot),
+            }
+        }
+        if self.group().is_none() && !entries.is_empty() {
+            return Err(RestoreError::NoGroup);
+        }
+        self.log = SlotLog::restore(stored.snapshot, entries, self.cx.sizes.kept_bytes);
+        while self.log.decided() < decided {
+            let slot = self.log.decided().next();
+            self.log.get(slot).ok_or(RestoreError::Hole { missing: slot, decided })?;
+            self.apply(slot, Vec::new());
+        }
+        self.cx.journal.discard_replayed_records();
+        self.catch_up.observe(self.log.decided());
+        Ok(())
+    }
+
+    /// Advances the time, handles one input, and finishes the work that follows from it.
+    fn input<T>(&mut self, now: Time, handle: impl FnOnce(&mut Self) -> T) -> T {
+        self.cx.now = self.cx.now.max(now);
+        let outcome = handle(self);
+        self.finish_input();
+        outcome
+    }
+
     /// Handles a message from another peer.
     pub fn handle_message(&mut self, now: Time, envelope: Envelope) {
-        self.now = self.now.max(now);
-        if envelope.to == self.setup.me && envelope.from != self.setup.me {
-            self.message(envelope);
-        }
-        self.finish_input();
+        self.input(now, |node| {
+            if envelope.to == node.cx.setup.me && envelope.from != envelope.to {
+                node.route(envelope);
+            }
+        });
     }
 
     /// Reports that all records and snapshots up to `seq` are durable.
     pub fn handle_persisted(&mut self, now: Time, seq: u64) {
-        self.now = self.now.max(now);
-        self.disk.durable = self.disk.durable.max(seq);
-        self.finish_input();
+        self.input(now, |node| node.cx.journal.handle_persisted(seq));
     }
 
-    /// Runs the timers that are due.
+    /// Runs the tasks that are due.
     pub fn handle_timeout(&mut self, now: Time) {
-        self.now = self.now.max(now);
-        self.formation_timeout();
-        self.election_timeout();
-        self.leading_timeout();
-        self.learning_timeout();
-        self.finish_input();
-    }
-
-    /// Reports that no process listens at the address of `peer`. If that peer was the leader, the
-    /// election waits only for its lease to expire.
-    pub fn handle_peer_gone(&mut self, now: Time, peer: PeerId) {
-        self.now = self.now.max(now);
-        if self.leader == Some(peer) && matches!(self.role, NodeRole::Follower) {
-            self.advance_election();
-        }
-        self.finish_input();
-    }
-
-    /// Gives up the lead, and lets the other members stand for election first.
-    pub fn step_down(&mut self, now: Time) {
-        self.now = self.now.max(now);
-        if matches!(self.role, NodeRole::Leading(_)) {
-            self.become_follower(None);
-            self.election_due = self.election_due.map(|due| due + self.setup.timing.election * 2);
-        }
-        self.finish_input();
+        self.input(now, |Self { cx, acceptor, log, formation, election, catch_up, .. }| {
+            formation.handle_timeout(cx, election, log.decided());
+            election.handle_timeout(cx, acceptor, log.decided(), formation.is_removed());
+            if election.leading_mut().is_some_and(|leader| !leader.handle_timeout(cx, log)) {
+                // No quorum answers. If the others still hear this leader, they elect no new one.
+                election.become_follower(cx, None);
+            }
+            let has_ballot = election.leading().is_some();
+            catch_up.handle_timeout(cx, election.leader(), has_ballot, log.decided());
+        });
     }
 
     /// When [`Node::handle_timeout`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
-        let due =
-            [self.formation.due, self.election_due, self.leading_due(), self.learning.fetch_due];
+        let leader = self.election.leading().map(Leader::due);
+        let due = [self.formation.due(), self.election.due(), leader, self.catch_up.due()];
         due.into_iter().flatten().min()
+    }
+
+    /// Reports that no process listens at the address of `peer`. If that peer was the leader, the
+    /// election waits only for its lease to expire.
+    pub fn handle_peer_gone(&mut self, now: Time, peer: PeerId) {
+        self.input(now, |node| node.election.handle_peer_gone(&mut node.cx, &node.acceptor, peer));
+    }
+
+    /// Gives up the lead, and lets the other members stand for election first.
+    pub fn step_down(&mut self, now: Time) {
+        self.input(now, |node| node.election.step_down(&mut node.cx));
     }
 
     /// The next action that the caller must perform.
     pub fn poll_action(&mut self) -> Option<Action> {
-        self.actions.pop_front()
+        self.cx.actions.pop_front()
     }
 
     /// Proposes a command. The outcome arrives as `Apply` or `Lost` with `token`.
@@ -140,26 +212,36 @@ impl Node {
     /// # Errors
     /// If the command is refused. No action will then name the token.
     pub fn propose(&mut self, now: Time, command: Bytes, token: Token) -> Result<(), ProposeError> {
-        self.now = self.now.max(now);
-        let known = self.leader;
-        let outcome = match &mut self.role {
-            NodeRole::Leading(leader) if leader.leads => leader.enqueue(command, token),
-            _ => Err(ProposeError::NotLeader(known.filter(|id| *id != self.setup.me))),
-        };
-        self.finish_input();
-        outcome
+        self.input(now, |node| match node.election.leading_mut() {
+            Some(leader) if leader.leads() => leader.enqueue(command, token),
+            _ => Err(ProposeError::NotLeader(node.leader())),
+        })
+    }
+
+    /// Replaces `out` by the learner `by`, with effect once that is decided. Idempotent. `out` may
+    /// be stopped for good once [`Node::is_settled`] is true as well.
+    ///
+    /// # Errors
+    /// [`ReplaceError`] if the replacement is impossible, or not possible yet.
+    pub fn replace(&mut self, now: Time, out: PeerId, by: PeerId) -> Result<(), ReplaceError> {
+        self.input(now, |node| match node.election.leading_mut() {
+            Some(leader) if leader.leads() => {
+                node.contacts.replace(&node.cx, leader, out, by, node.log.decided())
+            }
+            _ => Err(ReplaceError::NotLeader(node.leader())),
+        })
     }
 
     /// Saves `state`, the state after the applied `slot`. Entries up to that slot may then be
     /// trimmed.
     pub fn save_snapshot(&mut self, slot: Slot, state: Bytes) {
-        let group = self.groups.range(..=slot).next_back();
+        let group = self.cx.groups.applied().range(..=slot).next_back();
         let Some((_, group)) = group else { return };
-        if slot > self.learning.decided || slot <= self.learning.saved_slot() {
+        if slot > self.log.decided() || slot <= self.log.snapshot_slot() {
             return;
         }
         let snapshot = Snapshot { slot, group: group.clone(), state };
-        self.save(snapshot, false);
+        self.log.save(&mut self.cx, self.acceptor.promised(), snapshot, false);
         self.finish_input();
     }
 
@@ -167,231 +249,151 @@ impl Node {
     /// the state first, then the clock, then compare.
     #[must_use]
     pub fn lease_until(&self) -> Option<Time> {
-        let NodeRole::Leading(leader) = &self.role else {
-            return None;
-        };
-        let group = self.group.as_ref()?;
-        let lease = self.setup.timing.lease;
-        let until = leader.lease_until(group, self.setup.me, lease);
-        leader.leads.then_some(until)
-    }
-
-    /// This peer's identity and configuration.
-    #[must_use]
-    pub fn setup(&self) -> &Setup {
-        &self.setup
-    }
-
-    /// The leader, if known.
-    #[must_use]
-    pub fn leader(&self) -> Option<PeerId> {
-        self.leader
+        self.election.lease_until(&self.cx)
     }
 
     /// This leader's ballot, while it may propose.
     #[must_use]
     pub fn leads(&self) -> Option<Ballot> {
-        match &self.role {
-            NodeRole::Leading(leader) if leader.leads => Some(leader.ballot),
-            _ => None,
-        }
-    }
-
-    /// The members, as far as known here.
-    #[must_use]
-    pub fn group(&self) -> Option<&Group> {
-        self.group.as_ref()
+        self.election.leads()
     }
 
     /// Whether this peer with its disk is a member.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        let setup = &self.setup;
-        let group = self.group.as_ref();
-        group.is_some_and(|group| group.contains(setup.me, setup.incarnation))
+        self.cx.is_member()
+    }
+
+    /// This peer's identity and configuration.
+    #[must_use]
+    pub fn setup(&self) -> &Setup {
+        &self.cx.setup
+    }
+
+    /// The leader, if known.
+    #[must_use]
+    pub fn leader(&self) -> Option<PeerId> {
+        self.election.leader()
+    }
+
+    /// The members, as far as known here.
+    #[must_use]
+    pub fn group(&self) -> Option<&Group> {
+        self.cx.groups.current()
     }
 
     /// The last decided slot known here.
     #[must_use]
     pub fn decided(&self) -> Slot {
-        self.learning.decided
+        self.log.decided()
     }
 
     /// The ballot promised.
     #[must_use]
     pub fn promised(&self) -> Ballot {
-        self.acceptor.promised
+        self.acceptor.promised()
     }
 
     /// The counters since the process started.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.stats
+        self.cx.stats
     }
 
     /// The addresses of a peer, the likeliest first: its address as a learner, in the group, and in
     /// this peer's configuration. The address from a request comes last, so that a non-member
     /// cannot redirect a member's messages.
     #[must_use]
-    pub fn addresses_of<'a>(&'a self, peer: PeerId) -> Vec<&'a str> {
-        let learner = self.learners.get(&peer).map(|l| l.address.as_str());
-        let has = |group: &'a Option<Group>| Some(group.as_ref()?.member(peer)?.address.as_str());
-        let requester = self.requesters.get(&peer).map(|(_, address)| address.as_str());
-        let known = [learner, has(&self.newer), has(&self.group), self.configured(peer), requester];
-        let mut addresses: Vec<&str> = Vec::new();
-        for address in known.into_iter().flatten() {
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
-        }
-        addresses
+    pub fn addresses_of(&self, peer: PeerId) -> Vec<&str> {
+        self.contacts.addresses_of(&self.cx, peer)
     }
 
     /// Whether an incarnation of `peer` that is not a member has asked for the group, or to join
     /// it. If `peer` is a member's id, that member has lost its disk.
     #[must_use]
     pub fn has_new_incarnation(&self, peer: PeerId) -> bool {
-        let other = |incarnation: Incarnation| {
-            let group = self.group.as_ref();
-            group.is_some_and(|group| !group.contains(peer, incarnation))
-        };
-        self.requesters.get(&peer).is_some_and(|(of, _)| other(*of))
+        let known = self.group().zip(self.contacts.requester(peer));
+        known.is_some_and(|(group, requester)| !group.contains(peer, requester.incarnation))
     }
 
-    fn send(&mut self, to: PeerId, body: Body) {
-        let envelope = self.envelope(to, body);
-        self.actions.push_back(Action::Send(envelope));
+    /// This member's configured address, if the group records a different one.
+    #[must_use]
+    pub fn has_moved_to(&self) -> Option<&str> {
+        self.cx.has_moved_to()
     }
 
-    /// Sends a message to all other members, and returns their number.
-    fn broadcast(&mut self, body: &Body) -> u64 {
-        let others = self.others();
-        for peer in &others {
-            self.send(*peer, body.clone());
-        }
-        others.len() as u64
+    /// The address that a member announced, if this peer does not send to it.
+    #[must_use]
+    pub fn announced_address(&self, peer: PeerId) -> Option<&str> {
+        let announced = self.contacts.announced(peer)?;
+        (!self.addresses_of(peer).contains(&announced)).then_some(announced)
     }
 
-    fn member(&self, peer: PeerId) -> Option<&Member> {
-        self.group.as_ref()?.member(peer)
+    /// The slot up to which the disk of every member has every entry, if this peer leads.
+    #[must_use]
+    pub fn stored_by_all(&self) -> Option<Slot> {
+        let leader = self.election.leading()?;
+        self.cx.groups.members().iter().map(|member| leader.stored(member.id)).min()?
     }
 
-    fn envelope(&self, to: PeerId, body: Body) -> Envelope {
-        Envelope {
-            group: self.group.as_ref().map(|group| group.id),
-            from: self.setup.me,
-            incarnation: self.setup.incarnation,
-            to,
-            body,
-        }
-    }
-
-    /// The members other than this peer.
-    fn others(&self) -> Vec<PeerId> {
-        let members = self.group.iter().flat_map(|group| &group.members);
-        let ids = members.map(|member| member.id);
-        ids.filter(|id| *id != self.setup.me).collect()
-    }
-
-    fn is_member_of_group(&self, peer: PeerId, incarnation: Incarnation) -> bool {
-        let Some(group) = &self.group else {
+    /// Whether this leader knows that a majority has the current group on disk. Only then may a
+    /// replaced peer be stopped. Until then its vote may be needed to decide the change again.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let (Some(leader), Some(group)) = (self.election.leading(), self.group()) else {
             return false;
         };
-        if crate::mutants::COUNT_WIPED_MEMBER.is_planted() {
-            return group.member(peer).is_some();
-        }
-        group.contains(peer, incarnation)
-    }
-
-    fn message(&mut self, envelope: Envelope) {
-        let from = envelope.from;
-        let incarnation = envelope.incarnation;
-        if self.has_impossible_round(&envelope.body) {
-            return;
-        }
-        let body = match envelope.body {
-            Body::Ask { .. } | Body::Fresh { .. } | Body::Grouped { .. } => {
-                return self.formation_message(from, incarnation, envelope.body);
-            }
-            body => body,
+        let Some((slot, _)) = self.cx.groups.applied().last_key_value() else {
+            return false;
         };
-        let same_group = self.group.as_ref().map(|group| group.id) == envelope.group;
-        if self.group.is_none() && envelope.group.is_some() {
-            // An existing group knows this peer, though the configuration may name other peers.
-            return self.request_group(from);
-        }
-        if !same_group || envelope.group.is_none() {
-            return;
-        }
-        match body {
-            Body::Join { address, decided } => {
-                self.handle_join(from, incarnation, address, decided);
-            }
-            Body::Moved { address } => self.handle_moved(from, incarnation, address),
-            Body::Called { member, address } => {
-                self.handle_move_confirmation(from, incarnation, member, address);
-            }
-            Body::Learn { from: slot, snapshot } if self.may_learn(from, incarnation) => {
-                self.handle_learn(from, slot, snapshot);
-            }
-            Body::Page { .. } | Body::SnapshotPage { .. }
-                if self.is_member_of_group(from, incarnation) || self.learns_from(from) =>
-            {
-                self.page(from, body);
-            }
-            Body::PreVote { .. } | Body::Prepare { .. } | Body::Learn { .. }
-                if !self.is_member_of_group(from, incarnation) =>
-            {
-                self.send_group(from);
-            }
-            Body::Accept { .. } | Body::Heartbeat { .. }
-                if !self.is_member_of_group(from, incarnation) =>
-            {
-                // The sender leads a later group, or is no leader at all.
-                self.request_group(from);
-            }
-            Body::PreVote { ballot } => self.handle_pre_vote(from, ballot),
-            Body::Prepare { ballot, from: slot } => self.handle_prepare(from, ballot, slot),
-            Body::Accept { ballot, first, entries, commit, stamp } => {
-                self.accept(from, ballot, first, entries, commit, stamp);
-            }
-            Body::Heartbeat { ballot, commit, stamp } => {
-                self.heartbeat(from, ballot, commit, stamp);
-            }
-            answer if self.is_member_of_group(from, incarnation) => self.answer(from, answer),
-            _ => {}
+        let knows = |id: PeerId| {
+            let reported = leader.progress(id).map(|progress| progress.decided);
+            let own = (id == self.cx.setup.me).then(|| self.log.reportable_decided(&self.cx));
+            reported.or(own).is_some_and(|decided| decided >= *slot)
+        };
+        leader.leads() && groups::quorum(group, knows)
+    }
+
+    /// The members, as far as this leader knows.
+    #[must_use]
+    pub fn members(&self) -> Vec<MemberStatus> {
+        self.cx.groups.members().iter().map(|member| self.member_status(member)).collect()
+    }
+
+    fn member_status(&self, member: &Member) -> MemberStatus {
+        let leader = self.election.leading();
+        let progress = leader.and_then(|leader| leader.progress(member.id));
+        let stored = leader.and_then(|leader| leader.stored(member.id));
+        let own = member.id == self.cx.setup.me;
+        MemberStatus {
+            member: member.clone(),
+            stored: stored.unwrap_or_default(),
+            decided: progress.map(|progress| progress.decided).or(own.then_some(self.decided())),
+            silent: progress
+                .map(|progress| self.cx.now.since(progress.last_seen))
+                .or(own.then_some(Duration::ZERO)),
         }
     }
 
-    /// Handles a member's answer.
-    fn answer(&mut self, from: PeerId, body: Body) {
-        match body {
-            Body::PreVoted { ballot, yes, decided } => {
-                self.handle_pre_voted(from, ballot, yes, decided);
-            }
-            Body::Promise { ballot, from: first, accepted, next, trimmed } => {
-                self.handle_promise(from, ballot, first, accepted, next, trimmed);
-            }
-            Body::Nack { ballot, promised } => self.handle_nack(ballot, promised),
-            Body::Accepted { ballot, first, last, stamp, decided } => {
-                self.granted(from, ballot, stamp, decided);
-                self.accepted(from, ballot, first..=last, decided);
-            }
-            Body::HeartbeatAck { ballot, stamp, decided } => {
-                self.granted(from, ballot, stamp, decided);
-            }
-            _ => {}
-        }
+    /// The learners, as far as this leader knows.
+    #[must_use]
+    pub fn learners(&self) -> Vec<LearnerStatus> {
+        self.contacts.learners(self.cx.now)
     }
 
-    /// Proposes, writes and releases deferred steps until no work is left.
-    fn finish_input(&mut self) {
-        loop {
-            self.flush_proposals();
-            self.flush_records();
-            if !self.release() {
-                return;
-            }
+    /// Checks what must hold between two inputs. It scans the log, so only tests call it.
+    ///
+    /// # Panics
+    /// If an invariant is broken.
+    pub fn check_invariants(&self) {
+        self.cx.journal.check_invariants();
+        self.cx.groups.check_invariants(self.decided());
+        self.log.check_invariants();
+        assert!(self.acceptor.next_ballot(&self.cx) > self.promised(), "a ballot is used once");
+        if let Some(leader) = self.election.leading() {
+            assert!(self.is_member(), "only a member leads");
+            assert_eq!(leader.ballot(), self.promised(), "a higher promise ends a ballot");
+            leader.check_invariants(&self.log);
         }
     }
 }

@@ -197,6 +197,10 @@ impl Lab {
                 peer.sync(now);
             }
         }
+        // A planted fault must show in what the peers do, and not stop at an assert.
+        if !paxos::mutants::ALL.iter().any(|mutant| mutant.is_planted()) {
+            self.node(id).check_invariants();
+        }
     }
 
     fn poll_action(&mut self, id: u32) -> Option<Action> {
