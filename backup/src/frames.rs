@@ -572,6 +572,15 @@ impl<S: FrameStore> Frames<S> {
             }
         }
     }
+
+    /// Checks that each frame is exactly one of: `used`, pinned, free, or being prepared.
+    pub(crate) fn check_invariants(&self, mut used: Vec<FrameId>) {
+        used.extend(self.pinned.iter().copied().map(FrameId));
+        used.sort_unstable();
+        assert!(used.is_sorted_by(|a, b| a < b), "a frame has one use");
+        assert!(!used.iter().any(|frame| self.free.contains(frame.0)), "a used frame is not free");
+        assert_eq!(used.len(), self.in_use(), "no frame is lost");
+    }
 }
 
 /// The highest sequence number in a header page's slots that may once have been valid.

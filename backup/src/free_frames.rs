@@ -73,6 +73,10 @@ impl FreeFrames {
         self.order.len()
     }
 
+    pub(crate) fn contains(&self, frame: u32) -> bool {
+        self.ranks[frame as usize].is_some()
+    }
+
     /// Number of free frames that are allocated in the file system.
     #[inline]
     pub(crate) fn allocated(&self) -> usize {

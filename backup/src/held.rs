@@ -15,6 +15,7 @@ use ramkeep_wire::envelope::{self, Header};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
 
 use crate::core::Backup;
+use crate::disk::Disk;
 use crate::replica::ReplicaName;
 use crate::store::FrameStore;
 
@@ -94,7 +95,7 @@ impl BackupConnection {
     /// Appends the acknowledgements and notices that are synced to `out`. If the disk has failed,
     /// all acknowledgements become refusals, and the master's next query reveals the failure.
     pub fn release<S: FrameStore>(&mut self, backup: &Backup<S>, out: &mut Vec<u8>) {
-        let synced = backup.synced_batch();
+        let synced = backup.disk().and_then(Disk::synced_batch);
         let is_due = |held: &mut (u64, _, _)| synced.is_none_or(|synced| held.0 <= synced);
         while let Some((_, header, mut ack)) = self.held.pop_front_if(is_due) {
             if synced.is_none() {

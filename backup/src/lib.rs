@@ -15,20 +15,18 @@ mod frames;
 mod free_frames;
 mod held;
 pub mod layout;
-mod lending;
-mod lists;
 mod mapped;
 mod masters;
 mod memory_store;
 pub mod mutants;
-mod reattaching;
 mod replica;
+mod replicas;
 mod requests;
-mod securing;
 #[cfg(feature = "shell")]
 pub mod shell;
 mod simulated_disk;
 mod spares;
+mod storage;
 mod store;
 
 pub use crate::core::Backup;

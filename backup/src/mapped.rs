@@ -26,7 +26,7 @@ struct MappedFrame {
     /// `None` while lent to a [`Spare`].
     region: Option<Region>,
     /// Length of the prefix that is known to be allocated in the file system.
-    room: usize,
+    allocated: usize,
     prepared: bool,
 }
 
@@ -99,7 +99,7 @@ impl MappedStore {
                 let start = geometry.frame_at(index);
                 Ok(MappedFrame {
                     region: Some(file.region(start..start + geometry.frame_len())?),
-                    room: 0,
+                    allocated: 0,
                     prepared: false,
                 })
             })
@@ -119,7 +119,7 @@ impl MappedStore {
 
     /// Whether the frame is known to be allocated in the file system.
     pub(crate) fn is_allocated(&self, index: u32) -> bool {
-        self.frames[index as usize].room == self.geometry.frame_len()
+        self.frames[index as usize].allocated == self.geometry.frame_len()
     }
 
     /// Lends out a free frame.
@@ -141,7 +141,7 @@ impl MappedStore {
         let prepared = spare.is_prepared();
         self.frames[index] = MappedFrame {
             region: Some(spare.region),
-            room: usize::from(spare.is_allocated) * self.geometry.frame_len(),
+            allocated: usize::from(spare.is_allocated) * self.geometry.frame_len(),
             prepared,
         };
     }
@@ -184,28 +184,28 @@ impl FrameStore for MappedStore {
         };
         if !self.is_allocated(index) {
             self.region(area).reserve()?;
-            self.frames[index as usize].room = self.geometry.frame_len();
+            self.frames[index as usize].allocated = self.geometry.frame_len();
         }
         Ok(())
     }
 
     #[inline]
     fn reserve_start(&mut self, frame: u32, length: usize) -> io::Result<()> {
-        let room = self.frames[frame as usize].room;
-        if room < HEADER + length {
-            let grown = room + room.min(MAX_GROWTH);
+        let allocated = self.frames[frame as usize].allocated;
+        if allocated < HEADER + length {
+            let grown = allocated + allocated.min(MAX_GROWTH);
             let wanted = grown.max(HEADER + length).min(self.geometry.frame_len());
-            self.region(Area::Frame(frame)).reserve_part(room..wanted)?;
-            self.frames[frame as usize].room = wanted;
+            self.region(Area::Frame(frame)).reserve_part(allocated..wanted)?;
+            self.frames[frame as usize].allocated = wanted;
         }
         Ok(())
     }
 
     fn max_frames(&self) -> usize {
         let all = self.geometry.frames() as usize;
-        let room = self.superblock.room().unwrap_or(u64::MAX);
-        let room = room / self.geometry.frame_len() as u64;
-        all.min(usize::try_from(room).unwrap_or(usize::MAX))
+        let space = self.superblock.room().unwrap_or(u64::MAX);
+        let fitting = space / self.geometry.frame_len() as u64;
+        all.min(usize::try_from(fitting).unwrap_or(usize::MAX))
     }
 
     fn sync(&mut self, area: Area) -> io::Result<()> {

@@ -12,8 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::limits::{CLOCK_RATE_PARTS, MAX_SERVERS};
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, Party, ServerId};
 
 use crate::mutants;
 
@@ -116,7 +117,7 @@ impl Masters {
     }
 
     /// How long the master may still hold a lease granted here.
-    pub(crate) fn lease_left(&self, now: Micros, master: ServerId) -> Duration {
+    fn lease_left(&self, now: Micros, master: ServerId) -> Duration {
         let mut forgotten = self.started + with_clock_margin(self.max_lease_us);
         if mutants::FORGET_GRANTS.is_planted() {
             forgotten = Micros::default();
@@ -127,6 +128,44 @@ impl Masters {
             granted = Micros::default();
         }
         granted.max(forgotten).since(now)
+    }
+
+    /// A master sees its own replicas. Anyone else sees them for recovery: the master is fenced
+    /// here first, and the last lease granted to it has run out (SAFETY 5).
+    pub(crate) fn check_access(
+        &self,
+        now: Micros,
+        from: Party,
+        master: ServerId,
+    ) -> Result<(), BackupResponse> {
+        if !self.is_fenced(master) {
+            return if from.as_server() == Some(master) {
+                Ok(())
+            } else {
+                Err(BackupResponse::Refused("this backup has not fenced the master".to_owned()))
+            };
+        }
+        let left = self.lease_left(now, master);
+        if left.is_zero() {
+            return Ok(());
+        }
+        let wait_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
+        Err(BackupResponse::NotYet { wait_us })
+    }
+
+    /// Only a live master may free its replicas. Recovery needs those of a fenced master.
+    pub(crate) fn check_may_free(
+        &self,
+        from: Party,
+        master: ServerId,
+    ) -> Result<(), BackupResponse> {
+        if from.as_server() != Some(master) {
+            return Err(BackupResponse::Refused("only a master frees its own replicas".to_owned()));
+        }
+        if self.is_fenced(master) {
+            return Err(BackupResponse::Refused("the master was declared crashed".to_owned()));
+        }
+        Ok(())
     }
 }
 

@@ -22,7 +22,7 @@ pub struct MemoryStore {
     /// Bytes that may still be stored before the kill; `None` for no kill to come.
     left: Option<usize>,
     /// Frames that may still be reserved; `None` for no limit.
-    room: Option<u32>,
+    frames_left: Option<u32>,
     disk: Option<SimulatedDisk>,
     /// The frames that were lent, each with the pin that its copy holds.
     loans: Vec<(u32, Weak<()>)>,
@@ -50,7 +50,7 @@ impl MemoryStore {
             frames: vec![Vec::new(); geometry.frames() as usize],
             zeros: vec![0; geometry.frame_len()],
             left: None,
-            room: None,
+            frames_left: None,
             disk: None,
             loans: Vec::new(),
         }
@@ -109,7 +109,7 @@ impl MemoryStore {
 
     /// Limits the file system to `frames` more frames.
     pub fn limit_capacity(&mut self, frames: u32) {
-        self.room = Some(frames);
+        self.frames_left = Some(frames);
     }
 
     /// Reverts one area to its state in `older`, like stale pages after a reboot.
@@ -187,11 +187,12 @@ impl FrameStore for MemoryStore {
     }
 
     fn reserve(&mut self, area: Area) -> io::Result<()> {
-        if let (Area::Frame(index), Some(room)) = (area, &mut self.room)
+        if let (Area::Frame(index), Some(frames_left)) = (area, &mut self.frames_left)
             && self.frames[index as usize].is_empty()
         {
-            *room =
-                room.checked_sub(1).ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
+            *frames_left = frames_left
+                .checked_sub(1)
+                .ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
         }
         self.area_mut(area);
         Ok(())
@@ -204,7 +205,7 @@ impl FrameStore for MemoryStore {
     fn max_frames(&self) -> usize {
         let all = self.frames.len();
         let have = self.frames.iter().filter(|frame| !frame.is_empty());
-        self.room.map_or(all, |room| all.min(have.count() + room as usize))
+        self.frames_left.map_or(all, |frames_left| all.min(have.count() + frames_left as usize))
     }
 
     fn sync(&mut self, area: Area) -> io::Result<()> {

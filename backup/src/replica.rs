@@ -1,15 +1,16 @@
-//! One replica: decides how a message changes it. The core makes the change.
+//! One replica, and how a message changes it.
 //!
 //! # Invariants
 //! 1. The epoch never goes back, and neither does the length under the certificate.
 //! 2. `held` is never less than the certified length: bytes under a certificate are only compared.
 //! 3. A closed replica never changes but for its epoch.
 
-use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
+use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
 
-use crate::frames::{Certified, FrameId, ReplicaIdentity};
+use crate::frames::{Certified, FrameId, Frames, ReplicaIdentity};
 use crate::mutants;
+use crate::store::FrameStore;
 
 /// Identifies a replica.
 pub(crate) type ReplicaName = (ServerId, SegmentId);
@@ -27,7 +28,7 @@ pub(crate) struct StoredReplica {
     pub(crate) certified: Option<Certified>,
 }
 
-/// What the core must do with a replication message.
+/// What to do with a replication message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteVerdict {
     /// Refuse the message; nothing changes.
@@ -48,7 +49,7 @@ impl StoredReplica {
 
     /// The replica's `CLOSED` and `COMPLETE` flags. It is complete if a certificate of its epoch
     /// covers all its bytes. A closed certificate has no epoch.
-    pub(crate) fn flags(&self) -> u8 {
+    fn flags(&self) -> u8 {
         let Some(certified) = self.certified else {
             return 0;
         };
@@ -86,6 +87,35 @@ impl StoredReplica {
             Some(state) => evaluate_complete(&state, message),
             None => certify(message),
         }
+    }
+
+    /// Writes the bytes, then the certificate. After that the message may be acknowledged.
+    #[inline]
+    pub(crate) fn apply<S: FrameStore>(
+        &mut self,
+        frames: &mut Frames<S>,
+        message: &Replicate<'_>,
+        certify: Option<Certified>,
+    ) {
+        if message.length > self.held {
+            let known = self.held - message.offset;
+            frames.put(self.frame, self.held, &message.bytes[known as usize..]);
+            self.held = message.length;
+        }
+        self.epoch = message.epoch;
+        if let Some(certified) = certify {
+            frames.certify(self.frame, &self.identity, &certified);
+            // Bytes past a new certificate belong to a copy that the master abandoned.
+            self.held = certified.length;
+            self.certified = Some(certified);
+        }
+    }
+
+    /// Writes the replica's state into an acknowledgement.
+    pub(crate) fn describe(&self, ack: &mut ReplicateAck) {
+        ack.epoch = self.epoch;
+        ack.length = self.held;
+        ack.flags = self.flags();
     }
 
     /// A closed replica accepts only an identical repeat, which may raise its epoch.

@@ -1,20 +1,21 @@
-//! Requests other than replication: listing, fetching and freeing replicas.
-
-use std::ops::Bound;
+//! Requests other than replication: listing, fetching and freeing replicas, and securing a log's end.
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
-use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES};
-use ramkeep_wire::{Certificate, Micros, Party, SegmentId, ServerId};
+use ramkeep_wire::disk::DiskState;
+use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
+use ramkeep_wire::order::LogEnd;
+use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
+use ramkeep_wire::{Certificate, Micros, Party, ServerId};
 
-use crate::checkpoint::FINAL;
-use crate::core::{Backup, Inherited};
+use crate::core::{Backup, empty_ack};
 use crate::disk::FrameLocation;
-use crate::frames::{Certified, FrameId};
 use crate::mutants;
 use crate::replica::ReplicaName;
-use crate::replica::StoredReplica;
+use crate::replicas::{adopted_by, names_of};
 use crate::store::FrameStore;
 
+/// Retry delay while the replicas are being synced.
+const SYNC_WAIT_US: u64 = 2_000;
 /// Retry delay for the fetch of a replica that is being loaded from the disk.
 const LOAD_WAIT_US: u64 = 2_000;
 
@@ -41,141 +42,67 @@ impl<S: FrameStore> Backup<S> {
         from: Party,
         request: BackupRequest,
     ) -> BackupAnswer<'_> {
-        match request {
-            BackupRequest::Free { master, segments } => self
-                .change_own(from, master, |own| {
-                    let named = segments.iter().map(|segment| (master, *segment));
-                    named.for_each(|name| own.free_replica(name));
-                })
-                .into(),
-            BackupRequest::Keep { master, segments } => self
-                .change_own(from, master, |own| {
-                    let is_known = |name: &ReplicaName| segments.binary_search(&name.1).is_ok();
-                    own.free_matching(master, |name| !is_known(name));
-                })
-                .into(),
-            BackupRequest::Inventory { master, after } => {
-                match self.check_access(now, from, master) {
-                    Ok(()) => BackupResponse::Inventory(self.inventory(master, after)).into(),
-                    Err(refusal) => refusal.into(),
+        self.serve(now, from, request).unwrap_or_else(BackupAnswer::from)
+    }
+
+    fn serve(
+        &mut self,
+        now: Micros,
+        from: Party,
+        request: BackupRequest,
+    ) -> Result<BackupAnswer<'_>, BackupResponse> {
+        let response = match request {
+            BackupRequest::Free { master, segments } => {
+                self.masters.check_may_free(from, master)?;
+                for segment in segments {
+                    self.replicas.free(&mut self.storage, (master, segment));
                 }
+                BackupResponse::Done
             }
-            BackupRequest::Fetch { master, segment, offset, length } => {
-                match self.check_access(now, from, master) {
-                    Ok(()) => self.fetch(now, (master, segment), offset, length),
-                    Err(refusal) => refusal.into(),
-                }
+            BackupRequest::Keep { master, segments } => {
+                self.masters.check_may_free(from, master)?;
+                self.replicas.free_except(&mut self.storage, master, &segments);
+                BackupResponse::Done
+            }
+            BackupRequest::Inventory { master, after } => {
+                self.masters.check_access(now, from, master)?;
+                BackupResponse::Inventory(self.replicas.inventory(master, after))
             }
             BackupRequest::InventoryWith { master, adopted, after } => {
-                match self
-                    .check_access(now, from, master)
-                    .and(self.check_access(now, from, adopted))
-                {
-                    Ok(()) => {
-                        BackupResponse::Inventory(self.inventory_with(master, adopted, after))
-                            .into()
-                    }
-                    Err(refusal) => refusal.into(),
-                }
+                self.masters.check_access(now, from, master)?;
+                self.masters.check_access(now, from, adopted)?;
+                BackupResponse::Inventory(self.replicas.inventory_with(master, adopted, after))
+            }
+            BackupRequest::Fetch { master, segment, offset, length } => {
+                self.masters.check_access(now, from, master)?;
+                return Ok(self.fetch(now, (master, segment), offset, length));
             }
             BackupRequest::FetchWith { master, adopted, segment, offset, length } => {
+                // An adopted segment stays here under the name that its writer gave it.
                 let writer = if segment.is_adopted() { adopted } else { master };
-                let segment = segment.original();
-                let fetch = BackupRequest::Fetch { master: writer, segment, offset, length };
-                let mut answer = self.handle_request(now, from, fetch);
+                self.masters.check_access(now, from, writer)?;
+                let mut answer = self.fetch(now, (writer, segment.original()), offset, length);
                 if let BackupResponse::Bytes { replica, .. } = &mut answer.response
                     && writer != master
                 {
                     *replica = adopted_by(master, replica);
                 }
-                answer
+                return Ok(answer);
+            }
+            BackupRequest::SecureEnd { .. } if from.as_server().is_some() => {
+                refused("only the leader secures an end")
             }
             BackupRequest::SecureEnd { master, end, part } => {
-                self.secure_end(now, from, master, &end, part).into()
+                self.masters.check_access(now, from, master)?;
+                self.secure_end(now, master, &end, part)
             }
             BackupRequest::ReturnLease { master } if from.as_server() == Some(master) => {
                 self.masters.release_lease(master);
-                BackupResponse::Done.into()
+                BackupResponse::Done
             }
-            BackupRequest::ReturnLease { .. } => {
-                refused("only a master returns its own lease").into()
-            }
-        }
-    }
-
-    /// Only a live master may free its replicas. Recovery needs those of a fenced master.
-    fn change_own(
-        &mut self,
-        from: Party,
-        master: ServerId,
-        change: impl FnOnce(&mut Self),
-    ) -> BackupResponse {
-        if from.as_server() != Some(master) {
-            return refused("only a master frees its own replicas");
-        }
-        if self.masters.is_fenced(master) {
-            return refused("the master was declared crashed");
-        }
-        change(self);
-        BackupResponse::Done
-    }
-
-    /// A master sees its own replicas. Anyone else sees them for recovery: the master is fenced
-    /// here first, and the last lease granted to it has run out (SAFETY 5).
-    pub(crate) fn check_access(
-        &self,
-        now: Micros,
-        from: Party,
-        master: ServerId,
-    ) -> Result<(), BackupResponse> {
-        if !self.masters.is_fenced(master) {
-            return if from.as_server() == Some(master) {
-                Ok(())
-            } else {
-                Err(refused("this backup has not fenced the master"))
-            };
-        }
-        let left = self.masters.lease_left(now, master);
-        if left.is_zero() {
-            return Ok(());
-        }
-        let wait_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-        Err(BackupResponse::NotYet { wait_us })
-    }
-
-    /// Complete replicas of `master` after a segment, at most [`MAX_INVENTORY`], in order.
-    fn inventory(&self, master: ServerId, after: Option<SegmentId>) -> Vec<ReplicaInfo> {
-        let after = (master, after.unwrap_or(SegmentId(0)));
-        let range = (Bound::Excluded(after), Bound::Included((master, SegmentId(u64::MAX))));
-        let fresh = self.replicas.range(range);
-        let fresh = fresh.filter_map(|(_, replica)| self.fresh_info(replica));
-        let old = self.inherited.range(range);
-        let old = old.map(|(_, inherited)| self.inherited_info(inherited));
-        let mut page: Vec<ReplicaInfo> = fresh.take(MAX_INVENTORY).collect();
-        page.extend(old.take(MAX_INVENTORY));
-        page.sort_by_key(|replica| replica.segment);
-        page.truncate(MAX_INVENTORY);
-        page
-    }
-
-    /// As [`Self::inventory`], followed by the closed replicas of `adopted`.
-    fn inventory_with(
-        &self,
-        master: ServerId,
-        adopted: ServerId,
-        after: Option<SegmentId>,
-    ) -> Vec<ReplicaInfo> {
-        let mut page = self.inventory(master, after);
-        let mut after = after.filter(|id| id.is_adopted()).map(SegmentId::original);
-        while page.len() < MAX_INVENTORY {
-            let more = self.inventory(adopted, after);
-            let Some(last) = more.last() else { break };
-            after = Some(last.segment);
-            let closed = more.iter().filter(|replica| replica.closed);
-            page.extend(closed.map(|replica| adopted_by(master, replica)));
-        }
-        page.truncate(MAX_INVENTORY);
-        page
+            BackupRequest::ReturnLease { .. } => refused("only a master returns its own lease"),
+        };
+        Ok(response.into())
     }
 
     fn fetch(
@@ -185,14 +112,14 @@ impl<S: FrameStore> Backup<S> {
         offset: u32,
         length: u32,
     ) -> BackupAnswer<'_> {
-        let Some((frame, replica)) = self.complete(name) else {
+        let Some((frame, replica)) = self.replicas.complete(name) else {
             return BackupResponse::Unknown.into();
         };
         let wanted = length.min(MAX_REPLICATE_BYTES as u32);
         let end = offset.saturating_add(wanted).min(replica.length);
         let start = offset.min(end);
         let is_last = end == replica.length;
-        match self.disk.as_mut().map(|disk| disk.fetch(now, frame, is_last)) {
+        match self.disk_mut().map(|disk| disk.fetch(now, frame, is_last)) {
             None | Some(FrameLocation::Memory(_)) => {}
             Some(FrameLocation::Unreadable) => return BackupResponse::Unknown.into(),
             Some(FrameLocation::Disk | FrameLocation::Loading) => {
@@ -201,76 +128,95 @@ impl<S: FrameStore> Backup<S> {
             }
         }
         let response = BackupResponse::Bytes { replica, length: end - start };
-        let bytes = &self.frames.contents(frame)[start as usize..end as usize];
+        let bytes = &self.storage.frames.contents(frame)[start as usize..end as usize];
         BackupAnswer { response, bytes }
     }
 
-    /// Frees the frames whose replicas are gone and whose loans have ended since.
-    pub fn free_returned_frames(&mut self) {
-        self.frames.reap();
-    }
+    /// Brings the replica of a crashed master's last head up to the end that the leader chose, and
+    /// syncs it. Otherwise two partitions could replay to different ends (SAFETY 118).
+    fn secure_end(
+        &mut self,
+        now: Micros,
 
-    /// The bytes of a complete replica, for a checker. Unlike a fetch, this loads nothing.
-    #[must_use]
-    pub fn peek(&self, master: ServerId, segment: SegmentId) -> Option<&[u8]> {
-        let (frame, replica) = self.complete((master, segment))?;
-        Some(&self.frames.contents(frame)[..replica.length as usize])
-    }
-
-    /// The complete replica with this name: the new one if there is one, else the inherited one.
-    pub(crate) fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
-        let fresh = self
-            .replicas
-            .get(&name)
-            .and_then(|replica| Some((replica.frame, self.fresh_info(replica)?)));
-        fresh.or_else(|| {
-            let inherited = self.inherited.get(&name)?;
-            Some((inherited.frame, self.inherited_info(inherited)))
-        })
-    }
-
-    fn fresh_info(&self, replica: &StoredReplica) -> Option<ReplicaInfo> {
-        let under_way = Certified {
-            epoch: replica.epoch,
-            length: replica.held,
-            closed: false,
-            certificate: Certificate::NONE,
-        };
-        let shown = mutants::SHOW_INCOMPLETE.is_planted().then_some(under_way);
-        let state = replica.certified.or(shown)?;
-        Some(ReplicaInfo {
-            master: replica.identity.master,
-            segment: replica.identity.segment,
-            kind: replica.identity.kind,
-            epoch: state.epoch,
-            length: state.length,
-            closed: state.closed,
-            certificate: state.certificate,
-            boot: self.frames.boot(),
-            inherited: false,
-        })
-    }
-
-    /// Describes an inherited replica. A final checkpoint counts as of this boot (SAFETY 45).
-    fn inherited_info(&self, inherited: &Inherited) -> ReplicaInfo {
-        let slot = &inherited.slot;
-        ReplicaInfo {
-            master: slot.master,
-            segment: slot.segment,
-            kind: slot.kind,
-            epoch: slot.epoch,
-            length: slot.length,
-            closed: slot.closed,
-            certificate: slot.certificate,
-            boot: if slot.boot == FINAL { self.boot() } else { slot.boot },
-            inherited: true,
+        master: ServerId,
+        end: &LogEnd,
+        part: Option<(u32, Vec<u8>)>,
+    ) -> BackupResponse {
+        if let Some((offset, bytes)) = part
+            && let Some(replica) = self.short_replica(master, end)
+            && !self.extend(now, &replica, end, offset, &bytes)
+        {
+            return refused("the replica cannot be extended");
+        }
+        if self.short_replica(master, end).is_some() {
+            // An inherited replica never changes, so a new copy supersedes it.
+            let held = self
+                .replicas
+                .current()
+                .get(&(master, end.segment))
+                .map_or(0, |replica| replica.held);
+            return BackupResponse::Lacks(held.min(end.length));
+        }
+        self.finalize(names_of(master));
+        match self.is_syncing(now, master) && !mutants::SECURED_UNSYNCED.is_planted() {
+            true => BackupResponse::NotYet { wait_us: SYNC_WAIT_US },
+            false => BackupResponse::Done,
         }
     }
-}
 
-/// A replica as it is named in the log that has adopted it.
-fn adopted_by(master: ServerId, replica: &ReplicaInfo) -> ReplicaInfo {
-    ReplicaInfo { master, segment: replica.segment.adopted(), ..*replica }
+    /// The replica of the last head, if it is here and lacks the end.
+    fn short_replica(&self, master: ServerId, end: &LogEnd) -> Option<ReplicaInfo> {
+        let (_, replica) = self.replicas.complete((master, end.segment))?;
+        (!replica.closed && (replica.length < end.length || end.is_closed())).then_some(replica)
+    }
+
+    /// Applies bytes of the head as if its master had sent them. Returns whether that worked.
+    fn extend(
+        &mut self,
+        now: Micros,
+        replica: &ReplicaInfo,
+        end: &LogEnd,
+        offset: u32,
+        bytes: &[u8],
+    ) -> bool {
+        let length = offset.saturating_add(bytes.len() as u32);
+        let (state, certificate) = match (length == end.length, end.is_closed()) {
+            (false, _) => (0, Certificate::NONE),
+            (true, false) => (flags::COMPLETE, end.certificate),
+            (true, true) => (flags::COMPLETE | flags::CLOSED, end.certificate),
+        };
+        let message = Replicate {
+            segment: end.segment,
+            // The certificate of a closed segment has no epoch.
+            epoch: if end.is_closed() { replica.epoch } else { end.epoch },
+            offset,
+            length,
+            kind: replica.kind,
+            flags: flags::OPEN | state,
+            certificate,
+            bytes,
+        };
+        let name = (replica.master, end.segment);
+        let mut ack = empty_ack(end.segment, ReplicateStatus::Refused);
+        !self.is_sealing
+            && self.well_formed(replica.master, &message)
+            && self.replicas.replicate(
+                &mut self.storage,
+                &self.masters,
+                now,
+                name,
+                &message,
+                &mut ack,
+            ) == ReplicateStatus::Done
+    }
+
+    /// Whether a replica of this master waits for a disk that keeps up.
+    fn is_syncing(&mut self, now: Micros, master: ServerId) -> bool {
+        let Some(disk) = &mut self.storage.disk else { return false };
+        let mut frames = self.replicas.frames(names_of(master));
+        !matches!(disk.state(now), DiskState::Slow | DiskState::Failed)
+            && frames.any(|(_, frame)| disk.awaited(frame).is_some())
+    }
 }
 
 fn refused(reason: &str) -> BackupResponse {

@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use ramkeep_memory::{RecentPeak, WriteActivity, slack_under_writes};
-use ramkeep_wire::{Micros, SegmentId};
+use ramkeep_wire::Micros;
 
 use crate::core::Backup;
 use crate::disk::Disk;
 use crate::frames::{FrameId, Frames};
 use crate::free_frames::{FrameMemory, FreePosition};
 use crate::mapped::{MappedStore, Spare};
+use crate::replicas::names_of;
 use crate::store::FrameStore;
 
 /// Frames that are prepared beyond those that are preallocated. Each master opens one head at
@@ -59,7 +60,7 @@ impl FrameDemand {
             self.recent >>= halvings.min(u128::from(u64::BITS - 1));
             self.halved = now;
         }
-        let frames = &backup.frames;
+        let frames = &backup.storage.frames;
         self.recent += frames.taken - std::mem::replace(&mut self.taken, frames.taken);
         let wanted = match backup.idle_spares() {
             0 => 0,
@@ -68,7 +69,7 @@ impl FrameDemand {
         let used = frames.in_use();
         let peak = self.resident.record(now.since(Micros(0)), used + wanted);
         let size = backup.segment_size().into();
-        let is_writing = self.writes.record(now.since(Micros(0)), backup.appended, size);
+        let is_writing = self.writes.record(now.since(Micros(0)), backup.replicas.appended(), size);
         let slack = if is_writing { slack_under_writes(used) } else { 0 };
         SpareTarget { wanted, kept: (peak - used).max(wanted + slack) }
     }
@@ -121,18 +122,20 @@ impl Backup<MappedStore> {
     /// the spares that a [`FrameDemand`] asks for.
     pub fn follow_use(&mut self) {
         // Space on a disk takes no RAM. A small tmpfs is soon full, and needs its reserve.
-        self.frames.allocates_by_use = self.disk.is_none() && self.frames.has_ample_space();
+        self.storage.frames.allocates_by_use =
+            self.storage.disk.is_none() && self.storage.frames.has_ample_space();
     }
 
     /// Number of spares for an idle backup. It needs none while all its replicas are new and less
     /// than half full.
     fn idle_spares(&self) -> usize {
-        let frames = &self.frames;
-        if self.disk.is_none() && !frames.allocates_by_use {
+        let frames = &self.storage.frames;
+        if self.storage.disk.is_none() && !frames.allocates_by_use {
             return self.spares_for_writes();
         }
-        let fills = self.replicas.values().any(|replica| replica.held >= self.segment_size() / 2);
-        match fills || !self.inherited.is_empty() {
+        let fills =
+            self.replicas.current().values().any(|replica| replica.held >= self.segment_size() / 2);
+        match fills || self.replicas.inherited_count() > 0 {
             true => frames.preallocation_by_use(),
             false => 0,
         }
@@ -141,48 +144,44 @@ impl Backup<MappedStore> {
     /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the
     /// backup holds a crashed master's log, the recovery needs the machine, and the stock waits.
     pub fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
-        let is_held = |master| {
-            let mut later = self.replicas.range((master, SegmentId(0))..);
-            later.next().is_some_and(|(name, _)| name.0 == master)
-        };
-        let resident = self.disk.as_ref().and_then(|disk| disk.max_resident());
+        let is_held = |master| self.replicas.current().range(names_of(master)).next().is_some();
+        let resident = self.disk().and_then(|disk| disk.residency.max_resident);
         let wanted =
             resident.map_or(wanted, |limit| wanted.min(SPARES.max(limit / RESIDENT_SHARE)));
-        let mut spare = self.frames.lend_spare(match self.masters.fenced().any(is_held) {
-            true => wanted.min(self.spares_for_writes()),
-            false => wanted,
-        })?;
-        let is_evicted = |disk: &Disk| !disk.is_resident(FrameId(spare.index));
-        spare.is_evicted = self.disk.as_deref().is_some_and(is_evicted);
+        let is_recovering = self.masters.fenced().any(is_held);
+        let wanted = if is_recovering { wanted.min(self.spares_for_writes()) } else { wanted };
+        let mut spare = self.storage.frames.lend_spare(wanted)?;
+        let is_evicted = |disk: &Disk| !disk.residency.is_resident(FrameId(spare.index));
+        spare.is_evicted = self.disk().is_some_and(is_evicted);
         Some(spare)
     }
 
     /// Lends out a free frame to [`Spare::release`], unless it is among the next `kept` to be taken.
     pub fn lend_surplus(&mut self, kept: usize) -> Option<Spare> {
-        let spare = self.frames.lend_surplus(kept)?;
-        if let Some(disk) = &mut self.disk {
-            disk.mark_evicted(FrameId(spare.index));
+        let spare = self.storage.frames.lend_surplus(kept)?;
+        if let Some(disk) = &mut self.storage.disk {
+            disk.residency.mark_evicted(FrameId(spare.index));
         }
         Some(spare)
     }
 
     /// With this many prepared frames, a worker that opens a replica need not allocate another.
     pub(crate) fn spares_for_writes(&self) -> usize {
-        self.frames.max_preallocation() + SPARES
+        self.storage.frames.max_preallocation() + SPARES
     }
 
     /// How many frames are kept prepared with `--prefault`.
     #[must_use]
     pub fn stock(&self) -> usize {
-        let frames = self.frames.geometry().frames() as usize;
+        let frames = self.storage.frames.geometry().frames() as usize;
         (frames / STOCK_SHARE).max(2 * SPARES)
     }
 
     /// Takes back a lent frame. If it is prepared, it is the next one to be taken.
     pub fn return_spare(&mut self, spare: Spare) {
-        if let Some(disk) = self.disk.as_mut().filter(|_| spare.is_prepared()) {
+        if let Some(disk) = self.disk_mut().filter(|_| spare.is_prepared()) {
             disk.mark_resident(FrameId(spare.index));
         }
-        self.frames.return_spare(spare);
+        self.storage.frames.return_spare(spare);
     }
 }

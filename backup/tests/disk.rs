@@ -54,7 +54,10 @@ impl Machine {
     }
 
     fn send(&mut self, segment: &Segment, offset: u32, flags: u8) -> ReplicateAck {
-        self.backup.handle_replicate(self.now, segment.master, &segment.message(offset, flags))
+        let message = segment.message(offset, flags);
+        let ack = self.backup.handle_replicate(self.now, segment.master, &message);
+        check(&self.backup);
+        ack
     }
 
     /// The length that the disk has of a replica.
@@ -81,6 +84,7 @@ impl Machine {
     fn finish(&mut self) {
         self.backup.store_mut().finish_sync();
         self.backup.finish_sync(self.now, Ok(()));
+        check(&self.backup);
     }
 
     /// Runs the syncs that are due, and counts them.

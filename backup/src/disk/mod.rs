@@ -10,19 +10,22 @@
 //! 3. After a failed sync the disk's contents are unknown, so nothing more counts as synced.
 
 mod batches;
-mod interface;
 mod pace;
 mod residency;
 
+use std::time::Duration;
+
 use ramkeep_rpc::Wake;
-use ramkeep_wire::disk::DiskState;
-use ramkeep_wire::{ListVersion, Micros};
+use ramkeep_wire::checkup::{DiskVitals, IDLE_SYNC_INTERVAL};
+use ramkeep_wire::disk::{DiskReport, DiskState};
+use ramkeep_wire::{ListVersion, Micros, WallTime};
 
 use crate::checkpoint;
-use crate::frames::{Certified, FrameId, ReplicaIdentity};
-use crate::layout::CertificateSlot;
+use crate::frames::{Certified, FrameId, Frames, ReplicaIdentity};
+use crate::layout::{CertificateSlot, Geometry};
 use crate::mutants;
 use crate::replica::ReplicaName;
+use crate::store::FrameStore;
 use batches::{Batches, FrameState};
 pub use pace::DiskOptions;
 use pace::Pace;
@@ -35,14 +38,15 @@ const SYNC_DELAY_DIVISOR: u32 = 4;
 const SYNC_BYTES: u64 = 1 << 20;
 
 /// A deadline that has always passed.
-const IMMEDIATELY: Micros = Micros(0);
+pub(crate) const IMMEDIATELY: Micros = Micros(0);
 
 /// Sync and residency state of a backup's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     batches: Batches,
     pace: Pace,
-    residency: Residency,
+    pub(crate) residency: Residency,
+    segment_size: u64,
     /// When the open batch should be closed; `None` while it is empty.
     due: Option<Micros>,
     /// When the running sync began.
@@ -55,17 +59,19 @@ pub(crate) struct Disk {
     error: Option<String>,
     /// The frames of inherited replicas, each with the replica that supersedes it (invariant 2).
     superseded: Vec<(ReplicaName, FrameId)>,
-    pub(crate) list: ListVersion,
+    list: ListVersion,
     sync_wanted: Wake,
     loader_wanted: Wake,
 }
 
 impl Disk {
-    pub(crate) fn new(frames: usize) -> Self {
+    pub(crate) fn new(geometry: Geometry) -> Self {
+        let frames = geometry.frames() as usize;
         Self {
             batches: Batches::new(frames),
             pace: Pace::new(DiskOptions::default()),
             residency: Residency::new(frames),
+            segment_size: geometry.segment_size().into(),
             due: None,
             syncing: None,
             syncs: 0,
@@ -76,6 +82,137 @@ impl Disk {
             list: ListVersion::default(),
             sync_wanted: Wake::new(),
             loader_wanted: Wake::new(),
+        }
+    }
+
+    pub(crate) fn set_options(&mut self, options: DiskOptions) {
+        self.pace = Pace::new(options);
+        let frames = |bytes: u64| usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
+        self.residency.max_resident = options.replica_memory.map(frames);
+    }
+
+    /// Sets the version of the server list that later checkpoints record.
+    pub(crate) fn set_list(&mut self, list: ListVersion) {
+        self.list = list;
+    }
+
+    /// One wake is raised when a sync becomes due earlier, the other when a frame must be loaded or
+    /// evicted.
+    #[cfg(feature = "shell")]
+    pub(crate) fn wakes(&self) -> (Wake, Wake) {
+        (self.sync_wanted.clone(), self.loader_wanted.clone())
+    }
+
+    pub(crate) fn sync_due(&self) -> Option<Micros> {
+        if self.syncing.is_some() || self.has_failed() {
+            return None;
+        }
+        // Synced bytes count only with their checkpoints, so the second sync follows at once.
+        if self.batches.needs_checkpoints() { Some(IMMEDIATELY) } else { self.due }
+    }
+
+    /// Writes the checkpoints that are due.
+    pub(crate) fn begin_sync(
+        &mut self,
+        frames: &mut Frames<impl FrameStore>,
+        now: Micros,
+        wall: WallTime,
+    ) {
+        assert!(self.syncing.replace(now).is_none(), "one sync at a time");
+        let closes = self.due.take_if(|due| *due <= now).is_some();
+        let mut write = |states: &[(FrameId, FrameState)]| {
+            for (frame, state) in states {
+                let mark = state.mark(now, wall);
+                frames.checkpoint(*frame, &state.identity, &state.certified, mark);
+            }
+        };
+        let due = self.batches.begin(closes);
+        match mutants::CHECKPOINT_BEFORE_CONTENTS.is_planted() {
+            true => write(self.batches.contents().0),
+            false => write(due),
+        }
+    }
+
+    /// Handles the result of a sync. Returns the superseded frames that may be freed.
+    pub(crate) fn finish_sync(&mut self, now: Micros, result: Result<(), String>) -> Vec<FrameId> {
+        let began = self.syncing.take().expect("a sync was begun");
+        self.syncs += 1;
+        self.synced_at = now;
+        self.error = result.err();
+        let mut free = Vec::new();
+        if self.has_failed() {
+            // No new copy will ever be synced, so these frames would wait for ever.
+            free = self.take_superseded(|_| true);
+        } else {
+            self.pace.measure(self.batches.contents().1, now.since(began));
+            for (frame, state) in self.batches.finish() {
+                let ReplicaIdentity { master, segment, .. } = state.identity;
+                // An inherited replica may itself wait for a newer copy.
+                if !self.superseded.contains(&((master, segment), frame)) {
+                    free.extend(self.take_superseded(|name| name == (master, segment)));
+                }
+                if state.certified.closed {
+                    self.residency.mark_evictable(frame);
+                }
+            }
+            self.wake_to_evict();
+        }
+        free
+    }
+
+    pub(crate) fn is_synced(&self) -> bool {
+        self.batches.backlog(Micros(0)).is_none()
+    }
+
+    /// The number of the last batch that is on the disk; `None` once the disk has failed.
+    pub(crate) fn synced_batch(&self) -> Option<u64> {
+        (!self.has_failed()).then_some(self.batches.synced)
+    }
+
+    /// Answers the leader's checkup. It begins a sync if the leader wants one or the disk is idle.
+    pub(crate) fn check(&mut self, now: Micros, syncs: bool) -> DiskVitals {
+        let is_idle =
+            self.batches.backlog(now).is_none() && now.since(self.synced_at) >= IDLE_SYNC_INTERVAL;
+        // A probe without writes has no age, so a disk that hangs in one would never count as slow.
+        let has_no_age = self.batches.backlog(now).is_some_and(|backlog| backlog.lag.is_zero());
+        if syncs || is_idle || has_no_age {
+            self.batches.record_write(now, 0);
+            self.is_check_due = true;
+            self.probe();
+        }
+        DiskVitals {
+            state: self.state(now),
+            lag_us: self.batches.backlog(now).map(|backlog| backlog.lag.as_micros() as u64),
+            holds_acks: self.holds_acks(),
+        }
+    }
+
+    /// Whether the sync that has just begun is a check, which may have nothing to write.
+    #[cfg(feature = "shell")]
+    pub(crate) fn take_check(&mut self) -> bool {
+        std::mem::take(&mut self.is_check_due)
+    }
+
+    /// The disk's state and statistics, for `status`.
+    pub(crate) fn report(&mut self, now: Micros) -> DiskReport {
+        let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let backlog = self.batches.backlog(now);
+        let options = self.pace.options;
+        DiskReport {
+            is_in_memory: false,
+            state: self.state(now),
+            limited_by: self.pace.recent_limit(now),
+            error: self.error.clone(),
+            unwritten: backlog.map_or(0, |backlog| backlog.bytes),
+            budget: self.pace.battery_budget,
+            rate: self.pace.rate(),
+            lag_us: backlog.map_or(0, |backlog| us(backlog.lag)),
+            written: self.batches.written,
+            syncs: self.syncs,
+            resident: self.residency.count as u64 * self.segment_size,
+            sync_every_us: us(options.sync_every),
+            battery_us: us(options.battery),
+            replica_memory: options.replica_memory,
         }
     }
 
@@ -122,7 +259,7 @@ impl Disk {
 
     /// Closes the open batch at `time` at the latest.
     #[inline]
-    fn sync_by(&mut self, time: Micros) {
+    pub(crate) fn sync_by(&mut self, time: Micros) {
         if self.batches.open().is_some() && self.due.is_none_or(|due| time < due) {
             self.due = Some(time);
             self.sync_wanted.wake();
@@ -161,7 +298,7 @@ impl Disk {
     }
 
     /// Schedules a final checkpoint for a replica that can no longer change (invariant 1).
-    fn finalize(&mut self, frame: FrameId) {
+    pub(crate) fn finalize(&mut self, frame: FrameId) {
         let newest = self.batches.frames[frame.index()].newest;
         if let Some(mut state) = newest.filter(|state| !state.is_final && !state.certified.closed) {
             state.is_final = true;
@@ -197,25 +334,11 @@ impl Disk {
         self.wake_to_evict();
     }
 
-    /// Marks a free frame as no longer resident.
-    pub(crate) fn mark_evicted(&mut self, frame: FrameId) {
-        self.residency.mark_evicted(frame);
-    }
-
     /// Forgets a frame's replica. Returns whether the frame is in RAM.
     pub(crate) fn freed(&mut self, frame: FrameId) -> bool {
         self.batches.freed(frame);
         self.residency.freed(frame);
         self.residency.is_resident(frame)
-    }
-
-    pub(crate) fn is_resident(&self, frame: FrameId) -> bool {
-        self.residency.is_resident(frame)
-    }
-
-    /// The number of frames that may be in RAM, if that is limited.
-    pub(crate) fn max_resident(&self) -> Option<usize> {
-        self.residency.max_resident
     }
 
     /// The batch that the frame's newest state waits for; `None` if that state is on the disk.
@@ -264,5 +387,15 @@ impl Disk {
         if self.residency.is_over_limit() {
             self.loader_wanted.wake();
         }
+    }
+
+    pub(crate) fn superseded(&self) -> impl Iterator<Item = FrameId> {
+        self.superseded.iter().map(|(_, frame)| *frame)
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(self.due.is_some(), self.batches.open().is_some(), "a used batch gets a sync");
+        assert!(!self.has_failed() || self.superseded.is_empty(), "nothing awaits a failed disk");
+        self.residency.check_invariants();
     }
 }

@@ -32,12 +32,12 @@ pub(crate) enum FrameLocation {
 
 /// The locations of all frames, and the eviction queue.
 #[derive(Clone, Debug)]
-pub(super) struct Residency {
+pub(crate) struct Residency {
     locations: Vec<FrameLocation>,
     /// Number of resident frames, including free ones.
     pub(super) count: usize,
     /// Maximum number of resident frames, if limited.
-    pub(super) max_resident: Option<usize>,
+    pub(crate) max_resident: Option<usize>,
     /// The eviction queue, keyed by position.
     evictable: BTreeMap<u64, FrameId>,
     /// Each frame's position in `evictable`.
@@ -57,7 +57,7 @@ impl Residency {
         }
     }
 
-    pub(super) fn is_resident(&self, frame: FrameId) -> bool {
+    pub(crate) fn is_resident(&self, frame: FrameId) -> bool {
         matches!(self.locations[frame.index()], FrameLocation::Memory(_))
     }
 
@@ -73,7 +73,7 @@ impl Residency {
     }
 
     /// Marks a free frame as no longer resident.
-    pub(super) fn mark_evicted(&mut self, frame: FrameId) {
+    pub(crate) fn mark_evicted(&mut self, frame: FrameId) {
         self.set(frame, FrameLocation::Disk);
     }
 
@@ -122,11 +122,11 @@ impl Residency {
         location
     }
 
-    pub(super) fn poll_load(&mut self) -> Option<FrameId> {
+    pub(crate) fn poll_load(&mut self) -> Option<FrameId> {
         self.wanted.pop_front()
     }
 
-    pub(super) fn loaded(&mut self, now: Micros, frame: FrameId, was_read: bool) {
+    pub(crate) fn loaded(&mut self, now: Micros, frame: FrameId, was_read: bool) {
         if self.locations[frame.index()] != FrameLocation::Loading {
             return;
         }
@@ -139,12 +139,12 @@ impl Residency {
     }
 
     /// Whether too many frames are resident, and some are evictable.
-    pub(super) fn is_over_limit(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.max_resident.is_some_and(|max_resident| self.count > max_resident)
             && !self.evictable.is_empty()
     }
 
-    pub(super) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
+    pub(crate) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
         if !self.is_over_limit() {
             return None;
         }
@@ -153,5 +153,12 @@ impl Residency {
         self.remove_evictable(frame);
         self.set(frame, FrameLocation::Disk);
         Some(frame)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let resident = self.locations.iter().filter(|at| matches!(at, FrameLocation::Memory(_)));
+        assert_eq!(self.count, resident.count(), "resident frames are counted");
+        assert_eq!(self.evictable.len(), self.queue_positions.len(), "a frame is queued once");
+        assert!(self.evictable.values().all(|frame| self.is_resident(*frame)), "evicted once");
     }
 }

@@ -14,6 +14,7 @@ use ramkeep_memory::SharedFile;
 use ramkeep_rpc::{Wake, clock};
 
 use crate::core::Backup;
+use crate::disk::Disk;
 use crate::frames::FrameId;
 use crate::layout::{Geometry, HEADER};
 use crate::mapped::MappedStore;
@@ -53,7 +54,7 @@ impl DiskThreads {
         file: SharedFile,
         geometry: Geometry,
     ) -> io::Result<Option<Self>> {
-        let Some((sync_wanted, loader_wanted)) = core.lock().disk_wakes() else {
+        let Some((sync_wanted, loader_wanted)) = core.lock().disk().map(Disk::wakes) else {
             return Ok(None);
         };
         let mut threads = Self {
@@ -104,7 +105,7 @@ impl DiskWork {
             Some(due) if due > now => return due.since(now),
             Some(_) => core.begin_sync(now, clock::wall()),
         }
-        let is_check = core.take_disk_check();
+        let is_check = core.disk_mut().is_some_and(Disk::take_check);
         drop(core);
         let touched = if is_check { self.file.touch() } else { Ok(()) };
         let result = touched.and_then(|()| self.file.sync()).map_err(|error| error.to_string());

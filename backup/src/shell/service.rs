@@ -100,7 +100,7 @@ impl BackupService {
     pub fn want_frames(&self, frames: u32) {
         let mut core = self.shared.core.lock();
         core.wanted_frames = core.wanted_frames.min(frames as usize);
-        if core.lacks_room() {
+        if core.lacks_space() {
             warn_no_space(&core);
         }
     }
@@ -185,17 +185,17 @@ impl Session for BackupSession {
         while out.len() <= MAX_UNSENT && !self.connection.is_full() {
             let Some(envelope) = batch.next() else { break };
             let mut core = self.shared.core.lock();
-            let taken = core.frames.taken;
-            let lacked = core.lacks_room();
+            let taken = core.storage.frames.taken;
+            let lacked = core.lacks_space();
             let held = self.connection.holds();
             core.answer(now, &mut self.connection, &envelope, out, batch.direct())?;
             if !held {
                 self.wait_for_sync();
             }
-            if core.lacks_room() && !lacked {
+            if core.lacks_space() && !lacked {
                 warn_no_space(&core);
             }
-            if core.frames.taken > taken {
+            if core.storage.frames.taken > taken {
                 self.shared.prefaulter.wake();
             }
         }

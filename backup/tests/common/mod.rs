@@ -130,12 +130,25 @@ pub(crate) fn restart(backup: Memory) -> Memory {
     reopen(backup.into_store())
 }
 
+/// Checks the invariants, unless a fault is planted. The test itself must catch that.
+pub(crate) fn check(backup: &Memory) {
+    // A check scans all frames, which would take quadratic time in a test that fills thousands.
+    let is_small = backup.store().geometry().frames() <= 256;
+    if is_small && !ramkeep_backup::mutants::ALL.iter().any(|mutant| mutant.is_planted()) {
+        backup.check_invariants();
+    }
+}
+
 pub(crate) fn send(backup: &mut Memory, segment: &Segment, offset: u32, flags: u8) -> ReplicateAck {
-    backup.handle_replicate(NOW, segment.master, &segment.message(offset, flags))
+    let ack = backup.handle_replicate(NOW, segment.master, &segment.message(offset, flags));
+    check(backup);
+    ack
 }
 
 pub(crate) fn ask(backup: &mut Memory, from: ServerId, request: BackupRequest) -> BackupResponse {
-    backup.handle_request(NOW, Party::server(from), request).response
+    let response = backup.handle_request(NOW, Party::server(from), request).response;
+    check(backup);
+    response
 }
 
 /// What the master sees of its own replicas.
