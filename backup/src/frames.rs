@@ -312,10 +312,7 @@ impl<S: FrameStore> Frames<S> {
     /// How many free frames should be preallocated.
     #[must_use]
     pub fn preallocation(&self) -> usize {
-        match self.allocates_by_use {
-            true => self.preallocation_by_use(),
-            false => self.max_preallocation(),
-        }
+        if self.allocates_by_use { self.preallocation_by_use() } else { self.max_preallocation() }
     }
 
     /// The preallocation target as a share of the frames in use.
@@ -414,9 +411,10 @@ impl<S: FrameStore> Frames<S> {
     /// Allocates a frame on demand. With ample space, the first frames are allocated incrementally,
     /// so that the heads of empty logs take little RAM.
     fn allocate_late(&mut self, index: u32) -> Option<()> {
-        let allocated = match self.has_ample_space() && self.in_use() < MAX_GROWING {
-            true => self.store.reserve_start(index, 0),
-            false => self.store.reserve(Area::Frame(index)),
+        let allocated = if self.has_ample_space() && self.in_use() < MAX_GROWING {
+            self.store.reserve_start(index, 0)
+        } else {
+            self.store.reserve(Area::Frame(index))
         };
         self.is_full = allocated.is_err();
         allocated.ok()
@@ -553,9 +551,10 @@ impl<S: FrameStore> Frames<S> {
     }
 
     fn add_free(&mut self, index: u32, position: FreePosition) {
-        let memory = match self.store.is_prepared(index) {
-            true => FrameMemory::Prepared,
-            false => FrameMemory::Unknown,
+        let memory = if self.store.is_prepared(index) {
+            FrameMemory::Prepared
+        } else {
+            FrameMemory::Unknown
         };
         self.free.insert(index, position, memory);
     }

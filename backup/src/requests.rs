@@ -158,9 +158,10 @@ impl<S: FrameStore> Backup<S> {
             return BackupResponse::Lacks(held.min(end.length));
         }
         self.finalize(names_of(master));
-        match self.is_syncing(now, master) && !mutants::SECURED_UNSYNCED.is_planted() {
-            true => BackupResponse::NotYet { wait_us: SYNC_WAIT_US },
-            false => BackupResponse::Done,
+        if self.is_syncing(now, master) && !mutants::SECURED_UNSYNCED.is_planted() {
+            BackupResponse::NotYet { wait_us: SYNC_WAIT_US }
+        } else {
+            BackupResponse::Done
         }
     }
 

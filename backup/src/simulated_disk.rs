@@ -50,10 +50,11 @@ impl SimulatedDisk {
 
     pub(crate) fn finish_sync(&mut self) {
         for (sector, bytes) in std::mem::take(&mut self.syncing) {
-            match self.dirty.contains(&sector) {
-                true => self.durable.insert(sector, bytes),
-                false => self.durable.remove(&sector),
-            };
+            if self.dirty.contains(&sector) {
+                self.durable.insert(sector, bytes);
+            } else {
+                self.durable.remove(&sector);
+            }
         }
     }
 

@@ -135,10 +135,7 @@ impl Backup<MappedStore> {
         }
         let fills =
             self.replicas.current().values().any(|replica| replica.held >= self.segment_size() / 2);
-        match fills || self.replicas.inherited_count() > 0 {
-            true => frames.preallocation_by_use(),
-            false => 0,
-        }
+        if fills || self.replicas.inherited_count() > 0 { frames.preallocation_by_use() } else { 0 }
     }
 
     /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the

@@ -72,9 +72,10 @@ impl<S: FrameStore> FrameStorage<S> {
 
     /// Frees a frame that no replica uses any more.
     pub(crate) fn release(&mut self, frame: FrameId) {
-        match self.disk.as_mut().is_none_or(|disk| disk.freed(frame)) {
-            true => self.frames.free(frame),
-            false => self.frames.free_evicted(frame),
+        if self.disk.as_mut().is_none_or(|disk| disk.freed(frame)) {
+            self.frames.free(frame);
+        } else {
+            self.frames.free_evicted(frame);
         }
     }
 
@@ -93,10 +94,7 @@ impl<S: FrameStore> FrameStorage<S> {
 
     pub(crate) fn frames_for_recovery(&self) -> usize {
         let part = self.frames.count() / FRAME_RESERVE_DIVISOR;
-        match self.frames.is_full() {
-            true => part.max(self.frames.preallocation()),
-            false => part,
-        }
+        if self.frames.is_full() { part.max(self.frames.preallocation()) } else { part }
     }
 
     /// Whether few frames are free beyond the reserve. Masters should then clean instead of

@@ -127,9 +127,10 @@ impl Disk {
             }
         };
         let due = self.batches.begin(closes);
-        match mutants::CHECKPOINT_BEFORE_CONTENTS.is_planted() {
-            true => write(self.batches.contents().0),
-            false => write(due),
+        if mutants::CHECKPOINT_BEFORE_CONTENTS.is_planted() {
+            write(self.batches.contents().0);
+        } else {
+            write(due);
         }
     }
 
@@ -251,9 +252,10 @@ impl Disk {
             self.batches.changed(frame, state);
         }
         let is_large = self.batches.open().is_some_and(|bytes| bytes >= SYNC_BYTES);
-        match is_large || certified.is_some_and(|state| state.closed) {
-            true => self.sync_by(IMMEDIATELY),
-            false => self.sync_by(now + self.pace.options.max_lag() / SYNC_DELAY_DIVISOR),
+        if is_large || certified.is_some_and(|state| state.closed) {
+            self.sync_by(IMMEDIATELY);
+        } else {
+            self.sync_by(now + self.pace.options.max_lag() / SYNC_DELAY_DIVISOR);
         }
     }
 

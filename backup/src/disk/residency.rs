@@ -130,9 +130,10 @@ impl Residency {
         if self.locations[frame.index()] != FrameLocation::Loading {
             return;
         }
-        let location = match was_read {
-            true => FrameLocation::Memory(now + FETCH_RETENTION),
-            false => FrameLocation::Unreadable,
+        let location = if was_read {
+            FrameLocation::Memory(now + FETCH_RETENTION)
+        } else {
+            FrameLocation::Unreadable
         };
         self.set(frame, location);
         self.mark_evictable(frame);

@@ -135,10 +135,7 @@ impl DiskWork {
             }
             self.core.lock().handle_loaded(clock::now(), frame, read.is_ok());
         } else {
-            return match core.evicts_soon() {
-                true => EVICT_INTERVAL,
-                false => Duration::MAX,
-            };
+            return if core.evicts_soon() { EVICT_INTERVAL } else { Duration::MAX };
         }
         Duration::ZERO
     }
