@@ -54,6 +54,7 @@ pub(crate) fn replica_in(
         // The kernel may have read both slots while they were written.
         return checkpoint.filter(|_| header.damaged);
     };
+    // Without a reboot the page cache has every byte, whether it was synced or not.
     if state.boot == boot {
         return Some(state);
     }
@@ -63,6 +64,7 @@ pub(crate) fn replica_in(
         let boot = own.boot;
         return Some(CertificateSlot { boot, ..state });
     }
+    // A replica without a stamp never got checkpoints, so its slot is all that there is.
     own.or((!is_stamped(&page[slot * CERTIFICATE_SLOT..], &state)).then_some(state))
 }
 

@@ -163,6 +163,7 @@ impl<S: FrameStore> Backup<S> {
                 None => master < highest,
             };
             if is_over {
+                // Without the fence, a zombie could open its replicas again.
                 self.fence(master);
                 self.free_master(master);
             }
@@ -173,6 +174,7 @@ impl<S: FrameStore> Backup<S> {
     pub fn fence(&mut self, master: ServerId) {
         if !self.masters.is_fenced(master) {
             self.masters.fence(master);
+            // Its replicas cannot grow any more, so their checkpoints may prove the end of its log.
             self.finalize(names_of(master));
         }
     }
@@ -281,10 +283,12 @@ impl<S: FrameStore> Backup<S> {
             Some(disk) => disk.state(now).to_flags(),
             None => 0,
         };
+        // This comes first, so that the flag below reflects a file system that has filled up.
         self.storage.check_space(now, false);
         if self.has_few_frames() {
             ack.flags |= flags::FEW_FRAMES;
         }
+        // A lease lets the master answer reads, so it goes only with a message that was taken.
         if ack.status == ReplicateStatus::Done && message.has(flags::LEASE) && !fenced {
             ack.lease_us = self.masters.grant(now, master);
         }

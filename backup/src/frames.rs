@@ -1,5 +1,15 @@
 //! Frames: taking, filling, certifying and freeing them, and finding them again.
 //!
+//! The process may be killed between any two stores, and a frame must still hold a whole state. So
+//! each frame has two certificate slots, which take turns. A replica grows from 100 to 160 bytes:
+//!
+//! ```text
+//!                         slot 0              slot 1              a restart finds
+//! 1. put bytes 100..160   no. 7, length 100   no. 6, length 40    length 100
+//! 2. write slot 1         no. 7, length 100   wrong checksum      length 100
+//! 3. store its number     no. 7, length 100   no. 8, length 160   length 160
+//! ```
+//!
 //! # Invariants
 //! 1. Bytes are written first, then the inactive certificate slot, then its sequence number. The
 //!    backup acknowledges only after [`Frames::certify`] has returned (SAFETY 15).
@@ -115,9 +125,7 @@ pub struct Certified {
 pub struct ReplicaIdentity {
     /// The master that owns the segment.
     pub master: ServerId,
-    /// The segment's id.
     pub segment: SegmentId,
-    /// The segment's kind.
     pub kind: SegmentKind,
 }
 
@@ -284,6 +292,7 @@ impl<S: FrameStore> Frames<S> {
     #[must_use]
     pub fn free_count(&self) -> usize {
         let fitting = (self.free.len() + self.preparing).saturating_sub(self.lacking);
+        // `lacking` is an estimate, but a frame that is allocated certainly fits.
         fitting.max(self.free.allocated())
     }
 
@@ -362,6 +371,7 @@ impl<S: FrameStore> Frames<S> {
 
     fn rewrite(&mut self, superblock: Superblock) {
         self.superblock = Superblock { sequence: self.superblock.sequence + 1, ..superblock };
+        // The current slot stays valid, in case a kill tears the new one.
         self.superblock_slot = 1 - self.superblock_slot;
         write_superblock(&mut self.store, self.superblock_slot, &self.superblock);
     }
@@ -505,6 +515,7 @@ impl<S: FrameStore> Frames<S> {
         };
         let area = Area::Frame(frame.0);
         self.store.write(area, at + BODY, &slot.to_bytes()[BODY..]);
+        // The checksum covers the number, so this one atomic store makes the slot valid.
         self.store.store_release(area, at + SLOT_SEQUENCE, self.sequence);
     }
 
@@ -540,6 +551,7 @@ impl<S: FrameStore> Frames<S> {
 
     fn free_at(&mut self, frame: FrameId, position: FreePosition) {
         self.clear(frame.0);
+        // The borrower reads only the contents, so the slots could be cleared already.
         if self.store.is_lent(frame.0) && !mutants::REUSE_LENT_FRAME.is_planted() {
             return self.pinned.push(frame.0);
         }
@@ -565,6 +577,7 @@ impl<S: FrameStore> Frames<S> {
         for (first, active) in [(CHECKPOINT, self.checkpointed[at]), (0, self.active[at])] {
             for slot in [1 - active, active] {
                 let slot = first + usize::from(slot) * CERTIFICATE_SLOT;
+                // A needless store would dirty the page, and cost a write to the disk.
                 if slot_sequence(self.store.bytes(Area::Frame(index)), slot) != 0 {
                     self.store.store_release(Area::Frame(index), slot + SLOT_SEQUENCE, 0);
                 }

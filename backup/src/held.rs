@@ -78,6 +78,7 @@ impl BackupConnection {
     ) {
         match batch {
             None if self.held.is_empty() => envelope::append(out, header, &ack.to_bytes()),
+            // Even one that needs no sync queues behind the held ones (invariant 2).
             _ => self.held.push_back((batch.unwrap_or(0), header, ack)),
         }
     }

@@ -141,7 +141,6 @@ pub enum LayoutError {
     /// Nothing was ever written there.
     #[error("the slot is empty")]
     Empty,
-    /// Not a frame file.
     #[error("not a Ramkeep frame file")]
     Foreign,
     /// Another format.
@@ -278,7 +277,6 @@ pub struct CertificateSlot {
     pub sequence: u64,
     /// The master that owns the segment.
     pub master: ServerId,
-    /// The segment's id.
     pub segment: SegmentId,
     /// The replica's epoch.
     pub epoch: ReplicationEpoch,
@@ -286,7 +284,6 @@ pub struct CertificateSlot {
     pub length: u32,
     /// The boot of the machine that wrote this (SAFETY 14).
     pub boot: BootId,
-    /// The segment's kind.
     pub kind: SegmentKind,
     /// Whether the segment is closed.
     pub closed: bool,
@@ -295,7 +292,6 @@ pub struct CertificateSlot {
 }
 
 impl CertificateSlot {
-    /// The slot's bytes.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SLOT_LEN] {
         let mut bytes = [0; SLOT_LEN];
@@ -374,7 +370,6 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a frame's header page.
     #[must_use]
     pub fn read(page: &[u8], segment_size: u32) -> Self {
         let second = page.get(CERTIFICATE_SLOT..).unwrap_or_default();

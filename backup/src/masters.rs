@@ -1,5 +1,13 @@
 //! A backup's state per master: lease grants and fencing.
 //!
+//! A master that was declared crashed may still run, and answer reads until its lease ends. If a
+//! recovery served writes by then, those reads would be stale. With a lease of 200 ms:
+//!
+//! ```text
+//! 0 ms          50 ms                             202 ms
+//! last grant    fenced: recovery gets `NotYet`    recovery may read the replicas
+//! ```
+//!
 //! # Invariants
 //! 1. A fenced master is fenced until this process ends, and is granted nothing any more.
 //! 2. A grant counts from when its request was received, and is remembered until it has run out by
@@ -111,6 +119,7 @@ impl Masters {
 
     fn remember(&mut self, now: Micros, master: ServerId) -> &mut KnownMaster {
         if self.known.len() >= 2 * MAX_SERVERS && !self.known.contains_key(&master) {
+            // This bounds the table, and keeps what safety needs: fences and running grants.
             self.known.retain(|_, known| known.fenced || known.granted_until > now);
         }
         self.known.entry(master).or_default()

@@ -1,5 +1,14 @@
 //! One replica, and how a message changes it.
 //!
+//! A master resends after a lost connection, so messages overlap and repeat. For an open replica
+//! with 100 bytes in epoch 2:
+//!
+//! ```text
+//! epoch 1, any bytes       refused: a message from before the master changed its backups
+//! epoch 2, bytes 80..150   80..100 are compared, and 100..150 appended
+//! epoch 2, bytes 120..150  a gap: the acknowledgement tells the master to send from 100
+//! ```
+//!
 //! # Invariants
 //! 1. The epoch never goes back, and neither does the length under the certificate.
 //! 2. `held` is never less than the certified length: bytes under a certificate are only compared.
@@ -77,6 +86,7 @@ impl StoredReplica {
         if message.offset > self.held {
             return WriteVerdict::Gap;
         }
+        // Overwriting them would break the certificate that the frame has.
         if !self.same_bytes(message, contents) {
             return WriteVerdict::Refuse(Refused);
         }
@@ -98,6 +108,7 @@ impl StoredReplica {
         certify: Option<Certified>,
     ) {
         if message.length > self.held {
+            // `evaluate` has refused a gap, and compared the overlap.
             let known = self.held - message.offset;
             frames.put(self.frame, self.held, &message.bytes[known as usize..]);
             self.held = message.length;

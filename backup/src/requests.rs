@@ -122,6 +122,7 @@ impl<S: FrameStore> Backup<S> {
         match self.disk_mut().map(|disk| disk.fetch(now, frame, is_last)) {
             None | Some(FrameLocation::Memory(_)) => {}
             Some(FrameLocation::Unreadable) => return BackupResponse::Unknown.into(),
+            // Touching the mapping would wait for the disk, under the lock that every write needs.
             Some(FrameLocation::Disk | FrameLocation::Loading) => {
                 let wait_us = LOAD_WAIT_US;
                 return BackupResponse::NotYet { wait_us }.into();
@@ -215,6 +216,7 @@ impl<S: FrameStore> Backup<S> {
     fn is_syncing(&mut self, now: Micros, master: ServerId) -> bool {
         let Some(disk) = &mut self.storage.disk else { return false };
         let mut frames = self.replicas.frames(names_of(master));
+        // A disk that hangs must not hold up the recovery.
         !matches!(disk.state(now), DiskState::Slow | DiskState::Failed)
             && frames.any(|(_, frame)| disk.awaited(frame).is_some())
     }

@@ -2,6 +2,15 @@
 //! syncs: one for its bytes, and one for its checkpoints. The second is also the first of the next
 //! batch.
 //!
+//! One sync cannot do both, because the disk may write a checkpoint before the bytes that it names.
+//!
+//! ```text
+//!                sync 1    sync 2         sync 3
+//! batch 5        bytes     checkpoints                  (on the disk after sync 2)
+//! batch 6        open      bytes          checkpoints
+//! batch 7                  open           bytes
+//! ```
+//!
 //! # Invariants
 //! 1. A sync covers what was written before it began. So a batch is closed before its first sync,
 //!    and its checkpoints are written between the two (SAFETY 44).
@@ -115,6 +124,7 @@ impl Batches {
         self.touch();
         let progress = &mut self.frames[frame.index()];
         progress.newest = Some(state);
+        // A head changes with every write, but only its last state in a batch gets a checkpoint.
         if std::mem::replace(&mut progress.batch, self.number) != self.number {
             self.changed.push(frame);
         }
@@ -163,6 +173,7 @@ impl Batches {
         if closes {
             self.contents = std::mem::take(&mut self.open);
             let state = |frame: FrameId| Some((frame, self.frames[frame.index()].newest?));
+            // The states are copied, because later writes go beyond what this sync covers.
             self.contents.states = self.changed.drain(..).filter_map(state).collect();
             self.number += 1;
         }

@@ -262,6 +262,7 @@ impl Disk {
     /// Closes the open batch at `time` at the latest.
     #[inline]
     pub(crate) fn sync_by(&mut self, time: Micros) {
+        // Only an earlier deadline wakes the thread, so most writes wake nobody.
         if self.batches.open().is_some() && self.due.is_none_or(|due| time < due) {
             self.due = Some(time);
             self.sync_wanted.wake();
@@ -368,6 +369,7 @@ impl Disk {
         }
         let backlog = self.batches.backlog(now);
         let state = backlog.map_or(DiskState::Good, |backlog| self.pace.evaluate(now, backlog));
+        // The disk is behind, so it must not idle until the batch is due.
         if state != DiskState::Good {
             self.sync_by(IMMEDIATELY);
         }

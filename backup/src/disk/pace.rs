@@ -1,5 +1,13 @@
 //! Measures the disk's throughput, and decides whether it keeps up with the settings.
 //!
+//! A backup acknowledges from memory, so masters can outrun its disk. It applies backpressure
+//! through its acknowledgements. For a disk of 100 MB/s with the default settings:
+//!
+//! ```text
+//! unsynced   over 50 MB, or older than 0.8 s   over half the battery's budget   older than 4 s
+//! state      Late                              AtBudget                         Slow
+//! ```
+//!
 //! # Invariants
 //! 1. Masters are asked to slow down at half of each budget. The other half is for the bytes in
 //!    flight, and for a disk that is slower than measured.

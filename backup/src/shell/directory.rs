@@ -71,7 +71,6 @@ pub enum OpenError {
     NotOurs {
         /// The file.
         path: PathBuf,
-        /// The cause.
         error: FramesError,
     },
     /// The file cannot be mapped, for example because it is longer than its frames need.
@@ -79,7 +78,6 @@ pub enum OpenError {
     File {
         /// The file.
         path: PathBuf,
-        /// The cause.
         error: SharedFileError,
     },
     /// No thread could be started.
@@ -93,7 +91,6 @@ pub enum OpenError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The cause.
         error: io::Error,
     },
 }
@@ -175,6 +172,7 @@ pub(super) fn open(
 ) -> Result<(Backup<MappedStore>, SharedFile, DirectoryLock), OpenError> {
     let boot = boot_id().map_err(at(Path::new(BOOT_ID_FILE)))?;
     let path = directory.join(FRAME_FILE);
+    // Locking may change the directory's mode, and a coordinator's must stay untouched.
     check_role(directory, &path)?;
     let lock = lock(directory)?;
     let file = if path.try_exists().map_err(at(&path))? {
@@ -226,6 +224,7 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<SharedFi
     let mut store = MappedStore::new(&file, geometry)?;
     store.reserve(Area::Superblock).map_err(at(&new))?;
     Frames::format(&mut store, boot).map_err(not_ours(&new))?;
+    // Sync before the rename, or a power failure could leave a file without a superblock.
     store.sync(Area::Superblock).map_err(at(&new))?;
     fs::rename(&new, directory.join(FRAME_FILE)).map_err(at(&new))?;
     sync_names(directory).map_err(at(directory))?;

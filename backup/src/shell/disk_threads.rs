@@ -78,6 +78,7 @@ impl DiskThreads {
         let run = move || {
             wake.forward_to(Waker::from(Arc::new(Unpark(thread::current()))));
             while !shared.is_stopping.load(Ordering::Acquire) {
+                // Clear the wake before the step, so that one raised during the step is not lost.
                 let _ = wake.take();
                 let wait = step(&shared);
                 if !wait.is_zero() && !wake.is_raised() {
@@ -106,6 +107,7 @@ impl DiskWork {
             Some(_) => core.begin_sync(now, clock::wall()),
         }
         let is_check = core.disk_mut().is_some_and(Disk::take_check);
+        // Workers acknowledge under this lock, so it is not held while the disk works.
         drop(core);
         let touched = if is_check { self.file.touch() } else { Ok(()) };
         let result = touched.and_then(|()| self.file.sync()).map_err(|error| error.to_string());
@@ -113,6 +115,7 @@ impl DiskWork {
             tracing::error!(%error, "the disk of --data has failed: its copies will not outlive a \
                 power failure. Stop this server, and start it on another disk");
         }
+        // Connections register under the core's lock, so each one sees this sync or is woken.
         let holding = {
             let mut core = self.core.lock();
             core.finish_sync(clock::now(), result);

@@ -177,6 +177,7 @@ fn release_one(core: &Mutex<Backup<MappedStore>>, kept: usize) -> bool {
 
 impl Drop for PrefaultThread {
     fn drop(&mut self) {
+        // Closing the channel ends the thread.
         self.wake = None;
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()

@@ -189,6 +189,7 @@ impl Session for BackupSession {
             let lacked = core.lacks_space();
             let held = self.connection.holds();
             core.answer(now, &mut self.connection, &envelope, out, batch.direct())?;
+            // A connection that held replies already has asked for its wake.
             if !held {
                 self.wait_for_sync();
             }

@@ -2,6 +2,14 @@
 //!
 //! The file has two halves, and the creator sends in the first. docs/format.md draws them.
 //!
+//! A socket costs a system call on each side of every message. A ring costs none while its receiver
+//! polls. With origin 1,000, read 1,040 and written 1,100:
+//!
+//! ```text
+//! offset   0          40               100                  capacity
+//!          | consumed | 60 bytes wait  | the next send ...  |
+//! ```
+//!
 //! # Invariants
 //! 1. The peer may write anything anywhere at any time. So this side keeps its own positions in
 //!    private memory, reads each of the peer's positions once per copy, and checks it.
@@ -167,6 +175,7 @@ impl Rings {
     /// Widens the outgoing ring until the next [`Rings::trim`], if it is empty. Returns whether it
     /// did.
     pub fn widen(&self) -> bool {
+        // Offsets depend on the capacity, so unread bytes would seem to move.
         let is_empty = self.outgoing() == Ok(0);
         self.is_wide.fetch_or(is_empty, Ordering::Relaxed);
         is_empty
@@ -202,6 +211,7 @@ impl Rings {
         }
         let origin = self.origin.load(Ordering::Relaxed);
         let at = offset(origin, written, is_wide);
+        // One copy ends at the unread bytes or at the ring's end, whichever comes first.
         let room = capacity(is_wide).saturating_sub(used.max(at));
         let count = bytes.len().min(MAX_SEND_BYTES).min(room);
         // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `bytes.len()`. No
@@ -210,6 +220,7 @@ impl Rings {
         let written = written.wrapping_add(count as u64);
         header.sent.0.origin.store(origin, Ordering::Relaxed);
         header.sent.0.is_wide.store(is_wide.into(), Ordering::Relaxed);
+        // This store comes last, because it publishes the bytes, the origin and the width.
         header.sent.0.written.store(written, Ordering::Release);
         self.written.store(written, Ordering::Relaxed);
         let touched = self.touched.load(Ordering::Relaxed).max(at + count);

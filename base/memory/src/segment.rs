@@ -1,5 +1,14 @@
 //! Segment memory: one mapping cut into equal slots, each appended to by one owner.
 //!
+//! Readers take no lock, so the cleaner may free a slot while one of them reads it. Each retirement
+//! therefore has a number, and each guard remembers the count when it was made. If a slot is freed
+//! as retirement 8, a guard with 7 still reads it, and a guard with 8 gets `None`.
+//!
+//! ```text
+//!        claim             close               free            older guards end
+//! free ───────> Appender ───────> ClosedSlot ──────> retired ─────────────────> free
+//! ```
+//!
 //! # Invariants
 //! 1. A slot is on the free list, or exactly one [`Appender`] or [`ClosedSlot`] for it exists, or
 //!    it is retired (freed, waiting for guards), or its pages are just being given back, or its
@@ -143,6 +152,7 @@ impl SegmentMemory {
             if free.held_back == 0 {
                 return None;
             }
+            // The flush may run `reclaim`, which takes this lock.
             drop(free);
             epoch::pin(&self.inner.collector).flush();
         }
@@ -203,6 +213,7 @@ impl SegmentMemory {
             if self.slots() - free.absent.len() <= limit || free.reusable.is_empty() {
                 return false;
             }
+            // The slot is on neither list during the system call, but must still count as free.
             free.held_back += 1;
             free.reusable.swap_remove(0)
         };
@@ -296,6 +307,7 @@ impl SlotTable {
             self.slots[slot as usize].retired.store(number, Ordering::Release);
             self.retirements.store(number, Ordering::SeqCst);
         }
+        // The table owns the collector, so a strong reference would form a cycle.
         let memory: Weak<Self> = Arc::downgrade(self);
         epoch.defer(move || {
             if let Some(memory) = memory.upgrade() {
@@ -328,7 +340,6 @@ pub struct Appender {
 }
 
 impl Appender {
-    /// Which slot this is.
     #[must_use]
     pub fn slot(&self) -> Slot {
         Slot(self.slot)
@@ -398,7 +409,6 @@ pub struct ClosedSlot {
 }
 
 impl ClosedSlot {
-    /// Which slot this is.
     #[must_use]
     pub fn slot(&self) -> Slot {
         Slot(self.slot)

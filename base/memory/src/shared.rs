@@ -169,7 +169,6 @@ impl SharedFile {
         self.inner.within.len()
     }
 
-    /// Whether the file is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

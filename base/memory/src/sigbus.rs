@@ -78,6 +78,7 @@ impl Detachable {
         detachable.0.spare.store(spare.expose_provenance(), SeqCst);
         detachable.0.file.store(fd, SeqCst);
         detachable.0.page.store(page_size(), SeqCst);
+        // The length comes last: while it is 0, the handler ignores this entry.
         detachable.0.len.store(len, SeqCst);
         Some(detachable)
     }
@@ -147,6 +148,7 @@ impl Entry {
         if !(start..start + len).contains(&address) || self.is_truncated(len) {
             return false;
         }
+        // The first fault detaches the file. A later one replaces its page by zeros.
         let spare = self.spare.swap(0, SeqCst) as *mut c_void;
         let mapped = if spare.is_null() {
             let page = self.page.load(SeqCst);

@@ -27,7 +27,6 @@ pub struct Reported {
     pub slot: Slot,
     /// The ballot under which the entry was accepted.
     pub ballot: Ballot,
-    /// The entry.
     pub entry: Entry,
 }
 
@@ -117,7 +116,6 @@ pub enum Body {
         ballot: Ballot,
         /// Slot of the first entry; the others follow.
         first: Slot,
-        /// The entries.
         entries: Vec<Entry>,
         /// All slots up to here are decided.
         commit: Slot,
@@ -128,9 +126,7 @@ pub enum Body {
     Accepted {
         /// The leader's ballot.
         ballot: Ballot,
-        /// First slot.
         first: Slot,
-        /// Last slot.
         last: Slot,
         /// The stamp of the `Accept`, echoed.
         stamp: Time,

@@ -18,7 +18,6 @@ pub enum Record {
         slot: Slot,
         /// The ballot under which it was accepted.
         ballot: Ballot,
-        /// The entry.
         entry: Entry,
     },
     /// All slots up to this one are decided, with the entries of the earlier records.

@@ -55,6 +55,7 @@ impl<K: Ord, R: Clone> Sessions<K, R> {
         let session = self.clients.entry(client).or_insert_with(empty);
         if acked > session.acked {
             session.acked = acked;
+            // `acked` stays, so a late duplicate is still recognised without its result.
             session.results = session.results.split_off(&acked);
         }
         if let Some(result) = session.results.get(&sequence) {

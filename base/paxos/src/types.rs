@@ -122,7 +122,6 @@ impl Entry {
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The member's id.
     pub id: PeerId,
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
@@ -133,7 +132,6 @@ pub struct Member {
 /// The peers that decide together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// The group's id.
     pub id: GroupId,
     /// How often its members changed since it was founded.
     pub generation: u32,

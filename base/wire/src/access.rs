@@ -191,7 +191,6 @@ impl Access {
         Ok(())
     }
 
-    /// The eviction policy of a table.
     #[must_use]
     pub fn eviction(&self, table: TableId) -> EvictionPolicy {
         let code = self.quota(table.shadow());

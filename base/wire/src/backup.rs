@@ -17,7 +17,6 @@ pub enum BackupRequest {
     Free {
         /// The master, which must be the sender.
         master: ServerId,
-        /// The segments.
         segments: Vec<SegmentId>,
     },
     /// The master's log has only these segments, so its other replicas are freed. A master sends
@@ -41,7 +40,6 @@ pub enum BackupRequest {
     Fetch {
         /// The master of the replica.
         master: ServerId,
-        /// Which segment.
         segment: SegmentId,
         /// The offset of the first byte.
         offset: u32,
@@ -64,7 +62,6 @@ pub enum BackupRequest {
         master: ServerId,
         /// The master that wrote the adopted segments.
         adopted: ServerId,
-        /// Which segment.
         segment: SegmentId,
         /// The offset of the first byte.
         offset: u32,
@@ -119,15 +116,11 @@ pub fn part_lengths(whole: usize, left: usize) -> RangeInclusive<usize> {
 pub struct ReplicaInfo {
     /// The master of the segment.
     pub master: ServerId,
-    /// Which segment.
     pub segment: SegmentId,
-    /// The kind of segment.
     pub kind: SegmentKind,
-    /// Its replication epoch.
     pub epoch: ReplicationEpoch,
     /// Bytes under the certificate.
     pub length: u32,
-    /// The replica is closed.
     pub closed: bool,
     /// The certificate of those bytes.
     pub certificate: Certificate,
@@ -140,7 +133,6 @@ pub struct ReplicaInfo {
 /// The backup's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupResponse {
-    /// Done.
     Done,
     /// Complete replicas (copies under way are not shown).
     Inventory(Vec<ReplicaInfo>),

@@ -109,13 +109,10 @@ impl fmt::Debug for Certificate {
 /// The metadata that a certificate covers, besides the segment's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The master of the log.
     pub master: ServerId,
-    /// The segment.
     pub segment: SegmentId,
-    /// The kind of segment.
     pub kind: SegmentKind,
     /// The replication epoch of the replica.
     pub epoch: ReplicationEpoch,
@@ -191,6 +188,7 @@ impl Certifier {
     #[must_use]
     pub fn certify(&self, claim: &Claim) -> Certificate {
         assert_eq!(claim.length, self.length, "a certificate covers just the bytes hashed");
+        // The segment may grow further, so the trailer goes into a copy.
         let mut hasher = self.hasher.clone();
         hasher.update(&claim.trailer());
         Certificate { algorithm: BLAKE3_KEYED, hash: *hasher.finalize().as_bytes() }

@@ -40,7 +40,6 @@ pub struct Vitals {
     pub unreached_coordinators: Vec<String>,
     /// The disk under its frames.
     pub disk: DiskVitals,
-    /// Its clocks.
     pub clock: ClockReading,
 }
 

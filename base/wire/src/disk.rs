@@ -120,7 +120,6 @@ const MARK_MAGIC: [u8; 6] = *b"RKSYNC";
 const MAX_MARK_MS: u64 = (1 << 48) - 1;
 
 impl SyncMark {
-    /// The mark as a boot id.
     #[must_use]
     pub fn to_boot(self) -> BootId {
         let list = u32::try_from(self.list.0).unwrap_or(u32::MAX);

@@ -232,9 +232,7 @@ pub struct Header {
 /// A received envelope with a valid checksum, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
-    /// Its header.
     pub header: Header,
-    /// Its payload.
     pub payload: &'a [u8],
 }
 
@@ -293,6 +291,7 @@ pub fn checksum_of_tail(envelope: &[u8], tail: &[u8]) -> Option<u32> {
 pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
     let mut reader = Reader(input);
     let Ok(magic) = reader.u32() else {
+        // A peer of another protocol may send less than four bytes, and then wait.
         let seen = input.len();
         return if seen == 0 || input == &MAGIC.to_le_bytes()[..seen] {
             Ok(None)

@@ -163,6 +163,7 @@ pub fn mac(
 ) -> [u8; 32] {
     let Some(key) = key else { return [0; 32] };
     let mut hasher = blake3::Hasher::new_keyed(&key.0);
+    // Without the label, a peer could return the other side's mac as its own proof.
     hasher.update(match side {
         Side::Connecting => b"ramkeep hello: connecting",
         Side::Accepting => b"ramkeep hello: accepting ",
@@ -174,6 +175,7 @@ pub fn mac(
     hasher.update(&hello.from.0.to_le_bytes());
     hasher.update(&hello.to.0.to_le_bytes());
     hasher.update(&welcome.party.0.to_le_bytes());
+    // Version 12 computes its mac without them.
     if !versions.contains(&ProtocolVersion::V12) {
         for version in versions {
             hasher.update(&version.0.to_le_bytes());

@@ -169,25 +169,21 @@ impl Party {
     const CLIENT: u64 = 1;
     const COORDINATOR: u64 = 2;
 
-    /// The server's party.
     #[must_use]
     pub fn server(id: ServerId) -> Self {
         Self(id.0)
     }
 
-    /// The client's party.
     #[must_use]
     pub fn client(id: ClientId) -> Self {
         Self(Self::CLIENT << Self::TAG_SHIFT | id.0)
     }
 
-    /// The coordinator's party.
     #[must_use]
     pub fn coordinator(id: PeerId) -> Self {
         Self(Self::COORDINATOR << Self::TAG_SHIFT | u64::from(id.0))
     }
 
-    /// The party's role.
     #[must_use]
     pub fn role(self) -> Role {
         match self.0 >> Self::TAG_SHIFT {
@@ -260,7 +256,6 @@ impl SegmentId {
         Self(self.0 & !Self::ADOPTED.0)
     }
 
-    /// Whether this is the id of an adopted segment.
     #[must_use]
     pub fn is_adopted(self) -> bool {
         self.0 & Self::ADOPTED.0 != 0

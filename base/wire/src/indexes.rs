@@ -27,7 +27,6 @@ pub fn dotted(field: &str) -> String {
 /// The sort key of an index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortedBy {
-    /// Their keys.
     Key,
     /// A field of their values, which are JSON objects.
     Field {

@@ -48,7 +48,6 @@ pub enum InspectResponse {
 /// The client at the other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientName {
-    /// Its address.
     pub address: String,
     /// The name in its certificate.
     pub certified: Option<String>,
@@ -63,7 +62,6 @@ pub struct ClientReport {
     pub age_us: u64,
     /// Microseconds since its last request.
     pub idle_us: u64,
-    /// Its reads.
     pub reads: u64,
     /// Its mutations.
     pub writes: u64,
@@ -100,13 +98,11 @@ pub struct HotKeys {
 /// One key's operations. They are estimates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotKey {
-    /// Its table.
     pub table: TableId,
     /// Its first [`SAMPLED_KEY_BYTES`].
     pub key: Vec<u8>,
     /// Whether `key` is truncated.
     pub is_cut: bool,
-    /// Its reads.
     pub reads: u64,
     /// Its mutations.
     pub writes: u64,

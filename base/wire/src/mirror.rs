@@ -22,7 +22,6 @@ pub const MAX_MIRROR: usize = 256 << 20;
 pub struct DecisionId {
     /// 0 until the first rescue. Each rescue begins a higher era.
     pub era: u32,
-    /// The slot.
     pub slot: u64,
 }
 
@@ -75,7 +74,6 @@ pub struct MirrorId {
 /// The next bytes of a mirror, from the leader. Without bytes it only asks for the progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorPart {
-    /// The mirror.
     pub id: MirrorId,
     /// Where the bytes belong.
     pub offset: u64,

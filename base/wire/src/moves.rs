@@ -42,7 +42,6 @@ pub struct Move {
     pub from: ServerId,
     /// The target.
     pub to: ServerId,
-    /// The move's stage.
     pub stage: MoveStage,
 }
 
@@ -71,7 +70,6 @@ pub enum Balancing {
 /// The target's request for a part. It may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pull {
-    /// The move.
     pub id: MoveId,
     /// The part, from 0.
     pub part: u64,
@@ -146,7 +144,6 @@ pub enum PullReply {
 /// without keys, it tells the target that fronts follow the table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedDepartures {
-    /// The table.
     pub table: TableId,
     /// The keys, oldest first.
     pub keys: Vec<Departure>,
@@ -155,7 +152,6 @@ pub struct MovedDepartures {
 /// A move, for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
-    /// The move.
     pub what: Move,
     /// Whether both masters have confirmed its end.
     pub is_closed: bool,

@@ -13,7 +13,6 @@ pub const QUOTA_HEADROOM_WITH_PARTS: u64 = 8;
 /// A master's claim on a part of one quota (`Kind::QuotaSurvey`). Sizes are bytes of keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaClaim {
-    /// The table.
     pub table: TableId,
     /// The bytes up to which the sender wants to fill the table's tablets that it serves.
     pub claim: u64,

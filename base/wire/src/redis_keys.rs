@@ -54,7 +54,6 @@ pub fn first_field_deadline(value: &[u8]) -> Option<WallTime> {
 /// the earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashDeadlines {
-    /// The deadline of its key.
     pub of_key: Option<i64>,
     /// The deadline of its last field.
     pub of_fields: i64,

@@ -47,7 +47,6 @@ pub mod flags {
 /// A replica's target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replicate<'a> {
-    /// Which segment.
     pub segment: SegmentId,
     /// The replica's epoch from now on; a lower one than the backup holds is refused.
     pub epoch: ReplicationEpoch,
@@ -55,7 +54,6 @@ pub struct Replicate<'a> {
     pub offset: u32,
     /// The replica's length afterwards: `offset + bytes.len()`.
     pub length: u32,
-    /// The kind of segment.
     pub kind: SegmentKind,
     /// A set of the bits in [`flags`].
     pub flags: u8,
@@ -126,19 +124,15 @@ pub enum ReplicateError {
     /// The message is truncated.
     #[error(transparent)]
     Short(#[from] Short),
-    /// Unknown kind of segment.
     #[error("unknown kind of segment {0}")]
     Kind(u8),
-    /// Offset, bytes and length do not add up.
     #[error("the offset and bytes of a replication message do not add up to its length")]
     Length,
     /// Unknown status in an acknowledgement.
     #[error("unknown status {0} of an acknowledgement")]
     Status(u8),
-    /// Reserved bytes are not zero.
     #[error("reserved bytes of a replication message are not zero")]
     Reserved,
-    /// Bytes after an acknowledgement.
     #[error("bytes after the end of an acknowledgement")]
     Trailing,
 }
@@ -188,7 +182,6 @@ impl ReplicateStatus {
 /// A backup's acknowledgement; the backup is the envelope's `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicateAck {
-    /// Which segment.
     pub segment: SegmentId,
     /// The replica's epoch now.
     pub epoch: ReplicationEpoch,
@@ -224,7 +217,6 @@ impl ReplicateAck {
         bytes
     }
 
-    /// Reads a payload.
     pub fn read(payload: &[u8]) -> Result<Self, ReplicateError> {
         let mut reader = Reader(payload);
         let segment = SegmentId(reader.u64()?);

@@ -188,7 +188,6 @@ pub struct GroupReport {
     pub leads: bool,
     /// The last slot that it has applied.
     pub applied: u64,
-    /// Its counters.
     pub counters: GroupCounters,
     /// The client leases that are open.
     pub client_leases: u64,

@@ -107,7 +107,6 @@ pub enum SegmentError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{segment:?} is intact, but a newer version of ramkeep wrote it ({unknown})")]
 pub struct TooNew {
-    /// The segment.
     pub segment: SegmentId,
     /// The type, flag or format that this build does not know.
     pub unknown: EntryError,
@@ -122,6 +121,7 @@ impl<'a> UnverifiedSegment<'a> {
 
     /// Verifies the certificate, the header, and every entry.
     pub fn verify(self, key: &CertificateKey) -> Result<VerifiedSegment<'a>, SegmentError> {
+        // The certificate comes first: only under it is an unknown entry new, and not damaged.
         if !verify(key, &self.claim, self.contents, &self.certificate) {
             return Err(SegmentError::Certificate);
         }
@@ -168,7 +168,6 @@ impl<'a> UnverifiedSegment<'a> {
 }
 
 impl<'a> VerifiedSegment<'a> {
-    /// The verified claim.
     #[must_use]
     pub fn claim(&self) -> &Claim {
         &self.claim
@@ -258,7 +257,6 @@ impl OwnedSegment {
         self.contents
     }
 
-    /// The segment.
     #[must_use]
     pub fn segment(&self) -> VerifiedSegment<'_> {
         VerifiedSegment { claim: self.claim, gap: self.gap, contents: &self.contents }

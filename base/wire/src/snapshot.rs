@@ -57,7 +57,6 @@ pub enum SnapshotStep {
     },
     /// Send up to [`SNAPSHOT_PART`](crate::limits::SNAPSHOT_PART) bytes of a segment.
     Fetch {
-        /// The segment.
         segment: SegmentId,
         /// The first byte.
         offset: u32,
@@ -69,7 +68,6 @@ pub enum SnapshotStep {
     },
     /// A `Fetch` of a part that may be smaller. It needs cluster version 14.
     FetchUpTo {
-        /// The segment.
         segment: SegmentId,
         /// The first byte.
         offset: u32,
@@ -87,7 +85,6 @@ pub enum SnapshotResponse {
     NotYet,
     /// To `List`.
     Segments {
-        /// The log.
         log: LogId,
         /// Ids in ascending order, each with its bytes up to the cut.
         page: Vec<(SegmentId, u32)>,
@@ -119,7 +116,6 @@ pub enum SnapshotRefusal {
          take the snapshot from a machine that is nearer to the servers or less busy"
     )]
     PauseEnded,
-    /// Writes waited for too long.
     #[error(
         "writes waited too long for memory that the snapshot held; \
          use a faster store, take it under fewer writes, or give the servers more memory"

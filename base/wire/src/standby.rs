@@ -63,7 +63,6 @@ pub struct Listing {
 /// A closed segment of a master's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedSegment {
-    /// The segment.
     pub id: SegmentId,
     /// Whether it is synced on all its backups, and the standby is one of them.
     pub is_ready: bool,

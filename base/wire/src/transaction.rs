@@ -40,7 +40,6 @@ const _: () = assert!(
 /// One commit. The prepare of its participant `n` has the rpc id `first + n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TransactionId {
-    /// The client.
     pub client: ClientId,
     /// The rpc id of the first prepare.
     pub first: RpcId,
@@ -51,9 +50,7 @@ pub struct TransactionId {
 pub struct Participant {
     /// The key's table.
     pub table: TableId,
-    /// The key's hash.
     pub hash: KeyHash,
-    /// The transaction.
     pub transaction: TransactionId,
     /// The key's position in the transaction. 0 is the primary.
     pub index: u16,
@@ -165,7 +162,6 @@ impl Change {
 /// The change that a prepare requests, with its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Intent<'a> {
-    /// The change.
     pub change: Change,
     /// The key's position in the transaction. 0 is the primary.
     pub index: u16,
@@ -287,7 +283,6 @@ impl Priority {
         write_micros(out, self.age);
     }
 
-    /// Reads a priority.
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Self {
             ticket: reader.u64().ok()?,

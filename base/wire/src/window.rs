@@ -4,6 +4,13 @@
 //! bandwidth. This window follows the delay, as FAST TCP does (Wei et al., 2006). It grows while
 //! answers are as quick as on an idle link, and it shrinks when they wait in a queue.
 //!
+//! With a base delay of 10 ms, an answer is late after 15 ms. One for 64 KiB changes the limit:
+//!
+//! ```text
+//! answered after   10 ms      15 ms   30 ms
+//! limit            + 32 KiB   same    - 32 KiB
+//! ```
+//!
 //! # Invariants
 //! 1. The limit stays between the bounds that the transfer has chosen.
 //! 2. In one round trip, the limit at most doubles.
@@ -61,6 +68,7 @@ impl TransferWindow {
         // The change that this answer asks for, by its share of the window.
         let share = bytes.min(self.limit) as u128;
         let wanted = share * allowed.as_nanos() / elapsed.as_nanos().max(1);
+        // A quick answer in a half-empty window does not show that a larger one would fit.
         if is_late || in_flight >= self.limit / 2 {
             let limit = self.limit as u128 + wanted.min(2 * share) - share;
             self.limit = limit.clamp(self.min as u128, self.max as u128) as usize;

@@ -13,7 +13,6 @@ pub type Token = u64;
 /// A peer's identity and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Setup {
-    /// The peer's id.
     pub me: PeerId,
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
@@ -92,7 +91,6 @@ pub enum ProposeError {
     /// The queue of commands is full.
     #[error("too many commands wait to be decided")]
     Full,
-    /// The command is too long.
     #[error("a command has at most {} bytes", crate::limits::MAX_COMMAND)]
     TooLong,
 }
@@ -134,9 +132,7 @@ pub struct MemberStatus {
 /// A learner, as the leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LearnerStatus {
-    /// The learner's id.
     pub id: PeerId,
-    /// Its address.
     pub address: String,
     /// Its last decided slot.
     pub decided: Slot,
@@ -170,7 +166,6 @@ pub enum ReplaceError {
 /// Why a peer cannot start from its disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// A decided slot is missing.
     #[error("the journal says that slot {decided} is decided, but slot {missing} is not in it")]
     Hole {
         /// The first missing slot.
@@ -178,7 +173,6 @@ pub enum RestoreError {
         /// The last decided slot.
         decided: Slot,
     },
-    /// The journal has entries but no group.
     #[error("the journal has entries but no group")]
     NoGroup,
 }

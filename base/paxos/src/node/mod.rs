@@ -288,7 +288,6 @@ impl Node {
         self.log.decided()
     }
 
-    /// The ballot promised.
     #[must_use]
     pub fn promised(&self) -> Ballot {
         self.acceptor.promised()

@@ -9,7 +9,6 @@ use crate::protocol::receive::Batch;
 /// Why a connection that this process made is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
-    /// The peer closed the connection.
     #[error("the peer closed the connection")]
     ByPeer,
     /// The peer sent its reason for closing the connection.

@@ -269,6 +269,8 @@ impl<'a> Iterator for Batch<'a> {
         }
         match envelope::verify(header, &self.bytes[self.at..][..self.needed]) {
             Ok(envelope) => {
+                // The parties are checked after the checksum, so damage is not taken for a wrong
+                // peer.
                 if let Some(Err(refusal)) = self.expect.map(|e| e.validate(&header)) {
                     return self.fail(refusal);
                 }

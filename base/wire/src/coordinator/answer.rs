@@ -26,7 +26,6 @@ pub enum Answer {
     Enlisted {
         /// The new identity.
         server: ServerId,
-        /// The cluster.
         cluster: ClusterId,
         /// The key that verifies the new master's replicas. The server keeps it secret (SAFETY 16).
         key: CertificateKey,
@@ -34,7 +33,6 @@ pub enum Answer {
         secrets: Secrets,
         /// The cluster's constants.
         settings: Settings,
-        /// The server list.
         list: ServerList,
     },
     /// To `Heartbeat`.
@@ -59,7 +57,6 @@ pub enum Answer {
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
-        /// The lease.
         lease: ClientLease,
         /// The lease's duration without renewal, in microseconds.
         lease_us: u64,
@@ -195,7 +192,6 @@ pub struct GroupFacts {
 pub struct Response {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The answer.
     pub answer: Answer,
     /// From a leader: the coordinators, unless it has sent the same list on this connection.
     pub group: Option<GroupFacts>,
@@ -225,7 +221,6 @@ impl Response {
 /// Why the coordinator refuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
-    /// This coordinator is not the leader.
     #[error("this coordinator does not lead{}", because(why.as_deref()))]
     NotLeader {
         /// The leader's address, if known.
@@ -235,7 +230,6 @@ pub enum Refused {
         /// The cause and the remedy, if this coordinator knows that no leader can be elected.
         why: Option<String>,
     },
-    /// No such table.
     #[error("no table of that name")]
     NoSuchTable,
     /// The table name is empty, is too long, or has control characters.
@@ -253,13 +247,11 @@ pub enum Refused {
     /// This ServerId was declared crashed: the process must stop, and may enlist under a new id.
     #[error("this server was declared crashed")]
     Crashed,
-    /// No such server, client lease or recovery.
     #[error("the coordinator knows no such server, client lease or recovery")]
     Unknown,
     /// A replication epoch that is not higher than the recorded one.
     #[error("replication epoch is not above the recorded one")]
     Epoch,
-    /// The request is invalid.
     #[error("invalid request: {0}")]
     Invalid(String),
     /// A client lacks the right.
@@ -279,7 +271,6 @@ pub enum Refused {
          uses its directory needs the same name"
     )]
     Named {
-        /// Which server.
         server: ServerId,
         /// The name in its certificate; empty if it has none.
         name: String,
@@ -292,7 +283,6 @@ pub enum Refused {
     Claimed {
         /// The running server.
         server: ServerId,
-        /// Its address.
         address: String,
     },
     /// To `RaiseVersion`: these processes are too old, or silent.

@@ -44,7 +44,6 @@ pub struct FailingLink {
 /// A live server whose predecessors have failed one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackedOffServer {
-    /// The server.
     pub server: ServerId,
     /// How many servers at its address have failed.
     pub failures: u32,

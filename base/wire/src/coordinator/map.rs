@@ -56,7 +56,6 @@ pub struct MappedTable {
 /// A master that owns tablets, with its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TabletOwner {
-    /// The server's id.
     pub server: ServerId,
     /// Where it listens.
     pub addresses: Vec<String>,

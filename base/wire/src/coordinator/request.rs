@@ -21,7 +21,6 @@ pub const MAX_RENAMED: usize = 512;
 /// The token that makes a request run exactly once. The result is saved with the client's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Once {
-    /// The client's lease.
     pub lease: ClientLease,
     /// The number of this request.
     pub sequence: u64,
@@ -51,7 +50,6 @@ pub enum Request {
     RecordEpoch {
         /// The master of the head.
         master: ServerId,
-        /// Which segment.
         segment: SegmentId,
         /// Higher than any tried before for this segment.
         epoch: ReplicationEpoch,
@@ -72,21 +70,17 @@ pub enum Request {
         /// Fresh random bytes.
         nonce: [u8; 16],
     },
-    /// Renew a client lease.
     RenewClientLease {
-        /// The lease.
         lease: ClientLease,
     },
     /// Make a table, or find the one of that name.
     CreateTable {
-        /// Its name.
         name: String,
         /// Makes retries safe.
         once: Option<Once>,
     },
     /// Remove a table and all that is in it. Answered when every owner has confirmed.
     DropTable {
-        /// Its name.
         name: String,
         /// Makes retries safe.
         once: Option<Once>,
@@ -105,7 +99,6 @@ pub enum Request {
     Status,
     /// Close a client lease, and drop the results that are saved with it.
     CloseClientLease {
-        /// The lease.
         lease: ClientLease,
     },
     /// Replace a lost coordinator with one that has asked to join.
@@ -137,7 +130,6 @@ pub enum Request {
     },
     /// Set the quota of a table. Answered when every server enforces the change.
     SetQuota {
-        /// The table.
         table: TableId,
         /// The bytes of keys and values that the table may hold; `None` removes the quota.
         bytes: Option<u64>,
@@ -155,7 +147,6 @@ pub enum Request {
     RenameTables(Vec<(TableId, String)>),
     /// A server names its failure domain. Until then that is its machine.
     SetDomain {
-        /// The server.
         server: ServerId,
         /// The domain's name.
         name: String,
@@ -173,7 +164,6 @@ pub enum Request {
     },
     /// Start or cancel the drain of a server's tablets and replicas.
     SetDraining {
-        /// The server.
         server: ServerId,
         /// Whether it drains from now on.
         drains: bool,
@@ -186,7 +176,6 @@ pub enum Request {
     BalanceOnce,
     /// Make an index, or drop one. Answered when every server knows of it.
     SetIndex {
-        /// The table.
         table: TableId,
         /// The index's name.
         name: String,
@@ -224,14 +213,11 @@ pub enum Request {
     },
     /// A server has stopped serving permanently, and may be declared crashed at once.
     Leaving {
-        /// The server.
         server: ServerId,
     },
     /// Set the eviction policy of a table.
     SetEviction {
-        /// The table.
         table: TableId,
-        /// Its policy.
         policy: EvictionPolicy,
     },
     /// How many backups writes reach.

@@ -16,7 +16,6 @@ pub enum DataError {
     /// More items than allowed.
     #[error("{0} items in one envelope, at most {MAX_ITEMS} are allowed")]
     Items(u32),
-    /// Unknown operation.
     #[error("unknown operation {0}")]
     Op(u8),
     /// Unknown flags, or reject rules for an operation that has none.
@@ -25,16 +24,13 @@ pub enum DataError {
     /// Unknown status in a response.
     #[error("unknown status {0} of an item")]
     Status(u8),
-    /// Reserved bytes are not zero.
     #[error("reserved bytes of an item are not zero")]
     Reserved,
-    /// Bytes after the last item.
     #[error("bytes after the last item")]
     Trailing,
     /// A scan has no hash ranges or too many, or they are out of order or overlap.
     #[error("a scan's ranges of hashes are invalid")]
     Ranges,
-    /// A key or value has an invalid length.
     #[error("an item's key or value has an invalid length")]
     Length,
 }

@@ -48,7 +48,6 @@ pub struct RangeHeader {
 pub struct SortedObject<'a> {
     /// Its sort key without its key.
     pub prefix: &'a [u8],
-    /// The object.
     pub object: ScanObject<'a>,
 }
 

@@ -170,15 +170,12 @@ pub struct Item<'a> {
     pub op: Op,
     /// Chosen by the client, repeated in the answer.
     pub id: u32,
-    /// The table.
     pub table: TableId,
     /// The call it belongs to.
     pub rpc: RpcId,
     /// The conditions under which the master refuses the operation.
     pub rules: RejectRules,
-    /// The key.
     pub key: &'a [u8],
-    /// The value.
     pub value: &'a [u8],
     /// The attributes that a write sets. `Increment`, `Expire` and `Touch` have only the time to
     /// live.

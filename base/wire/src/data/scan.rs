@@ -118,11 +118,8 @@ impl<'a> ScanCursor<'a> {
 /// may have more objects of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanObject<'a> {
-    /// Its version.
     pub version: Version,
-    /// Its key.
     pub key: &'a [u8],
-    /// Its value.
     pub value: &'a [u8],
     /// Its time to live and kind.
     pub attributes: Attributes,

@@ -55,7 +55,6 @@ pub enum DepartureCause {
 pub struct Departure {
     /// Why it was removed.
     pub cause: DepartureCause,
-    /// The key.
     pub key: Vec<u8>,
 }
 
@@ -66,7 +65,6 @@ pub struct TableCounts {
     pub keys: u64,
     /// The keys that have a time to live.
     pub expiring: u64,
-    /// Parts.
     pub parts: u64,
     /// Bytes of all keys and values, as a quota counts them.
     pub bytes: u64,

@@ -67,9 +67,7 @@ pub const OBJECT_KEY_OFFSET: usize = HEADER_LEN + OBJECT_FIXED;
 /// A key, value and version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Object<'a> {
-    /// Its table.
     pub table: TableId,
-    /// Its version.
     pub version: Version,
     /// The deadline at which its owner removes it. Only a tombstone says that it is gone.
     pub expiry: Option<WallTime>,
@@ -78,9 +76,7 @@ pub struct Object<'a> {
     /// The segment of this log that held the previous version. This entry also acts as that
     /// version's tombstone.
     pub replaces: Option<SegmentId>,
-    /// Its key.
     pub key: &'a [u8],
-    /// Its value.
     pub value: &'a [u8],
 }
 
@@ -122,7 +118,6 @@ pub struct Tombstone<'a> {
     pub version: Version,
     /// The object's segment. The tombstone is dead once that segment has left the log.
     pub segment: SegmentId,
-    /// Its key.
     pub key: &'a [u8],
 }
 
@@ -130,7 +125,6 @@ pub struct Tombstone<'a> {
 /// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// The client.
     pub client: ClientId,
     /// Which call.
     pub rpc: RpcId,
@@ -149,13 +143,10 @@ pub struct Completion {
 /// Identifies a segment; the first entry of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// The kind of segment.
     pub kind: SegmentKind,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The master whose log it belongs to.
     pub master: ServerId,
-    /// Its id.
     pub segment: SegmentId,
     /// Its size in bytes.
     pub size: u32,
@@ -164,7 +155,6 @@ pub struct SegmentHeader {
 /// One segment as a digest names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestItem {
-    /// Its id.
     pub segment: SegmentId,
     /// Its closed length. The digest's own segment is open, and has 0 and no certificate.
     pub length: u32,

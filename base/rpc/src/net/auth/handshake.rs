@@ -227,6 +227,7 @@ async fn exchange(
 ) -> Result<Opened, HandshakeError> {
     let mut opened = None;
     loop {
+        // The connecting side is done before its proof is sent, so send before returning.
         send_all(socket, &mut out).await?;
         if let Some(opened) = opened {
             return Ok(opened);

@@ -78,6 +78,7 @@ fn check_writers(found: &Metadata, refused: u32) -> io::Result<()> {
 /// When a system call fails, or the owner or the permissions are wrong.
 pub fn read_key(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut file = File::open(path)?;
+    // Check the open file, because the path could name another one by now.
     let found = file.metadata()?;
     check_owner(&found)?;
     let of_others = if found.uid() == 0 { 0o037 } else { 0o077 };

@@ -59,7 +59,6 @@ impl Caller {
         }))
     }
 
-    /// The link.
     #[must_use]
     pub fn link(&self) -> &Link {
         &self.0.link

@@ -1,5 +1,12 @@
 //! Making a link: to the first address of a name that answers, by the fastest transport that works.
 //!
+//! A name may have an address that drops all packets, so attempts overlap. With two addresses:
+//!
+//! ```text
+//!   0 ms   first address:  shared memory, else a Unix socket, else TCP ...
+//! 100 ms   second address: the same; sooner if the first has failed
+//! ```
+//!
 //! # Invariants
 //! 1. The address decides whether plaintext may be used. The transport does not.
 //! 2. A refusal ends the attempt. After any other failure the next transport or address is tried.
@@ -42,7 +49,6 @@ pub enum ConnectError {
     Io {
         /// The address that was tried.
         address: Address,
-        /// The system's error.
         error: io::Error,
     },
     /// Something answers, but the handshake failed.
@@ -50,7 +56,6 @@ pub enum ConnectError {
     Handshake {
         /// The address that was tried.
         address: Address,
-        /// The cause.
         error: HandshakeError,
     },
 }
@@ -191,6 +196,7 @@ impl Connector<'_> {
             attempts.extend(waiting.next());
             next.as_mut().reset(Instant::now() + head_start);
         }
+        // A timeout outranks a closed port: the process may live at the silent address.
         let failure = failures.into_iter().max_by_key(ConnectError::rank);
         Err(failure.expect("a name that is resolved has an address"))
     }

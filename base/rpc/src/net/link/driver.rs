@@ -157,6 +157,7 @@ impl OutboundDriver {
             }
             Err(end) => end,
         };
+        // A connection that the core has closed is gone from the table, and gets no `down`.
         let known = self.outbound.lock().remove(&connection).is_some();
         if known {
             handler.down(connection, end);

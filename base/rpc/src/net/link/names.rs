@@ -124,6 +124,7 @@ impl Names {
         });
         let is_due = match name.borrow().lookup {
             LookupState::Never => true,
+            // After a fork, the thread of that lookup does not exist in this process.
             LookupState::Began(_, process) => process.is_inherited(),
             LookupState::Ended(at) => at.elapsed() >= CACHE_TTL,
         };
@@ -166,6 +167,7 @@ impl KnownName {
             Ok(addresses) => return self.answer = Ok(addresses),
             Err(error) => error.to_string(),
         };
+        // A failure never replaces known addresses (invariant 3).
         if self.answer.is_err() {
             let why = why.trim_start_matches("failed to lookup address information: ");
             self.answer = Err(LookupError::Failed(host.to_owned(), why.to_owned()));

@@ -139,7 +139,6 @@ impl Link {
         self.inner().version
     }
 
-    /// The link's transport.
     #[must_use]
     pub fn transport(&self) -> Transport {
         self.inner().socket.stream().transport()
@@ -248,6 +247,7 @@ impl Link {
     /// As [`Link::send`].
     pub fn send_parts(&self, front: &[u8], back: &[u8]) -> Result<(), SendError> {
         self.send(|out| {
+            // Queued bytes must leave first (invariant 2).
             let sent = match out.is_empty() {
                 true => self.socket().send_parts(front, back),
                 false => 0,
@@ -352,6 +352,7 @@ impl SharedLink {
     /// bytes.
     fn mark_broken(&self, error: &io::Error) -> Closed {
         let reason = Closed::Broken(error.to_string());
+        // Reading stays possible, because the peer may have sent the reason.
         self.socket.shutdown(Shutdown::Write);
         self.broken.get_or_init(|| reason).clone()
     }

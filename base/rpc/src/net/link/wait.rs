@@ -59,6 +59,7 @@ async fn sleep<T>(
     let mut event = pin!(event);
     let mut late = pin!(sleep_until(deadline));
     poll_fn(|cx| {
+        // An answer that has arrived wins over a deadline that has passed.
         if let Poll::Ready(found) = check(cx) {
             return Poll::Ready(Some(Ok(found)));
         }
@@ -94,6 +95,7 @@ impl Drop for PollTurn<'_> {
     fn drop(&mut self) {
         let inner = self.link.inner();
         *inner.policy.lock() = self.policy;
+        // Free the turn before notifying, or the woken task could find it taken and sleep again.
         inner.has_poller.store(false, Ordering::Release);
         inner.turn_is_free.notify_one();
     }

@@ -22,7 +22,6 @@ fn fork_generation() -> u32 {
 pub struct ProcessMark(u32);
 
 impl ProcessMark {
-    /// The mark of this process.
     #[must_use]
     pub fn current() -> Self {
         #[cfg(target_os = "linux")]

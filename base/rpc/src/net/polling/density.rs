@@ -2,6 +2,13 @@
 //!
 //! Each arrival adds the cost of one saved wake to a balance, and the wait for it subtracts its
 //! length. A thread keeps this balance also while it sleeps, and polls only while it is positive.
+//!
+//! With the usual credit of 60:
+//!
+//! ```text
+//! gap before an arrival   20     60   200     5,000
+//! change of the balance   + 40   0    - 140   - 940 (a gap costs at most 1,000)
+//! ```
 
 use std::cell::Cell;
 

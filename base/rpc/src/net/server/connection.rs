@@ -1,6 +1,14 @@
 //! One connection: read, handle, reply, on the worker that owns it. Its handshake and its end
 //! run on the pool's runtime.
 //!
+//! A request of 100 bytes can ask for a reply of 1 MiB, so a peer that does not read could fill the
+//! server's memory. Backpressure prevents that: a full stage stops the one before it.
+//!
+//! ```text
+//! socket ──> ReceiveBuffer ──> sessions (may hold replies) ──> SendQueue ──> socket
+//!        receive           handle                                       finish
+//! ```
+//!
 //! # Invariants
 //! 1. All whole envelopes of one read are handled in one go, and their replies go out together,
 //!    unless that is too much for one turn.
@@ -225,6 +233,7 @@ impl Connection {
         if self.permit.is_evicted() {
             return Err(CloseReason::Evicted);
         }
+        // A blocked peer gets no held reply either, so this comes before the poll (invariant 5).
         self.admit()?;
         self.flush()?;
         if (is_woken || self.dispatch.holds()) && self.dispatch.poll(now, &mut self.out) {
@@ -240,6 +249,7 @@ impl Connection {
             let local = self.shared.identity.party();
             let pending = self.received.pending();
             let send = |front: &_, back: &_| self.socket.send_parts(front, back);
+            // A reply may bypass the queue only if it overtakes nothing.
             let direct =
                 (self.out.unsent() == 0).then(|| DirectSender::new(&send, self.out.max_bytes()));
             let out = &mut self.out;
@@ -354,10 +364,12 @@ impl EventSource for Connection {
     }
 
     fn receive(&mut self) -> Option<usize> {
+        // Further requests stay in the socket until these are handled, which slows the sender.
         if self.unseen || self.dispatch.left() || !self.socket.may_have_bytes() || !self.may_read()
         {
             return None;
         }
+        // An error or the stream's end counts as an arrival, because closing needs a turn.
         let mut arrived = Some(0);
         self.step(|this| {
             match this.received.fill(&this.socket)? {
@@ -417,6 +429,7 @@ impl EventSource for Connection {
     fn leave(mut self: Box<Self>) {
         self.drop_requests();
         let reason = self.ending.take().map_or(CloseReason::Evicted, |reason| *reason);
+        // Closing may wait for seconds, which a worker must not do.
         tokio::spawn(async move {
             self.socket.stream().rings().inspect(|rings| rings.join_runtime());
             self.end(reason).await;

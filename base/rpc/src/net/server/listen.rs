@@ -66,7 +66,6 @@ pub enum BindError {
     Io {
         /// The address to listen on.
         address: Address,
-        /// The system's error.
         error: io::Error,
     },
 }
@@ -93,6 +92,7 @@ impl Listener {
             Self::Abstract(listener, transport) => {
                 let (stream, _) = listener.accept().await?;
                 let peer = stream.peer_cred()?;
+                // An abstract socket has no file permissions that would keep other users out.
                 if !same_user::is_mine(peer.uid(), false) {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
@@ -139,6 +139,7 @@ fn bind(address: &Address, allows_remote: bool) -> Result<(Listener, Address), B
 
 fn bind_tcp(at: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(at), Type::STREAM, Some(Protocol::TCP))?;
+    // A restarted process needs its port while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.bind(&at.into())?;
     socket.listen(BACKLOG)?;

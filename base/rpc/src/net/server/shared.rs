@@ -70,6 +70,7 @@ impl ConnectionPermit {
     /// Records the authenticated peer. False: there is no slot for the peer.
     pub(super) fn authenticate(&self, now: Micros, opened: &Opened) -> bool {
         let tenant = Tenant::new(opened.role(), &opened.principal);
+        // Without this, the new connection would look like the one that was idle longest.
         self.record_activity(now);
         self.shared.slots.lock().authenticate(self.id, now, tenant)
     }
@@ -108,7 +109,6 @@ impl ConnectionPermit {
         .await;
     }
 
-    /// Whether the connection is evicted.
     pub(super) fn is_evicted(&self) -> bool {
         self.used.evicted.load(Ordering::Relaxed)
     }
@@ -254,6 +254,7 @@ impl ListenerState {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
+            // Register before the check, so that the last connection cannot close unnoticed.
             changed.as_mut().enable();
             if !self.slots.lock().wake_all() {
                 return;

@@ -1,5 +1,14 @@
 //! Limits the number of connections, and chooses which one to evict. Each connection has a slot.
 //!
+//! If a full listener only refused, one leaking application could lock out all others, and the
+//! operator too. So a newcomer may evict. If tenant A has 900 busy connections and B has 100, B's
+//! next one evicts the idlest of A, and A's next one is refused.
+//!
+//! ```text
+//! accepted ──> Unauthenticated ──> Authenticated ──> given back
+//!                     └──> Evicted <──┘  (counts as free, and closes in its next turn)
+//! ```
+//!
 //! # Invariants
 //! 1. At most [`MAX_CONNECTIONS`] clients are connected. [`RESERVED_CONNECTIONS`] more slots are
 //!    kept for servers, coordinators, operators and unauthenticated peers.
@@ -157,6 +166,7 @@ impl ConnectionSlots {
     /// Records the authenticated peer, and returns whether the connection may stay. May evict
     /// another connection.
     pub(super) fn authenticate(&mut self, id: SlotId, now: Micros, tenant: Tenant) -> bool {
+        // The connection may have been evicted during its handshake.
         let waits = |entry: &SlotEntry| matches!(entry.stage, ConnectionStage::Unauthenticated(_));
         if !self.taken.get(&id).is_some_and(waits) || !self.make_room(now, &tenant) {
             return false;
@@ -178,6 +188,8 @@ impl ConnectionSlots {
         }
         let wanted = self.tenants.get(tenant).map_or(0, BTreeSet::len) + 1;
         let is_assured = tenant.is_assured(wanted);
+        // The loser must keep at least as many as the winner gets. Otherwise two tenants would
+        // evict each other in turn.
         let largest = self
             .evictable()
             .filter(|(other, _)| other.is_client() || !needs_client_slot)

@@ -105,6 +105,7 @@ impl ReceiveBuffer {
         }
         if self.needed > self.bytes.len() {
             debug_assert!(self.needed <= MAX_RECEIVE_BUFFER);
+            // `resize` alone may double the capacity, beyond what `pinned` reports.
             self.bytes.reserve_exact(self.needed - self.bytes.len());
             self.bytes.resize(self.needed, 0);
         }

@@ -159,6 +159,7 @@ impl ShmStream {
     /// Like `recv` on a socket that does not block.
     #[inline]
     pub(crate) fn receive(&self, into: &mut [u8]) -> Result<usize, Errno> {
+        // Read the flag before the ring, or bytes sent just before the end could be lost.
         let ended = self.0.ended.load(Ordering::Acquire);
         match self.0.rings.receive(into).map_err(|_| Errno::PROTO)? {
             0 if ended => Ok(0),
@@ -272,6 +273,7 @@ impl DoorbellListener {
 
 impl Drop for DoorbellListener {
     fn drop(&mut self) {
+        // `leave_runtime` drops this task too, and then the stream must go on.
         let current = self.0.listening.lock().as_ref().map(AbortHandle::id);
         if current == tokio::task::try_id() {
             self.0.end();
@@ -290,6 +292,7 @@ impl ShmState {
     /// Returns whether `what` is ready. If not, arms its doorbell.
     fn arm(&self, what: Awaited) -> bool {
         self.has(what) || {
+            // The peer may have acted before it saw the doorbell, so check once more.
             self.rings.arm(what);
             self.has(what)
         }

@@ -3,6 +3,14 @@
 //! While traffic is dense the loop polls. One `epoll_wait` covers all sockets, and the rings that
 //! had traffic lately need no system call.
 //!
+//! A round takes the ready sources in groups of eight. If the second of three groups uses up the
+//! round's budget, the third waits, and servers that became ready meanwhile overtake it:
+//!
+//! ```text
+//! round 1   receive 1..8, prefetch, handle, send │ the same for 9..16 │ cut short
+//! round 2   servers and timers │ clients 17..20 │ clients that became ready since
+//! ```
+//!
 //! # Invariants
 //! 1. A source has at most one turn in a round.
 //! 2. Rings that a source waits for are polled, or their doorbell is armed.
@@ -193,6 +201,7 @@ impl EventLoop {
         let mut at_least = 0;
         if take(&mut self.was_cut) {
             let is_client = |key: &usize| self.entries[*key].is_client;
+            // The sort is stable: servers come first, and clients keep their order (invariant 6).
             round.sort_by_key(is_client);
             at_least = round.partition_point(|key| !is_client(key));
         }
@@ -205,6 +214,7 @@ impl EventLoop {
             done += given;
             let is_long = began.0 >= until || client_bytes >= ROUND_BYTES || work >= MAX_WORK;
             if is_long && done > at_least {
+                // The rest goes before the sources that have had their turn, or it could starve.
                 self.ready.splice(..0, round[done..].iter().copied());
                 self.was_cut = true;
                 break;
@@ -299,6 +309,7 @@ impl EventLoop {
             }
             entry.empty_polls += 1;
             entry.is_polled = !sleeps && entry.empty_polls < MAX_EMPTY_POLLS;
+            // A ring that leaves the list arms its doorbell in this last check (invariant 2).
             if entry.poll_rings(!entry.is_polled) {
                 if matches!(entry.next, NextTurn::When { room: true, .. }) {
                     entry.source.handle_writable();
@@ -331,6 +342,7 @@ impl EventLoop {
             self.reset_arrivals();
         }
         self.arrivals = (key, self.arrivals.1.saturating_add(1));
+        // A socket that waits to be writable must stay in epoll, which alone reports that.
         if self.arrivals.1 >= ARRIVALS_ALONE && !self.entries[key].reports_room {
             self.unwatch(key);
             self.lone = Some(key);
@@ -401,6 +413,7 @@ impl EventLoop {
     /// Arms all doorbells, and waits for an event, a message or the alarm.
     fn sleep(&mut self) {
         self.reset_arrivals();
+        // Arming may find bytes, so `ready` is checked only afterwards.
         self.poll_rings(true);
         if self.ready.is_empty() && self.inbox.set_sleeping(true) {
             self.alarm.set(self.first_due);
@@ -433,6 +446,7 @@ impl EventLoop {
     /// began, and how many had their turn. The others keep what they have received.
     #[inline]
     fn give_turns(&mut self, keys: &[usize], work: &mut u64) -> (Micros, usize) {
+        // A single source has no other work with which its cache misses could overlap.
         if keys.len() > 1 {
             for step in [PrefetchStep::Index, PrefetchStep::Data] {
                 keys.iter().for_each(|key| self.entries[*key].source.prefetch(step));
@@ -489,6 +503,7 @@ impl EventLoop {
     #[inline]
     fn await_stream(&mut self, key: usize, bytes: bool, room: bool) {
         let entry = &mut self.entries[key];
+        // Epoll is edge-triggered, and does not report bytes that were left behind.
         if bytes && entry.source.socket().is_some_and(Socket::has_pending) {
             entry.make_ready(key, &mut self.ready);
         }

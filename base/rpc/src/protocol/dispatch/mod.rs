@@ -154,6 +154,7 @@ impl Dispatch {
         batch.direct = direct;
         batch.end_after(MAX_TURN);
         let offered = self.sessions.offer(&self.router, now, &mut batch, out);
+        // The turn's limit would hide the envelopes that remain.
         batch.end_after(usize::MAX);
         self.left = batch.peek().is_some();
         let needed = if self.left { 0 } else { batch.needed() };
@@ -197,6 +198,7 @@ impl ServiceSessions {
             let session = self.by_service[usize::from(index)]
                 .get_or_insert_with(|| router.service(index).open(&self.peer, self.wake.clone()));
             let before = batch.taken();
+            // A session stops at another service's envelope, which keeps the order of arrival.
             batch.restrict(Some((&self.table, index)));
             let handled = session.handle_batch(now, batch, out.buffer());
             batch.restrict(None);

@@ -183,6 +183,7 @@ impl Handshake {
         if self.principal.may_be(claimed) && claimed.as_server().is_none_or(has_its_name) {
             return Ok(());
         }
+        // A server that has just enlisted may connect before the list with its name arrives.
         if self.principal.may_be(claimed) && !is_listed {
             return refuse(Refusal::Unlisted(claimed));
         }

@@ -19,7 +19,6 @@ use crate::mutants;
 /// The limits of the calls in a table.
 #[derive(Clone, Copy, Debug)]
 pub struct CallRules {
-    /// The timeout of a call.
     pub timeout: Duration,
     /// The maximum number of concurrent calls to one key.
     pub max_in_flight: usize,
@@ -129,7 +128,6 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         Ok(())
     }
 
-    /// A connection is up.
     pub fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> Option<K> {
         self.outbound.handle_up(connection, local, peer)
     }

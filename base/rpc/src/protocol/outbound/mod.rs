@@ -48,16 +48,12 @@ pub enum OutboundAction {
     },
     /// Send whole envelopes on a connection that is up.
     Send {
-        /// The connection.
         connection: OutboundId,
         /// The envelopes.
         bytes: Vec<u8>,
     },
     /// Close the connection, or stop connecting. No event follows.
-    Close {
-        /// The connection.
-        connection: OutboundId,
-    },
+    Close { connection: OutboundId },
 }
 
 /// Why a connection ended or could not connect.

@@ -107,6 +107,7 @@ impl Channel {
         loop {
             let decrypted = incoming.decrypt(&self.connection, into);
             let is_full = matches!(decrypted, Ok(Transferred::Bytes(count)) if count == into.len());
+            // Plaintext may remain inside rustls, where epoll does not see it.
             let has_pending = is_full || incoming.failed.is_some();
             self.left.store(has_pending, Ordering::Release);
             incoming.release_if_empty();
@@ -127,6 +128,7 @@ impl Channel {
     /// Sends a prefix of `bytes`. After `Blocked`, the caller must offer the same bytes again.
     pub(crate) fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<Transferred> {
         let mut outgoing = self.outgoing.lock();
+        // After a blocked send, these bytes are encrypted already (invariant 1).
         if outgoing.plaintext_len == 0 {
             let mut connection = self.connection.lock();
             let piece = &bytes[..bytes.len().min(MAX_ENCRYPT_BYTES)];
