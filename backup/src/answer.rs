@@ -50,7 +50,7 @@ impl<S: FrameStore> Backup<S> {
         match header.kind {
             Kind::Replicate => self.answer_replicate(now, connection, envelope, out),
             Kind::BackupRequest => self.answer_request(now, link, envelope, out, direct),
-            other => Err(malformed(&format_args!("{other:?} sent to a backup"))),
+            other => Err(malformed(&format_args!("{other} sent to a backup"))),
         }
     }
 

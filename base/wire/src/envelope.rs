@@ -39,6 +39,13 @@ macro_rules! kinds {
         #[repr(u16)]
         pub enum Kind { $($(#[$doc])* $name = $code),+ }
 
+        /// The name that the protocol gives the kind.
+        impl std::fmt::Display for Kind {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(match self { $(Self::$name => stringify!($name)),+ })
+            }
+        }
+
         impl Kind {
             /// All kinds, in the order of their codes.
             pub const ALL: &'static [Self] = &[$(Self::$name),+];

@@ -105,7 +105,7 @@ pub enum Refusal {
     #[error("the peer does not share this cluster's key, or only one of the two is `--insecure`")]
     Key,
     /// Meant for another process (a restarted server is a new one).
-    #[error("the peer is {0:?}")]
+    #[error("expected another process at this address, but {0} answered")]
     Party(Party),
     /// Too many connections.
     #[error("the peer takes no more connections")]
@@ -129,7 +129,7 @@ pub enum Refusal {
     #[error("{0} is blocked; `ramkeep user` shows who is")]
     Blocked(String),
     /// A server is not in the other side's server list. This is usual while it joins.
-    #[error("{0:?} is not in the server list yet")]
+    #[error("{0} is not in the server list yet")]
     Unlisted(Party),
 }
 

@@ -158,6 +158,18 @@ pub enum Role {
     Operator,
 }
 
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unknown => "unknown",
+            Self::Server => "server",
+            Self::Client => "client",
+            Self::Coordinator => "coordinator",
+            Self::Operator => "operator",
+        })
+    }
+}
+
 /// The sender or addressee of an envelope: a server, a client, a coordinator, or not known yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Party(pub u64);
@@ -215,6 +227,15 @@ impl Party {
         }
         let id = self.0 & !(Self::COORDINATOR << Self::TAG_SHIFT);
         u32::try_from(id).ok().map(PeerId)
+    }
+}
+
+impl fmt::Display for Party {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.role() {
+            Role::Unknown => f.write_str("a process without an id"),
+            role => write!(f, "{role} {}", self.0 & ((1 << Self::TAG_SHIFT) - 1)),
+        }
     }
 }
 

@@ -105,7 +105,7 @@ pub enum SegmentError {
 
 /// A segment with a valid certificate, and an entry that only a newer version reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{segment:?} is intact, but a newer version of ramkeep wrote it ({unknown})")]
+#[error("segment {segment} is intact, but a newer version of ramkeep wrote it ({unknown})")]
 pub struct TooNew {
     pub segment: SegmentId,
     /// The type, flag or format that this build does not know.

@@ -81,7 +81,7 @@ impl InboundClose {
         }
         // An envelope that is damaged, or not for us, is refused for that.
         let failure = batch.failure().cloned();
-        let unserved = || Refusal::Malformed(format!("{kind:?} is not served here"));
+        let unserved = || Refusal::Malformed(format!("{kind} is not served here"));
         Self::Refuse(failure.unwrap_or_else(unserved))
     }
 }

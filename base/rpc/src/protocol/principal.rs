@@ -77,7 +77,7 @@ impl std::fmt::Display for PeerPrincipal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Trusted => f.write_str("a trusted process"),
-            Self::Certified { role, name } => write!(f, "{role:?} {name:?}"),
+            Self::Certified { role, name } => write!(f, "{role} {name:?}"),
         }
     }
 }

@@ -68,12 +68,12 @@ impl Expect {
         }
         if header.from != self.from && !(self.from_unknown && header.from == Party::NONE) {
             return Err(Refusal::Malformed(format!(
-                "an envelope from {:?} on the connection of {:?}",
+                "an envelope from {} on the connection of {}",
                 header.from, self.from
             )));
         }
         if self.role.is_some_and(|role| !header.kind.may_come_from(role)) {
-            return Err(Refusal::Role(format!("{:?} from {:?}", header.kind, self.from)));
+            return Err(Refusal::Role(format!("{} from {}", header.kind, self.from)));
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::limits::MAX_ITEMS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataError {
     /// The lease's seal is not valid for this client.
-    #[error("{0:?} shows no lease that was issued to it")]
+    #[error("client {0} sent a lease that was not issued to it")]
     Lease(ClientId),
     /// The message is truncated.
     #[error("data message is cut short")]

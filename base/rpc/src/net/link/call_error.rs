@@ -22,7 +22,7 @@ pub enum CallError {
     #[error("a request of {0} bytes is over the limit of {MAX_PAYLOAD}")]
     TooLong(usize),
     /// The answer is of another kind than the request asks for.
-    #[error("the peer answered with {0:?}")]
+    #[error("the peer answered with an unexpected {0} message")]
     Unexpected(Kind),
 }
 

@@ -192,7 +192,7 @@ impl ServiceSessions {
                 return Err(InboundClose::of_unserved(kind, batch));
             }
             if index == NOT_ALLOWED {
-                let what = format!("{kind:?} from {:?}", self.peer.party);
+                let what = format!("{kind} from {}", self.peer.party);
                 return Err(InboundClose::Refuse(Refusal::Role(what)));
             }
             let session = self.by_service[usize::from(index)]

@@ -151,7 +151,7 @@ impl Handshake {
             return Err(HelloError::Refused(decode(payload)?));
         }
         if header.kind != expected {
-            let text = format!("{:?} before {expected:?}", header.kind);
+            let text = format!("expected {expected}, but got {}", header.kind);
             return refuse(Refusal::Malformed(text));
         }
         let next = match state {
@@ -187,7 +187,8 @@ impl Handshake {
         if self.principal.may_be(claimed) && !is_listed {
             return refuse(Refusal::Unlisted(claimed));
         }
-        refuse(Refusal::Role(format!("{claimed:?} with the certificate of {}", self.principal)))
+        let what = format!("connection from {claimed} with the certificate of {}", self.principal);
+        refuse(Refusal::Role(what))
     }
 }
 

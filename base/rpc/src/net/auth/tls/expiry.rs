@@ -32,7 +32,7 @@ impl CertificateExpiry {
         let PeerPrincipal::Certified { role, name } = principal_of(certificate)? else {
             return None;
         };
-        Self::of(certificate, format!("{role:?} {name}").to_lowercase())
+        Self::of(certificate, format!("{role} {name}").to_lowercase())
     }
 
     pub(super) fn of_authority(certificate: &CertificateDer<'_>, file: &str) -> Option<Self> {
