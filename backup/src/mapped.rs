@@ -203,7 +203,7 @@ impl FrameStore for MappedStore {
 
     fn max_frames(&self) -> usize {
         let all = self.geometry.frames() as usize;
-        let space = self.superblock.room().unwrap_or(u64::MAX);
+        let space = self.superblock.capacity().unwrap_or(u64::MAX);
         let fitting = space / self.geometry.frame_len() as u64;
         all.min(usize::try_from(fitting).unwrap_or(usize::MAX))
     }

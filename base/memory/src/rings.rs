@@ -212,8 +212,8 @@ impl Rings {
         let origin = self.origin.load(Ordering::Relaxed);
         let at = offset(origin, written, is_wide);
         // One copy ends at the unread bytes or at the ring's end, whichever comes first.
-        let room = capacity(is_wide).saturating_sub(used.max(at));
-        let count = bytes.len().min(MAX_SEND_BYTES).min(room);
+        let space = capacity(is_wide).saturating_sub(used.max(at));
+        let count = bytes.len().min(MAX_SEND_BYTES).min(space);
         // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `bytes.len()`. No
         // reference points into the ring (invariant 2).
         unsafe { copy_nonoverlapping(bytes.as_ptr(), ring.add(at), count) };

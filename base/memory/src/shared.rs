@@ -93,9 +93,10 @@ struct FileMapping {
 
 impl FileMapping {
     fn check_attached(&self) -> io::Result<()> {
-        match self.detachable.as_ref().is_some_and(Detachable::is_detached) {
-            true => Err(io::Error::other("the file system has refused a write")),
-            false => Ok(()),
+        if self.detachable.as_ref().is_some_and(Detachable::is_detached) {
+            Err(io::Error::other("the file system has refused a write"))
+        } else {
+            Ok(())
         }
     }
 }
@@ -504,7 +505,7 @@ impl Region {
     ///
     /// # Errors
     /// An IO error.
-    pub fn room(&self) -> io::Result<u64> {
+    pub fn capacity(&self) -> io::Result<u64> {
         const BLOCK: u64 = 512;
         let taken = self.file.file.metadata()?.blocks() * BLOCK;
         Ok(taken.saturating_add(self.free_space()?))
@@ -531,10 +532,8 @@ impl Region {
         #[cfg(target_os = "linux")]
         {
             let start = self.in_map() + range.start;
-            let advice = match self.file.is_on_disk {
-                true => Advice::PopulateRead,
-                false => Advice::PopulateWrite,
-            };
+            let advice =
+                if self.file.is_on_disk { Advice::PopulateRead } else { Advice::PopulateWrite };
             let _refused = self.file.map.advise_range(advice, start, range.len());
         }
     }

@@ -275,9 +275,10 @@ pub fn parse(input: &[u8]) -> Result<Option<(Envelope<'_>, usize)>, EnvelopeErro
 #[inline]
 pub fn verify(header: Header, bytes: &[u8]) -> Result<Envelope<'_>, EnvelopeError> {
     let payload = &bytes[HEADER_LEN..];
-    match checksum(bytes).to_le_bytes() == bytes[12..16] {
-        true => Ok(Envelope { header, payload }),
-        false => Err(EnvelopeError::Checksum),
+    if checksum(bytes).to_le_bytes() == bytes[12..16] {
+        Ok(Envelope { header, payload })
+    } else {
+        Err(EnvelopeError::Checksum)
     }
 }
 

@@ -293,9 +293,10 @@ mod tests {
         let ours = Party::server(ServerId(1));
         let theirs = Party::server(ServerId(2));
         let validate = |to, from, from_unknown| {
-            let expect = match from_unknown {
-                true => Expect::made(ours, theirs),
-                false => Expect::accepted(ours, theirs),
+            let expect = if from_unknown {
+                Expect::made(ours, theirs)
+            } else {
+                Expect::accepted(ours, theirs)
             };
             let mut bytes = Vec::new();
             envelope::append(&mut bytes, Header::new(Kind::Order, 1, to, from), b"");

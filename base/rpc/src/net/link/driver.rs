@@ -230,13 +230,13 @@ impl<H: OutboundHandler> EventSource for OutboundReceiver<H> {
     }
 
     fn finish(&mut self, _: Micros) -> NextTurn {
-        let room = self.link.flush();
+        let writable = self.link.flush();
         if self.link.is_closed() {
             // If sending has failed, the peer may have sent its reason.
             self.deliver();
             return NextTurn::Never;
         }
-        NextTurn::When { bytes: true, room }
+        NextTurn::When { bytes: true, writable }
     }
 }
 

@@ -248,10 +248,7 @@ impl Link {
     pub fn send_parts(&self, front: &[u8], back: &[u8]) -> Result<(), SendError> {
         self.send(|out| {
             // Queued bytes must leave first (invariant 2).
-            let sent = match out.is_empty() {
-                true => self.socket().send_parts(front, back),
-                false => 0,
-            };
+            let sent = if out.is_empty() { self.socket().send_parts(front, back) } else { 0 };
             for rest in parts_after(front, back, sent) {
                 out.extend_from_slice(rest);
             }

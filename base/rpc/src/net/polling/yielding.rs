@@ -51,10 +51,7 @@ fn charge(lost: u64, now: u64) {
     CREDIT.set(CREDIT.get().saturating_sub(lost.min(TIME_SLICE)));
     if CREDIT.get() == 0 {
         let (until, length) = BUSY.get();
-        let length = match now < until + 2 * length {
-            true => MAX_BUSY.min(2 * length),
-            false => MIN_BUSY,
-        };
+        let length = if now < until + 2 * length { MAX_BUSY.min(2 * length) } else { MIN_BUSY };
         BUSY.set((now + length, length));
     }
 }

@@ -15,7 +15,7 @@
 //! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
 //!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. Above `MAX_UNREAD_AT_WORST`,
 //!    no request of a client is handled. Only then does a connection wait for another's peer.
-//! 3. A connection runs only when it has bytes, room, a wake or unfinished work. Between two of
+//! 3. A connection runs only when it has bytes, can send, is woken or has work left. Between two of
 //!    its turns, the other connections of the worker have theirs.
 //! 4. A peer that half-closes its socket still gets its replies, within [`HALF_CLOSED_GRACE`].
 //! 5. Once a peer is blocked, none of its requests is handled and no held reply is released.
@@ -241,7 +241,7 @@ impl Connection {
         }
         if (self.unseen || self.dispatch.left()) && self.may_read() {
             if let Some(unread) = self.unread.as_ref().filter(|unread| unread.is_full()) {
-                self.retry_at = Some(unread.make_room(now));
+                self.retry_at = Some(unread.evict_for_memory(now));
                 self.unseen = true;
                 return Ok(());
             }
@@ -305,8 +305,8 @@ impl Connection {
             self.count_unread();
             let by = by.min(self.shared.stop_by());
             let is_done = !self.dispatch.holds() && self.out.unsent() == 0;
-            let is_cut = self.permit.is_evicted() && (!self.dispatch.holds() || !self.may_read());
-            if is_done || is_cut || now >= by {
+            let gives_up = self.permit.is_evicted() && (!self.dispatch.holds() || !self.may_read());
+            if is_done || gives_up || now >= by {
                 return;
             }
             tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
@@ -423,7 +423,7 @@ impl EventSource for Connection {
             self.wait_for_turn();
             return NextTurn::Soon;
         }
-        NextTurn::When { bytes: reads && !left, room: self.out.unsent() > 0 }
+        NextTurn::When { bytes: reads && !left, writable: self.out.unsent() > 0 }
     }
 
     fn leave(mut self: Box<Self>) {

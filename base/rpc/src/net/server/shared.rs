@@ -169,7 +169,7 @@ impl Unread {
     /// Evicts a client that does not read, because this client's requests wait for memory. Returns
     /// when to retry. That time is the same for all waiting clients, so they keep their order.
     #[cold]
-    pub(super) fn make_room(&self, now: Micros) -> Micros {
+    pub(super) fn evict_for_memory(&self, now: Micros) -> Micros {
         static WAITS: LogThrottle = LogThrottle::new();
         let next = &self.shared.next_eviction;
         if now.0 >= next.load(Ordering::Relaxed) {
@@ -236,10 +236,7 @@ impl ListenerState {
 
     /// Evicts one client that does not read. `unread` is the total of all clients.
     fn evict_stalled(&self, now: Micros, unread: usize) {
-        let timeout = match unread > 2 * MAX_UNREAD {
-            true => OVERLOAD_STALL_TIMEOUT,
-            false => STALL_TIMEOUT,
-        };
+        let timeout = if unread > 2 * MAX_UNREAD { OVERLOAD_STALL_TIMEOUT } else { STALL_TIMEOUT };
         self.slots.lock().evict_stalled(now, timeout);
     }
 

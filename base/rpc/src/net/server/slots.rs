@@ -145,8 +145,8 @@ impl ConnectionSlots {
     ) -> Option<(SlotId, Arc<SlotUsage>)> {
         let staying = self.taken.len() - self.closing;
         let are_taken = staying >= MAX_CONNECTIONS + RESERVED_CONNECTIONS;
-        let makes_room = (are_taken || is_low_on_files) && self.evict_unauthenticated();
-        if are_taken && !makes_room && !self.evict_idle(now) {
+        let has_evicted = (are_taken || is_low_on_files) && self.evict_unauthenticated();
+        if are_taken && !has_evicted && !self.evict_idle(now) {
             return None;
         }
         self.is_low_on_files = is_low_on_files;
@@ -168,7 +168,7 @@ impl ConnectionSlots {
     pub(super) fn authenticate(&mut self, id: SlotId, now: Micros, tenant: Tenant) -> bool {
         // The connection may have been evicted during its handshake.
         let waits = |entry: &SlotEntry| matches!(entry.stage, ConnectionStage::Unauthenticated(_));
-        if !self.taken.get(&id).is_some_and(waits) || !self.make_room(now, &tenant) {
+        if !self.taken.get(&id).is_some_and(waits) || !self.find_slot(now, &tenant) {
             return false;
         }
         self.authenticated += 1;
@@ -179,7 +179,7 @@ impl ConnectionSlots {
     }
 
     /// Returns whether `tenant` may have one more connection, and evicts another if necessary.
-    fn make_room(&mut self, now: Micros, tenant: &Tenant) -> bool {
+    fn find_slot(&mut self, now: Micros, tenant: &Tenant) -> bool {
         let needs_client_slot = tenant.is_client() && self.clients >= MAX_CONNECTIONS;
         let is_short =
             self.is_low_on_files || needs_client_slot || self.authenticated >= MAX_AUTHENTICATED;
@@ -189,7 +189,7 @@ impl ConnectionSlots {
         let wanted = self.tenants.get(tenant).map_or(0, BTreeSet::len) + 1;
         let is_assured = tenant.is_assured(wanted);
         // The loser must keep at least as many as the winner gets. Otherwise two tenants would
-        // evict each other in turn.
+        // evict each other in turn. An assured tenant gets in regardless (invariant 4).
         let largest = self
             .evictable()
             .filter(|(other, _)| other.is_client() || !needs_client_slot)

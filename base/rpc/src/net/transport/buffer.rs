@@ -80,7 +80,7 @@ impl ReceiveBuffer {
     /// Reads once from `socket` into the free space.
     #[inline]
     pub(crate) fn fill(&mut self, socket: &Socket) -> io::Result<Transferred> {
-        self.make_room();
+        self.prepare_to_read();
         debug_assert!(self.end < self.bytes.len(), "a whole envelope was left");
         let moved = socket.receive(&mut self.bytes[self.end..])?;
         if let Transferred::Bytes(count) = moved {
@@ -92,7 +92,7 @@ impl ReceiveBuffer {
     }
 
     #[inline]
-    fn make_room(&mut self) {
+    fn prepare_to_read(&mut self) {
         if self.bytes.len() < RECEIVE_BUFFER {
             let mut buffer = spare::take(&RECEIVING).unwrap_or_else(|| vec![0; RECEIVE_BUFFER]);
             buffer[..self.end].copy_from_slice(&self.bytes[..self.end]);
@@ -144,7 +144,7 @@ mod tests {
     fn pass(buffer: &mut ReceiveBuffer, mut bytes: &[u8]) -> (usize, Option<Refusal>) {
         let mut count = 0;
         while !bytes.is_empty() {
-            buffer.make_room();
+            buffer.prepare_to_read();
             let room = bytes.len().min(buffer.bytes.len() - buffer.end);
             assert!(room > 0, "no room for what is to come");
             buffer.bytes[buffer.end..buffer.end + room].copy_from_slice(&bytes[..room]);
@@ -193,7 +193,7 @@ mod tests {
         let bytes = order(&[7; 60_007]).repeat(50);
         let mut buffer = ReceiveBuffer::new(&bytes[..1_000]);
         assert_eq!(pass(&mut buffer, &bytes[1_000..]), (50, None));
-        buffer.make_room();
+        buffer.prepare_to_read();
         assert_eq!(buffer.bytes.len(), RECEIVE_BUFFER);
     }
 
@@ -204,7 +204,7 @@ mod tests {
         let large = order(&vec![1; 2 * RECEIVE_BUFFER]);
         assert_eq!(pass(&mut buffer, &large[..RECEIVE_BUFFER]), (0, None));
         for _ in 0..1_000 {
-            buffer.make_room();
+            buffer.prepare_to_read();
             assert!(buffer.bytes.len() >= large.len());
         }
         assert_eq!(pass(&mut buffer, &large[RECEIVE_BUFFER..]), (1, None));

@@ -84,7 +84,7 @@ struct LoopEntry {
     /// Epoll has reported the end of the socket.
     has_ended: bool,
     /// Epoll also reports writability. A Unix socket does so after each read of its peer.
-    reports_room: bool,
+    reports_writable: bool,
 }
 
 impl LoopEntry {
@@ -103,15 +103,12 @@ impl LoopEntry {
     #[inline]
     fn poll_rings(&self, arms: bool) -> bool {
         let rings = self.stream().and_then(Stream::rings);
-        let (Some(rings), NextTurn::When { bytes, room }) = (rings, self.next) else {
+        let (Some(rings), NextTurn::When { bytes, writable }) = (rings, self.next) else {
             return false;
         };
         let mut awaited =
-            bytes.then_some(Awaited::Bytes).into_iter().chain(room.then_some(Awaited::Room));
-        match arms {
-            true => rings.arm(awaited),
-            false => awaited.any(|what| rings.has(what)),
-        }
+            bytes.then_some(Awaited::Bytes).into_iter().chain(writable.then_some(Awaited::Room));
+        if arms { rings.arm(awaited) } else { awaited.any(|what| rings.has(what)) }
     }
 }
 
@@ -121,7 +118,7 @@ pub(super) struct EventLoop {
     /// The keys of the sources that have a turn in the next round.
     ready: Vec<usize>,
     /// The last round was cut short.
-    was_cut: bool,
+    ended_early: bool,
     /// The keys of the sources whose rings are polled.
     polled: Vec<usize>,
     /// The socket that received last, and how often in a row.
@@ -152,7 +149,7 @@ impl EventLoop {
         Ok(Self {
             entries: Slab::new(),
             ready: Vec::new(),
-            was_cut: false,
+            ended_early: false,
             polled: Vec::new(),
             arrivals: (NO_SOURCE, 0),
             lone: None,
@@ -177,9 +174,10 @@ impl EventLoop {
         while !self.inbox.has_messages() || self.drain_inbox() {
             self.poll_once(now, policy.should_poll(now));
             if self.ready.is_empty() {
-                match policy.should_poll(now) {
-                    true => pause(),
-                    false => self.sleep(),
+                if policy.should_poll(now) {
+                    pause();
+                } else {
+                    self.sleep();
                 }
                 now = clock::now();
                 continue;
@@ -199,7 +197,7 @@ impl EventLoop {
         std::mem::swap(round, &mut self.ready);
         // At least one client has its turn in each round.
         let mut at_least = 0;
-        if take(&mut self.was_cut) {
+        if take(&mut self.ended_early) {
             let is_client = |key: &usize| self.entries[*key].is_client;
             // The sort is stable: servers come first, and clients keep their order (invariant 6).
             round.sort_by_key(is_client);
@@ -216,7 +214,7 @@ impl EventLoop {
             if is_long && done > at_least {
                 // The rest goes before the sources that have had their turn, or it could starve.
                 self.ready.splice(..0, round[done..].iter().copied());
-                self.was_cut = true;
+                self.ended_early = true;
                 break;
             }
         }
@@ -256,7 +254,7 @@ impl EventLoop {
             is_woken: false,
             has_event: false,
             has_ended: false,
-            reports_room: false,
+            reports_writable: false,
         });
         self.watch(key);
         key
@@ -267,7 +265,7 @@ impl EventLoop {
         let entry = &mut self.entries[key];
         let Some(stream) = entry.stream() else { return };
         let mut flags = ARRIVALS;
-        flags.set(EventFlags::OUT, entry.reports_room);
+        flags.set(EventFlags::OUT, entry.reports_writable);
         if let Err(error) = epoll::add(&self.epoll, stream.fd(), event_data(key), flags) {
             tracing::warn!(%error, "closed a connection that the system cannot watch");
             stream.shutdown(std::net::Shutdown::Both);
@@ -311,7 +309,7 @@ impl EventLoop {
             entry.is_polled = !sleeps && entry.empty_polls < MAX_EMPTY_POLLS;
             // A ring that leaves the list arms its doorbell in this last check (invariant 2).
             if entry.poll_rings(!entry.is_polled) {
-                if matches!(entry.next, NextTurn::When { room: true, .. }) {
+                if matches!(entry.next, NextTurn::When { writable: true, .. }) {
                     entry.source.handle_writable();
                 }
                 entry.make_ready(key, &mut self.ready);
@@ -343,7 +341,7 @@ impl EventLoop {
         }
         self.arrivals = (key, self.arrivals.1.saturating_add(1));
         // A socket that waits to be writable must stay in epoll, which alone reports that.
-        if self.arrivals.1 >= ARRIVALS_ALONE && !self.entries[key].reports_room {
+        if self.arrivals.1 >= ARRIVALS_ALONE && !self.entries[key].reports_writable {
             self.unwatch(key);
             self.lone = Some(key);
         }
@@ -359,9 +357,9 @@ impl EventLoop {
 
     /// Calls `epoll_wait` once, marks its sources as ready, and returns the number of events.
     fn check_epoll(&mut self, timeout: Option<&Timespec>) -> usize {
-        let mut room = [MaybeUninit::uninit(); MAX_EVENTS];
+        let mut buffer = [MaybeUninit::uninit(); MAX_EVENTS];
         // Only a signal makes this fail.
-        let (events, _) = epoll::wait(&self.epoll, &mut room, timeout).unwrap_or_default();
+        let (events, _) = epoll::wait(&self.epoll, &mut buffer, timeout).unwrap_or_default();
         let now = clock::now();
         self.next_epoll = now.0 + EPOLL_MICROS;
         for &Event { flags, data, .. } in &*events {
@@ -484,7 +482,7 @@ impl EventLoop {
         }
         match entry.next {
             NextTurn::Soon => entry.make_ready(key, &mut self.ready),
-            NextTurn::When { bytes, room } => self.await_stream(key, bytes, room),
+            NextTurn::When { bytes, writable } => self.await_stream(key, bytes, writable),
             NextTurn::At(due) => {
                 self.first_due = self.first_due.min(due);
                 if !self.timed.contains(&key) {
@@ -501,7 +499,7 @@ impl EventLoop {
     }
 
     #[inline]
-    fn await_stream(&mut self, key: usize, bytes: bool, room: bool) {
+    fn await_stream(&mut self, key: usize, bytes: bool, writable: bool) {
         let entry = &mut self.entries[key];
         // Epoll is edge-triggered, and does not report bytes that were left behind.
         if bytes && entry.source.socket().is_some_and(Socket::has_pending) {
@@ -511,7 +509,7 @@ impl EventLoop {
             if !replace(&mut entry.is_polled, true) {
                 self.polled.push(key);
             }
-        } else if replace(&mut entry.reports_room, room) != room {
+        } else if replace(&mut entry.reports_writable, writable) != writable {
             self.unwatch(key);
             self.watch(key);
         }

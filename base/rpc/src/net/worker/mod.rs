@@ -60,8 +60,8 @@ pub(crate) trait EventSource: Send {
 pub(crate) enum NextTurn {
     /// After the other sources that are ready.
     Soon,
-    /// When the socket is readable (if `bytes`) or writable (if `room`).
-    When { bytes: bool, room: bool },
+    /// When the socket is readable (if `bytes`) or writable (if `writable`).
+    When { bytes: bool, writable: bool },
     /// At this time, or within the millisecond after it.
     At(Micros),
     /// The source has ended.
