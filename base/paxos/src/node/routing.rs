@@ -32,7 +32,7 @@ impl Node {
                 self.formation.handle_fresh(cx, &mut self.election, from, incarnation);
             }
             Body::Grouped { group } if group.is_valid() => {
-                self.handle_group(from, incarnation, group)
+                self.handle_group(from, incarnation, group);
             }
             Body::Fresh { .. } | Body::Grouped { .. } => {}
             // An existing group knows this peer, though the configuration may name other peers.
