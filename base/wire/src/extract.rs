@@ -1,22 +1,25 @@
-//! Extracts: the entries of a verified segment that one partition needs. The recovery master that
-//! verified the segment forwards them to the partition's recovery master.
+//! Extracts: selected entries of a log, which one master sends to another. The parts of a
+//! [move](crate::moves) have this form.
 //!
 //! ```text
 //! | origin u32 | entry | origin u32 | entry | ..
 //! ```
-//! An origin is the entry's offset in the segment. The origins of objects and tombstones ascend.
+//! An origin is the entry's offset in its segment. A move writes 0.
+//!
+//! # Teams of older releases
+//! An older coordinator groups the recovery masters of one log into a *team*. An older member fetches
+//! only every n-th segment, sends each other member an [`ExtractPart`] of it, and expects their
+//! extracts in return. A master of this release ignores its team, and fetches every segment. It
+//! answers each part with [`ExtractReply::Unwanted`], so that the sender waits for no timeout.
 
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::AttemptId;
 use crate::ids::SegmentId;
-use crate::limits::SEGMENT_SIZE;
 use crate::postcards::Malformed;
 
 /// Bytes before each entry.
 pub(crate) const ORIGIN_LEN: usize = 4;
-/// Longest extract: all entries of a segment, with their origins.
-pub const MAX_EXTRACT: usize = SEGMENT_SIZE + SEGMENT_SIZE / 4;
 
 /// Appends the entry that stands at `origin` in its segment.
 #[inline]
@@ -34,7 +37,6 @@ pub struct ExtractPart {
     pub team: Vec<u32>,
     /// The sender's pass over the log, from 1. A master that measures first makes two.
     pub pass: u8,
-    /// The segment.
     pub segment: SegmentId,
     /// The offset of the bytes in the extract.
     pub offset: u32,
@@ -56,6 +58,7 @@ pub enum ExtractReply {
     Taken,
     /// The receiver is not ready for this extract.
     Later,
-    /// The receiver takes no more extracts from this sender.
+    /// The receiver takes no more extracts, and sends none. The sender drops it from its team, and
+    /// fetches the receiver's share of the segments from the backups.
     Unwanted,
 }

@@ -89,14 +89,11 @@ pub struct RecoveredTablet {
     pub takeover: LogPosition,
 }
 
-/// One of the attempts that replay a log at the same time.
+/// A member of [`RecoveryOrder::team`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TeamMember {
-    /// Its recovery master.
     pub by: ServerId,
-    /// Its number.
     pub attempt: u32,
-    /// Its partition.
     pub tablets: Vec<TabletGrant>,
 }
 
@@ -125,8 +122,8 @@ pub struct RecoveryOrder {
     /// The crashed master's last report, if the leader has it. A change does not restart the
     /// attempt.
     pub last: Option<LastReport>,
-    /// The attempts that share the reading of the log, this one included; empty if it reads alone.
-    /// An attempt keeps the team of its first order.
+    /// The attempts that share the reading of the log. Only older releases fill or read this; see
+    /// [`crate::extract`].
     pub team: Vec<TeamMember>,
 }
 

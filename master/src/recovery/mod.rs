@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. Only verified segments are replayed. The end is verified against the decided certificate, and
-//!    its digest has the certificates of all other segments. In a team, one member verifies each.
+//!    its digest has the certificates of all other segments.
 //! 2. The master reports tablets as recovered only when all segments of the digest are replayed,
 //!    the appended entries are durable, and it knows all client leases that had ended when the
 //!    attempt began. So it runs no call that the crashed master would have refused.
@@ -24,18 +24,15 @@
 //!    neither restarts the attempt nor discards its result (SAFETY 25).
 //! 5. Memory, requests, running recoveries and remembered attempts are all bounded.
 
-mod extractor;
 pub mod gather;
 mod inventory;
 mod replayer;
-mod team;
 mod windows;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
-use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_HELD_ATTEMPTS};
 use ramkeep_wire::order::{Estimate, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
@@ -46,12 +43,10 @@ use crate::mutants;
 use crate::store::Follower;
 use crate::store::tablets::first_overlap;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
-pub use extractor::Extracts;
 use gather::Gather;
 pub use gather::{BackupRequestId, ReplayJob};
 use ramkeep_wire::standby::AdoptedLog;
 pub use replayer::{Replayer, ReplayerOutcome, ReplayerStatus};
-pub use team::{ExtractName, MAX_EXTRACTS, OFFER_RETRY_DELAY};
 pub(crate) use windows::ReplayLead;
 
 /// Maximum concurrent recoveries on one master.
@@ -317,43 +312,6 @@ impl RecoveryMaster {
         }
     }
 
-    /// The next payload for another recovery master. The shell always calls
-    /// [`RecoveryMaster::handle_part_reply`] afterwards.
-    pub fn poll_part(&mut self, now: Micros) -> Option<(RecoveryId, ExtractName, Vec<u8>)> {
-        self.active.iter_mut().find_map(|active| {
-            let (name, payload) = active.gather.team.poll_part(now)?;
-            Some((active.id, name, payload))
-        })
-    }
-
-    /// Handles the answer to a part of an extract (`None`: no answer).
-    pub fn handle_part_reply(
-        &mut self,
-        now: Micros,
-        id: RecoveryId,
-        name: ExtractName,
-        reply: Option<ExtractReply>,
-    ) {
-        if let Some(active) = self.active.iter_mut().find(|active| active.id == id) {
-            let (to, segment) = name;
-            active.gather.team.handle_reply(now, to, segment, reply);
-        }
-    }
-
-    /// Handles a part of an extract. The connection must be authenticated as `from`.
-    pub fn handle_part(
-        &mut self,
-        from: ServerId,
-        part: &ExtractPart,
-        bytes: &[u8],
-    ) -> ExtractReply {
-        match self.active.iter_mut().find(|active| active.order.id() == part.to) {
-            Some(active) => active.gather.team.handle_part(from, part, bytes),
-            // The order may be on its way.
-            None => ExtractReply::Later,
-        }
-    }
-
     /// A recovery that has begun, with the replayer that is to be driven for it.
     pub fn poll_started(&mut self) -> Option<(RecoveryId, Replayer)> {
         self.started.pop_front()
@@ -394,8 +352,6 @@ impl RecoveryMaster {
                 gather.handle_replayed(segment, memory);
             }
             ReplayerOutcome::Bad { segment, from } => gather.handle_damaged(segment, from),
-            ReplayerOutcome::Extracted(segment, extracts) => gather.team.send(segment, extracts),
-            ReplayerOutcome::BadExtract(segment, from) => gather.handle_bad_extract(segment, from),
             ReplayerOutcome::Finished(finished) => {
                 active.conclude(AttemptState::Finished(finished));
             }

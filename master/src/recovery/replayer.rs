@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Verification holds no lock. Replaying holds the writer's lock for one batch at a time. The
 //!    recoveries are locked only to take a job or report its result.
-//! 2. Entries of an unverified segment are never used, nor handed on.
+//! 2. Entries of an unverified segment are never used.
 //! 3. The step that detects a failed or abandoned replay also ends it.
 //! 4. A replay runs at most its window and one batch ahead of the durable position, because client
 //!    writes queue behind it. Client writes do not count toward the window.
@@ -18,8 +18,7 @@ use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
 use super::AttemptInputs;
-use super::extractor::{Extractor, Extracts};
-use super::gather::{FetchedReplica, ReplayJob, SuppliedSegment};
+use super::gather::{FetchedReplica, ReplayJob};
 use super::windows::ReplayLead;
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
@@ -66,10 +65,6 @@ pub enum ReplayerOutcome {
         /// The backup that sent the replica.
         from: ServerId,
     },
-    /// The extracts of this segment are ready for the team members.
-    Extracted(SegmentId, Extracts),
-    /// The extract of this segment, from this team member, is malformed.
-    BadExtract(SegmentId, ServerId),
     /// All entries are in the log.
     Finished(FinishedReplay),
     /// The replay failed. No further outcome follows.
@@ -132,7 +127,6 @@ pub struct Replayer {
     /// The log whose segments the crashed master had adopted, until the replay knows of it.
     adopted: Option<AdoptedLog>,
     follower: Option<Follower>,
-    extractor: Extractor,
     replay: Replay,
     /// The end, once it is verified and until it is replayed.
     end: Option<OwnedSegment>,
@@ -159,7 +153,6 @@ impl Replayer {
             keys: LogKeys { own: order.key, adopted: adopted_key },
             adopted,
             follower,
-            extractor: Extractor::new(&order.team),
             replay,
             end: None,
             last: order.last,
@@ -283,16 +276,20 @@ impl Replayer {
     fn run_job(&mut self, store: &Store, job: ReplayJob) -> Result<ReplayerStep, ReplayError> {
         match job {
             ReplayJob::End(fetched) => {
-                self.verify_replica(fetched, |this, end| Ok(this.report_digest(store, end)))
+                Ok(self.verify_replica(fetched, |this, end| this.report_digest(store, end)))
             }
-            ReplayJob::Verify(supplied) => self.open(store, supplied, ReplayerState::Measure),
-            ReplayJob::Segment(supplied) => {
-                let replay: fn(_) -> _ = match self.replay.adopts() {
-                    true => |verified| ReplayerState::KeepTombstones { verified, at: 0 },
-                    false => |verified| ReplayerState::Replay { verified, at: 0 },
+            ReplayJob::Verify(fetched) => Ok(self.verify_replica(fetched, |this, verified| {
+                this.work = ReplayerState::Measure(verified);
+                ReplayerStep::Worked
+            })),
+            ReplayJob::Segment(fetched) => Ok(self.verify_replica(fetched, |this, verified| {
+                this.work = if this.replay.adopts() {
+                    ReplayerState::KeepTombstones { verified, at: 0 }
+                } else {
+                    ReplayerState::Replay { verified, at: 0 }
                 };
-                self.open(store, supplied, replay)
-            }
+                ReplayerStep::Worked
+            })),
             ReplayJob::Admit => {
                 let Some(need) = self.replay.admit(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
@@ -328,54 +325,21 @@ impl Replayer {
         }
     }
 
-    /// Checks a replica or an extract, fills the team members' extracts, and goes on with `next`.
-    fn open(
-        &mut self,
-        store: &Store,
-        supplied: SuppliedSegment,
-        next: fn(OwnedSegment) -> ReplayerState,
-    ) -> Result<ReplayerStep, ReplayError> {
-        match supplied {
-            SuppliedSegment::Replica(fetched, mut extracts) => {
-                self.verify_replica(fetched, |this, verified| {
-                    let segment = verified.segment();
-                    let mut stepped = ReplayerStep::Worked;
-                    if !extracts.is_empty() {
-                        this.extractor.extract(store.hasher(), &segment, &mut extracts);
-                        let id = segment.claim().segment;
-                        stepped = ReplayerStep::Report(ReplayerOutcome::Extracted(id, extracts));
-                    }
-                    this.work = next(verified);
-                    Ok(stepped)
-                })
-            }
-            SuppliedSegment::Extract(from, claim, contents) => {
-                let Ok(verified) = OwnedSegment::from_extract(claim, contents) else {
-                    self.work = ReplayerState::Idle;
-                    let bad = ReplayerOutcome::BadExtract(claim.segment, from);
-                    return Ok(ReplayerStep::Report(bad));
-                };
-                self.work = next(verified);
-                Ok(ReplayerStep::Worked)
-            }
-        }
-    }
-
     /// Verifies a segment and passes it to `then`, or reports the replica as bad. A segment that is
     /// too new ends the attempt: every other replica has the same bytes.
     fn verify_replica(
         &mut self,
         fetched: FetchedReplica,
-        then: impl FnOnce(&mut Self, OwnedSegment) -> Result<ReplayerStep, ReplayError>,
-    ) -> Result<ReplayerStep, ReplayError> {
+        then: impl FnOnce(&mut Self, OwnedSegment) -> ReplayerStep,
+    ) -> ReplayerStep {
         let claim = fetched.claim;
         let from = fetched.from;
         let segment = claim.segment;
         self.work = ReplayerState::Idle;
         match OwnedSegment::verify(claim, fetched.certificate, fetched.contents, &self.keys) {
             Ok(verified) => then(self, verified),
-            Err(SegmentError::TooNew(why)) => Ok(self.fail(format!("{why}: upgrade this server"))),
-            Err(_) => Ok(ReplayerStep::Report(ReplayerOutcome::Bad { segment, from })),
+            Err(SegmentError::TooNew(why)) => self.fail(format!("{why}: upgrade this server")),
+            Err(_) => ReplayerStep::Report(ReplayerOutcome::Bad { segment, from }),
         }
     }
 

@@ -10,7 +10,7 @@ use ramkeep_wire::{LogPosition, Micros, TransferWindow};
 
 /// Lower bound for RTT samples, so that shorter delays do not shrink a window.
 const RTT_FLOOR: Duration = Duration::from_millis(20);
-/// The smallest part of a replica or extract, except its last one.
+/// The smallest part of a replica, except its last one.
 pub(super) const MIN_PART: usize = 64 << 10;
 /// The largest part on a short link. With its header it fits a connection's buffer, and the peer
 /// can serve other requests in between.
@@ -25,7 +25,7 @@ const MAX_WINDOW: usize = 2 << 20;
 
 const _: () = assert!(MAX_PART <= MAX_REPLICATE_BYTES);
 
-/// The size of the parts that one peer sends or gets. A replica or extract has one part in flight.
+/// The size of the parts that one backup sends. A replica has one part in flight.
 #[derive(Debug)]
 pub(super) struct PartSize {
     window: TransferWindow,

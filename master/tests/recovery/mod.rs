@@ -3,13 +3,12 @@
 mod admission;
 mod attempts;
 mod losses;
-mod teams;
 mod too_new;
 mod world;
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_PER_PAGE;
-use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
+use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant, TeamMember};
 use ramkeep_wire::{ClientId, EndedClients, KeyHash, Micros, SegmentId, ServerId};
 
 use crate::store::durable::make_durable;
@@ -380,6 +379,22 @@ fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
     let list = world.list();
     world.recoveries.take_list(&world.store, &list);
     world.succeed(&order);
+}
+
+#[test]
+fn a_master_that_a_released_coordinator_puts_in_a_team_reads_the_log_alone_at_once() {
+    let (copies, mut order) = crashed();
+    let other = TabletGrant { table: world::OTHER, ..whole() };
+    order.team = vec![
+        TeamMember { by: world::ME, attempt: 1, tablets: vec![whole()] },
+        TeamMember { by: ServerId(3), attempt: 2, tablets: vec![other] },
+    ];
+    let mut world = World::new([(2, Backup::with(&copies)), (3, Backup::with([]))]);
+    let began = world.now;
+    world.order(&order);
+    world.settle();
+    world.succeed(&order);
+    assert_eq!(world.now, began);
 }
 
 planted::caught! {

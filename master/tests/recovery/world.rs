@@ -202,8 +202,6 @@ pub(crate) struct World {
     pub(crate) max_in_flight: usize,
     /// How often a replay waited for what was appended.
     pub(crate) waited: usize,
-    /// The segments that were asked of backups.
-    pub(crate) fetched: BTreeSet<SegmentId>,
     pub(crate) fetched_bytes: u64,
     replayers: Vec<(RecoveryId, Option<Replayer>)>,
     /// Requests whose answer is on its way.
@@ -222,7 +220,6 @@ impl World {
             fetched_bytes: 0,
             max_in_flight: 0,
             waited: 0,
-            fetched: BTreeSet::new(),
             replayers: Vec::new(),
             asked: VecDeque::new(),
         }
@@ -310,9 +307,8 @@ impl World {
                 self.replayers.push((id, Some(replayer)));
             }
             while let Some(ask) = self.recoveries.poll_backup_request(self.now) {
-                if let BackupRequest::Fetch { segment, length, .. } = ask.request {
+                if let BackupRequest::Fetch { length, .. } = ask.request {
                     self.fetched_bytes += u64::from(length);
-                    self.fetched.insert(segment);
                 }
                 self.asked.push_back(ask);
             }

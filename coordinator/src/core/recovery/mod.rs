@@ -34,15 +34,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::coordinator::{DamagedReplica, Heartbeat, TabletState};
-use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder, TeamMember};
+use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder};
 use ramkeep_wire::{AttemptId, ClientId, Micros, ProtocolVersion, ServerId};
 
 pub(super) use self::forecast::{shortage_without, shortages};
 pub(super) use self::partitions::Partitioning;
 use super::effects::LeaderEffect;
 use super::view::LeaderView;
-use crate::limits::{MAX_PLANNED_TABLETS, MAX_SEARCHES, SHORT_RETRY_DELAY};
-use crate::state::{Partition, RecoveryRecord, State};
+use crate::limits::{MAX_SEARCHES, SHORT_RETRY_DELAY};
+use crate::state::{Partition, State};
 use budget::Budget;
 use progress::{Moments, Obstacle, RecoveryProgress, SearchPhase};
 use queries::{Queries, RecoveryRound};
@@ -145,7 +145,7 @@ impl Recoveries {
             given_up: state.losses().of(master).map(|loss| loss.segments.clone()),
             ended: state.clients().ended_from(from),
             last: self.last_report(master),
-            team: team(state, record),
+            team: Vec::new(),
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
         let takes_over = record.is_first_attempt()
@@ -235,37 +235,18 @@ impl Recoveries {
     }
 }
 
-/// The current attempts with their recovery masters.
+/// The current attempts with their recovery masters. A master replays one partition of a log at a
+/// time.
 pub(super) fn in_progress(state: &State) -> Vec<(ServerId, AttemptId)> {
     let mut all = Vec::new();
     for (master, record) in state.recoveries().iter() {
-        for &Partition { by, attempt, .. } in running(state, record) {
+        let mut busy = BTreeSet::new();
+        let mut parts: Vec<_> = record.partitions.iter().collect();
+        parts.sort_unstable_by_key(|part| part.attempt);
+        parts.retain(|part| state.live_server(part.by).is_ok() && busy.insert(part.by));
+        for &Partition { by, attempt, .. } in parts {
             all.push((by, AttemptId { master, attempt }));
         }
     }
     all
-}
-
-/// The partitions that are replayed now. A master replays one partition of a log at a time.
-fn running<'a>(state: &State, record: &'a RecoveryRecord) -> Vec<&'a Partition> {
-    let mut having = BTreeSet::new();
-    let mut parts: Vec<_> = record.partitions.iter().collect();
-    parts.sort_unstable_by_key(|part| part.attempt);
-    parts.retain(|part| state.live_server(part.by).is_ok() && having.insert(part.by));
-    parts
-}
-
-/// The attempts that share the reading of a log. None if their tablets are too many for an order.
-fn team(state: &State, record: &RecoveryRecord) -> Vec<TeamMember> {
-    let parts = running(state, record);
-    let tablets: usize = parts.iter().map(|part| part.tablets.len()).sum();
-    if parts.len() < 2 || tablets > MAX_PLANNED_TABLETS {
-        return Vec::new();
-    }
-    let member = |part: &Partition| TeamMember {
-        by: part.by,
-        attempt: part.attempt,
-        tablets: part.tablets.iter().map(|lost| lost.range).collect(),
-    };
-    parts.into_iter().map(member).collect()
 }

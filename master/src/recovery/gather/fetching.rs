@@ -40,15 +40,13 @@ impl Gather {
 
     /// Starts to fetch the newest segment with a reachable replica, if below the fetch limit.
     pub(super) fn begin_fetch(&mut self, now: Micros) -> bool {
-        // A member of a team replays extracts between its own segments.
-        let limit = MAX_FETCHES.div_ceil(self.team.size());
-        if self.fetches.len() + self.fetched.len() >= limit {
+        if self.fetches.len() + self.fetched.len() >= MAX_FETCHES {
             return false;
         }
         let mut chosen = None;
         for (&segment, needed) in self.needed.iter().rev() {
             let is_done = needed.verified && self.phase == GatherPhase::Verify;
-            if needed.taken || is_done || self.team.supplies(segment) {
+            if needed.taken || is_done {
                 continue;
             }
             let usable = |(server, info): &(ServerId, &ReplicaInfo)| {

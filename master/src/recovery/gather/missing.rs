@@ -29,8 +29,6 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
-            // The team members may not miss the same segments.
-            self.team.leave();
             let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
             if self.given_up.contains(&segment) || ignored {
                 let master = self.master;
@@ -64,7 +62,7 @@ impl Gather {
             false => self.needed.is_empty(),
         };
         let first = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
-        if !(verified || first) || self.team.unsent() > 0 {
+        if !(verified || first) {
             return Ok(());
         }
         if self.lost.is_empty() {
@@ -72,7 +70,6 @@ impl Gather {
                 true => GatherPhase::Replay,
                 false => GatherPhase::Admit,
             };
-            self.begin_pass();
         } else if self.inventory.is_settled(now) {
             return Err(self.failure());
         }

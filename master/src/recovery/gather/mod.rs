@@ -10,8 +10,6 @@
 //!    [`MAX_BACKUP_REQUESTS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is verified and measured first, then fetched again (SAFETY 26).
-//! 5. A segment that a team member supplies is not fetched. A pass over the log ends only when the
-//!    members have taken their extracts.
 
 mod fetching;
 mod missing;
@@ -21,15 +19,13 @@ use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::Claim;
-use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
+use ramkeep_wire::coordinator::{DamagedReplica, ServerList};
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
-use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, SegmentKind, ServerId};
+use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
 
-use super::extractor::Extracts;
 use super::inventory::Inventory;
-use super::team::{MAX_EXTRACTS, Team};
 
 /// Segments that one recovery fetches ahead of its replayer. Each takes a buffer of fresh memory.
 pub const MAX_FETCHES: usize = 6;
@@ -53,15 +49,6 @@ pub struct FetchedReplica {
     pub contents: Vec<u8>,
 }
 
-/// The entries of a segment, as a replayer gets them.
-#[derive(Clone, Debug)]
-pub enum SuppliedSegment {
-    /// A replica to verify, and the empty extracts to fill from it.
-    Replica(FetchedReplica, Extracts),
-    /// The extract that this team member has sent.
-    Extract(ServerId, Claim, Vec<u8>),
-}
-
 /// Work for a replayer.
 #[derive(Clone, Debug)]
 pub enum ReplayJob {
@@ -72,9 +59,9 @@ pub enum ReplayJob {
     /// Replay the end.
     ReplayEnd,
     /// Verify a segment and measure its live data.
-    Verify(SuppliedSegment),
+    Verify(FetchedReplica),
     /// Verify a segment and replay it.
-    Segment(SuppliedSegment),
+    Segment(FetchedReplica),
     /// All segments are replayed: finish the replay.
     Finish,
 }
@@ -135,9 +122,6 @@ pub(super) struct Gather {
     pub(super) adopted: Option<ServerId>,
     end: LogEnd,
     inventory: Inventory,
-    pub(super) team: Team,
-    /// The segment whose extract is with the replayer.
-    extracted: Option<SegmentId>,
     phase: GatherPhase,
     /// Whether memory is reserved for the replay.
     admitted: bool,
@@ -182,8 +166,6 @@ impl Gather {
             adopted: None,
             end: order.end,
             inventory: Inventory::default(),
-            team: Team::new(order),
-            extracted: None,
             phase: GatherPhase::Replay,
             admitted: nothing,
             admission_requested: false,
@@ -217,18 +199,12 @@ impl Gather {
         self.fetched.clear();
         self.spare.clear();
         self.requests.clear();
-        self.team.leave();
     }
 
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.inventory.take_list(list, self.master);
         self.is_searched = false;
         self.cancel_fetches(|inventory, fetch| !inventory.backups.contains_key(&fetch.from));
-        for entry in &list.servers {
-            if entry.state == ServerState::Crashed {
-                self.team.drop_member(entry.server);
-            }
-        }
         let backups = &self.inventory.backups;
         self.requests.retain(|_, request| backups.contains_key(&request.to));
     }
@@ -247,37 +223,18 @@ impl Gather {
             return Some(ReplayJob::ReplayEnd);
         }
         let done = self.has_digest && self.needed.is_empty() && self.lost.is_empty();
-        if done && self.team.unsent() == 0 && !self.finishing {
+        if done && !self.finishing {
             self.finishing = true;
             return Some(ReplayJob::Finish);
         }
-        if !self.has_digest {
-            return self.fetched.pop_front().map(ReplayJob::End);
-        }
-        let supplied = self.next_supplied()?;
-        Some(match replays {
-            true => ReplayJob::Segment(supplied),
-            false => ReplayJob::Verify(supplied),
+        let fetched = self.fetched.pop_front()?;
+        Some(if !self.has_digest {
+            ReplayJob::End(fetched)
+        } else if replays {
+            ReplayJob::Segment(fetched)
+        } else {
+            ReplayJob::Verify(fetched)
         })
-    }
-
-    /// The next replica or extract, whichever is newer. Replicas wait while a team member is
-    /// behind.
-    fn next_supplied(&mut self) -> Option<SuppliedSegment> {
-        let next = self.fetched.front().map(|fetched| fetched.claim.segment);
-        let next = next.filter(|_| self.team.unsent() < MAX_EXTRACTS);
-        let Some((from, segment, extract)) = self.team.take_newer(next) else {
-            let empty_extracts = self.team.empty_extracts(next?);
-            return Some(SuppliedSegment::Replica(self.fetched.pop_front()?, empty_extracts));
-        };
-        let needed = self.needed.get_mut(&segment)?;
-        needed.taken = true;
-        self.extracted = Some(segment);
-        // A replay does not look at the kind.
-        let kind = SegmentKind::Head;
-        let length = needed.length;
-        let claim = Claim::closed(self.cluster, self.master, segment, kind, length);
-        Some(SuppliedSegment::Extract(from, claim, extract))
     }
 
     /// The next request to send; if the recovery has failed, the reply that says why.
@@ -290,7 +247,6 @@ impl Gather {
             inventory.is_lost(fetch.from)
                 || (!fetch.is_requested && inventory.is_backing_off(fetch.from, now))
         });
-        self.team.drop_late(now);
         self.detect_missing(now);
         self.finish_verification(now)?;
         if self.requests.len() >= MAX_BACKUP_REQUESTS {
@@ -445,14 +401,7 @@ impl Gather {
             self.phase = GatherPhase::Verify;
         }
         self.reject_mismatches();
-        self.begin_pass();
         Ok(())
-    }
-
-    fn begin_pass(&mut self) {
-        let others = self.needed.keys().filter(|id| **id != self.end.segment);
-        let others: Vec<_> = others.copied().collect();
-        self.team.begin_pass(&others, self.phase != GatherPhase::Verify);
     }
 
     /// Excludes closed replicas that do not match the digest: they are damaged.
@@ -481,7 +430,7 @@ impl Gather {
 
     /// Marks a segment as replayed, and recycles its buffer.
     pub(super) fn handle_replayed(&mut self, segment: SegmentId, memory: Vec<u8>) {
-        self.recycle(segment, memory);
+        self.recycle(memory);
         if let Some(done) = self.needed.remove(&segment) {
             self.replayed.0 += 1;
             self.replayed.1 += u64::from(done.length);
@@ -490,27 +439,16 @@ impl Gather {
 
     /// Marks a segment as verified, and recycles its buffer.
     pub(super) fn handle_verified(&mut self, segment: SegmentId, memory: Vec<u8>) {
-        self.recycle(segment, memory);
+        self.recycle(memory);
         self.release(segment);
         if let Some(needed) = self.needed.get_mut(&segment) {
             needed.verified = true;
         }
     }
 
-    /// Keeps a buffer for reuse. Those of extracts are smaller, and are kept apart.
-    fn recycle(&mut self, segment: SegmentId, mut memory: Vec<u8>) {
+    fn recycle(&mut self, mut memory: Vec<u8>) {
         memory.clear();
-        match self.extracted.take() == Some(segment) {
-            true => self.team.recycle(memory),
-            false => self.spare.push(memory),
-        }
-    }
-
-    /// A team member's extract can't be read, so its segments are fetched instead.
-    pub(super) fn handle_bad_extract(&mut self, segment: SegmentId, from: ServerId) {
-        self.extracted = None;
-        self.team.drop_member(from);
-        self.release(segment);
+        self.spare.push(memory);
     }
 
     /// Excludes a damaged replica and records it for the next report.

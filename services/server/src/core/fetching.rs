@@ -1,5 +1,5 @@
 //! Fetches replicas from backups, for recovery and scrubbing. Fetches use their own connections, so
-//! that replication does not wait behind them. Extracts for other recovery masters use them too.
+//! that replication does not wait behind them.
 //!
 //! # Invariants
 //! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the
@@ -14,13 +14,10 @@ use std::time::Duration;
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_master::core::{Master, ScrubRequest};
 use ramkeep_master::recovery::gather::MAX_BACKUP_REQUESTS;
-use ramkeep_master::recovery::{
-    ExtractName, FetchId, FetchRequest, MAX_EXTRACTS, MAX_RECOVERIES, OFFER_RETRY_DELAY, RecoveryId,
-};
+use ramkeep_master::recovery::{FetchId, FetchRequest, MAX_RECOVERIES};
 use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use super::adaptive_timeout::{AdaptiveTimeout, MAX_RESPONSE_TIMEOUT};
@@ -29,7 +26,7 @@ use crate::mutants;
 /// How long a backup on a fast link may be silent.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum requests in flight to one backup: those of all recoveries, and one of scrubbing.
-const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_BACKUP_REQUESTS + MAX_EXTRACTS) + 1;
+const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * MAX_BACKUP_REQUESTS + 1;
 /// Maximum requests that the local backup answers in one tick. Each reads a quarter of a MiB.
 const MAX_LOCAL_PER_TICK: usize = 4;
 /// No pause before reconnecting: a recovery has its own delay before a retry.
@@ -41,7 +38,6 @@ const CALLS: CallRules = CallRules { timeout: MAX_RESPONSE_TIMEOUT, max_in_fligh
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchPurpose {
     Recovery(FetchId),
-    Extract(RecoveryId, ExtractName),
     Scrub,
 }
 
@@ -53,8 +49,6 @@ pub(super) struct Fetches {
     silences: BTreeMap<ServerId, AdaptiveTimeout>,
     /// Queued requests for this server's own backup.
     local: VecDeque<(FetchPurpose, BackupRequest)>,
-    /// When to offer an extract again.
-    offer_at: Option<Micros>,
     scrub_every: Duration,
     is_scrubbing: bool,
     /// The backup that was scrubbed last.
@@ -68,7 +62,6 @@ impl Fetches {
             calls: Calls::new(id_space, OUTBOUND, CALLS),
             silences: BTreeMap::new(),
             local: VecDeque::new(),
-            offer_at: None,
             scrub_every,
             is_scrubbing: false,
             scrubbed: me,
@@ -81,7 +74,7 @@ impl Fetches {
 
     /// When work is next due that cannot wait for a tick.
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        (!self.local.is_empty()).then_some(Micros(0)).or(self.offer_at)
+        (!self.local.is_empty()).then_some(Micros(0))
     }
 
     /// Sends the next requests of recoveries and scrubbing. Returns whether the master needs a
@@ -94,7 +87,6 @@ impl Fetches {
     ) -> bool {
         let mut pump = self.expire(now, master);
         pump |= self.scrub(now, master);
-        self.send_extracts(now, master);
         let mut left = MAX_LOCAL_PER_TICK;
         loop {
             self.send_recovery_fetches(now, master);
@@ -153,18 +145,6 @@ impl Fetches {
         self.fetch(now, master, to, FetchPurpose::Scrub, request)
     }
 
-    fn send_extracts(&mut self, now: Micros, master: &Master) {
-        self.offer_at = self.offer_at.filter(|at| *at > now);
-        loop {
-            let part = master.recoveries().poll_part(now);
-            let Some((id, name @ (to, _), payload)) = part else {
-                return;
-            };
-            let purpose = FetchPurpose::Extract(id, name);
-            self.call(now, master, to, purpose, Kind::Extract, &payload);
-        }
-    }
-
     fn send_recovery_fetches(&mut self, now: Micros, master: &Master) {
         loop {
             let fetch = master.recoveries().poll_backup_request(now);
@@ -188,21 +168,10 @@ impl Fetches {
             return false;
         }
         let payload = postcards::encode(&request);
-        self.call(now, master, to, purpose, Kind::BackupRequest, &payload)
-    }
-
-    fn call(
-        &mut self,
-        now: Micros,
-        master: &Master,
-        to: ServerId,
-        purpose: FetchPurpose,
-        kind: Kind,
-        payload: &[u8],
-    ) -> bool {
+        let kind = Kind::BackupRequest;
         let addresses = master.addresses_of(to);
         let party = Party::server(to);
-        let called = self.calls.call(now, &to, &addresses, party, kind, payload, purpose);
+        let called = self.calls.call(now, &to, &addresses, party, kind, &payload, purpose);
         if called.is_ok() {
             self.silences.entry(to).or_default().record_request(now);
         }
@@ -221,14 +190,6 @@ impl Fetches {
             return false;
         };
         self.silences.entry(server).or_default().record_response(now);
-        if let FetchPurpose::Extract(id, name) = purpose {
-            let reply = postcards::decode(envelope.payload).ok();
-            if reply == Some(ExtractReply::Later) {
-                self.offer_at = Some(now + OFFER_RETRY_DELAY);
-            }
-            master.recoveries().handle_part_reply(now, id, name, reply);
-            return false;
-        }
         match BackupResponse::read(envelope.payload) {
             Ok(read) => self.answer(now, master, purpose, Some(read)),
             Err(error) => {
@@ -275,10 +236,6 @@ impl Fetches {
         match purpose {
             FetchPurpose::Recovery(id) => {
                 master.recoveries().handle_answer(now, id, read);
-                false
-            }
-            FetchPurpose::Extract(id, name) => {
-                master.recoveries().handle_part_reply(now, id, name, None);
                 false
             }
             FetchPurpose::Scrub => {

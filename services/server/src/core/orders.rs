@@ -4,7 +4,7 @@
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
-use ramkeep_wire::extract::{ExtractPart, ExtractReply};
+use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
@@ -130,7 +130,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 let response = DataPlane::inspect(self.plane.as_deref(), now, request);
                 (Kind::InspectResponse, encode(&response))
             }
-            Kind::Extract => (Kind::ExtractReply, encode(&self.handle_extract(envelope)?)),
+            // Only a recovery master of an older release sends one. After this reply it stops
+            // waiting for extracts from this server, and fetches those segments itself.
+            Kind::Extract => (Kind::ExtractReply, encode(&ExtractReply::Unwanted)),
             Kind::Follow => (Kind::FollowReply, encode(&self.handle_listing(now, envelope)?)),
             Kind::QuotaSurvey => {
                 (Kind::QuotaSurveyReply, encode(&self.handle_quota_survey(envelope)?))
@@ -230,15 +232,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let votes = postcards::encode(&votes_of(plane.master(), now, &asked));
         envelope::append(out, envelope.header.reply(Kind::VoteResponse), &votes);
         Ok(())
-    }
-
-    fn handle_extract(&self, envelope: &Envelope<'_>) -> Result<ExtractReply, Refusal> {
-        let read = ExtractPart::read(envelope.payload);
-        let (part, bytes) = read.map_err(|error| Refusal::Malformed(error.to_string()))?;
-        let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
-            return Ok(ExtractReply::Unwanted);
-        };
-        Ok(plane.master().recoveries().handle_part(from, &part, bytes))
     }
 
     fn handle_listing(&self, now: Micros, envelope: &Envelope<'_>) -> Result<FollowReply, Refusal> {
