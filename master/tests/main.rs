@@ -4,6 +4,7 @@
 
 mod core;
 mod recovery;
+mod rig;
 mod scrub;
 mod snapshot;
 mod store;

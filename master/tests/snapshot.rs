@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ramkeep_master::core::{Master, MasterConfig};
+use ramkeep_master::core::MasterConfig;
 use ramkeep_master::mutants;
 use ramkeep_master::store::Cleaned;
-use ramkeep_wire::coordinator::{Request, Settings};
-use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::coordinator::Settings;
+use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::limits::{MAX_SNAPSHOT_PAUSE, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOT_PART};
 use ramkeep_wire::segment::entries;
@@ -16,10 +16,9 @@ use ramkeep_wire::snapshot::SnapshotStep::{Advance, End, Fetch, List, Pause, Pre
 use ramkeep_wire::snapshot::{
     CutId, SnapshotRefusal, SnapshotRequest, SnapshotResponse, SnapshotStep,
 };
-use ramkeep_wire::{EndedClients, Micros, SegmentId, Version, postcards};
+use ramkeep_wire::{SegmentId, Version, postcards};
 
-use crate::core::{Sent, heard, master_config};
-use crate::store::support::{TABLE, whole};
+use crate::rig::{Rig, TABLE, master_config, mutate, whole};
 
 const PREPARE: SnapshotStep = Prepare { write_delay_us: 0 };
 const LIST: SnapshotStep = List { from: SegmentId(0) };
@@ -27,51 +26,33 @@ const LIST: SnapshotStep = List { from: SegmentId(0) };
 /// The versions of the live objects, by key.
 type Objects = BTreeMap<Vec<u8>, Version>;
 
-/// A master without backups that owns one table, and an operator.
-struct Bench {
-    master: Master,
-    now: Micros,
+/// Takes snapshots of a master that has one table and no backups.
+struct Driver {
+    rig: Rig,
     cut: CutId,
     objects: Objects,
 }
 
-impl Bench {
+impl Driver {
     fn without_lease(segment_size: u32, seed: u64) -> Self {
         let usual = master_config(0);
         let settings = Settings { lease_us: 60_000_000, segment_size, ..usual.settings };
         let memory = (72 << 10) + 24 * u64::from(segment_size);
-        let master = Master::new(MasterConfig { settings, memory, seed, ..usual }).unwrap();
-        master.store().take_tablets(&[whole(TABLE)]).unwrap();
-        Self {
-            master,
-            now: Micros(1),
-            cut: CutId { snapshot: [1; 16], attempt: 1 },
-            objects: Objects::new(),
-        }
+        let rig = Rig::new(MasterConfig { settings, memory, seed, ..usual });
+        rig.store().take_tablets(&[whole(TABLE)]).unwrap();
+        Self { rig, cut: CutId { snapshot: [1; 16], attempt: 1 }, objects: Objects::new() }
     }
 
     fn new(segment_size: u32) -> Self {
-        let bench = Self::without_lease(segment_size, 1);
-        bench.grant_lease();
-        bench
-    }
-
-    fn grant_lease(&self) {
-        let asked = Request::Heartbeat(self.master.heartbeat());
-        let response = heard(60_000_000, EndedClients::default());
-        self.master.handle_answer(self.now, self.now, &asked, Some(&response));
-        self.master.pump(self.now, &mut Sent::default());
-    }
-
-    fn pass(&mut self, time: std::time::Duration) {
-        self.now = self.now + time;
-        self.master.handle_tick(self.now);
+        let mut driver = Self::without_lease(segment_size, 1);
+        driver.rig.grant_lease();
+        driver
     }
 
     fn ask_for_bytes(&self, step: SnapshotStep) -> (SnapshotResponse, Vec<u8>) {
         let cut = self.cut;
         let mut out = Vec::new();
-        self.master.handle_snapshot(self.now, &SnapshotRequest { cut, step }, &mut out);
+        self.rig.master.handle_snapshot(self.rig.now, &SnapshotRequest { cut, step }, &mut out);
         let (response, bytes) = postcards::decode_front(&out).unwrap();
         (response, bytes.to_vec())
     }
@@ -120,16 +101,8 @@ impl Bench {
 
     /// Writes a value of `len` bytes, or removes the key if that is 0.
     fn mutate(&mut self, key: u8, len: usize) -> Status {
-        let store = self.master.store();
         let key = [key];
-        let guard = store.pin();
-        let tablets = store.tablets();
-        let rules = RejectRules::default();
-        let owned = tablets.owned(TABLE, &key).unwrap();
-        let answer = match len {
-            0 => store.writer().remove(&guard, owned, rules),
-            _ => store.writer().write(&guard, owned, &vec![7; len], rules),
-        };
+        let answer = mutate(self.rig.store(), TABLE, &key, (len > 0).then_some(&vec![7; len]));
         match (answer.status, len) {
             (Status::Ok, 0) => self.objects.remove(&key[..]),
             (Status::Ok, _) => self.objects.insert(key.to_vec(), answer.version),
@@ -139,12 +112,12 @@ impl Bench {
     }
 
     fn clean(&self, steps: usize) {
-        let works = |_: &usize| !matches!(self.master.clean(Some(100)), Cleaned::Idle);
+        let works = |_: &usize| !matches!(self.rig.master.clean(Some(100)), Cleaned::Idle);
         (0..steps).take_while(works).count();
     }
 
     fn is_paused(&self) -> bool {
-        self.master.store().write_refusal() == Some(Status::RetryLater)
+        self.rig.store().write_refusal() == Some(Status::RetryLater)
     }
 }
 
@@ -166,83 +139,83 @@ fn live_objects(segments: &[Vec<u8>]) -> Objects {
 #[test]
 fn a_pause_that_ends_by_itself_counts_only_if_the_log_has_not_grown() {
     for (writes, expected) in [(false, Done), (true, Refused(SnapshotRefusal::PauseEnded))] {
-        let mut bench = Bench::new(8 << 10);
-        bench.steps([PREPARE, Pause]);
-        bench.pass(MAX_SNAPSHOT_PAUSE / 2);
+        let mut driver = Driver::new(8 << 10);
+        driver.steps([PREPARE, Pause]);
+        driver.rig.pass(MAX_SNAPSHOT_PAUSE / 2);
         // A repeated request does not make the pause longer.
-        bench.steps([PREPARE, Pause]);
-        assert!(bench.is_paused());
-        bench.pass(MAX_SNAPSHOT_PAUSE / 2);
-        assert!(!bench.is_paused());
+        driver.steps([PREPARE, Pause]);
+        assert!(driver.is_paused());
+        driver.rig.pass(MAX_SNAPSHOT_PAUSE / 2);
+        assert!(!driver.is_paused());
         if writes {
-            bench.mutate(1, 10);
+            driver.mutate(1, 10);
         }
-        assert_eq!(bench.ask(Resume), expected);
-        assert_eq!(bench.master.store().is_exporting(), !writes);
+        assert_eq!(driver.ask(Resume), expected);
+        assert_eq!(driver.rig.store().is_exporting(), !writes);
     }
 }
 
 #[test]
 fn nothing_is_shown_without_the_lease_or_out_of_turn() {
-    let bench = Bench::without_lease(8 << 10, 1);
+    let mut driver = Driver::without_lease(8 << 10, 1);
     let segment = SegmentId(1);
     let out_of_turn = Refused(SnapshotRefusal::OutOfTurn);
-    assert_eq!(bench.ask(Pause), Refused(SnapshotRefusal::Forgotten));
-    bench.steps([PREPARE]);
-    assert_eq!(bench.ask(Resume), out_of_turn);
-    bench.steps([Pause]);
-    assert_eq!(bench.ask(LIST), out_of_turn);
-    bench.steps([Resume]);
-    assert_eq!(bench.ask(LIST), NotYet);
-    assert_eq!(bench.ask(Fetch { segment, offset: 0 }), out_of_turn);
-    assert_eq!(bench.ask(SnapshotStep::FetchUpTo { segment, offset: 0, length: 1 }), out_of_turn);
-    bench.grant_lease();
-    assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
-    assert_eq!(bench.ask(Pause), out_of_turn);
+    assert_eq!(driver.ask(Pause), Refused(SnapshotRefusal::Forgotten));
+    driver.steps([PREPARE]);
+    assert_eq!(driver.ask(Resume), out_of_turn);
+    driver.steps([Pause]);
+    assert_eq!(driver.ask(LIST), out_of_turn);
+    driver.steps([Resume]);
+    assert_eq!(driver.ask(LIST), NotYet);
+    assert_eq!(driver.ask(Fetch { segment, offset: 0 }), out_of_turn);
+    assert_eq!(driver.ask(SnapshotStep::FetchUpTo { segment, offset: 0, length: 1 }), out_of_turn);
+    driver.rig.grant_lease();
+    assert!(matches!(driver.ask(LIST), SnapshotResponse::Segments { .. }));
+    assert_eq!(driver.ask(Pause), out_of_turn);
     for (segment, offset) in [(segment, 8 << 10), (segment, u32::MAX), (SegmentId(u64::MAX), 0)] {
-        assert_eq!(bench.ask(Fetch { segment, offset }), out_of_turn);
+        assert_eq!(driver.ask(Fetch { segment, offset }), out_of_turn);
     }
-    bench.master.fence();
-    assert_eq!(bench.ask(LIST), Refused(SnapshotRefusal::NoMaster));
+    driver.rig.master.fence();
+    assert_eq!(driver.ask(LIST), Refused(SnapshotRefusal::NoMaster));
 }
 
 #[test]
 fn another_snapshot_waits_for_the_end_or_the_silence_of_the_first() {
-    let mut bench = Bench::new(8 << 10);
-    bench.cut();
-    let first = bench.cut;
-    bench.cut.snapshot = [2; 16];
-    assert_eq!(bench.ask(PREPARE), Refused(SnapshotRefusal::Busy));
+    let mut driver = Driver::new(8 << 10);
+    driver.cut();
+    let first = driver.cut;
+    driver.cut.snapshot = [2; 16];
+    assert_eq!(driver.ask(PREPARE), Refused(SnapshotRefusal::Busy));
     let end = End { corrupt: None };
-    assert_eq!(bench.ask(end.clone()), Refused(SnapshotRefusal::Forgotten));
-    assert!(bench.master.store().is_exporting());
-    bench.pass(SNAPSHOT_IDLE_TIMEOUT);
-    assert!(!bench.master.store().is_exporting());
-    bench.steps([PREPARE, Pause, end]);
-    assert!(!bench.is_paused());
-    bench.cut = first;
-    bench.cut();
+    assert_eq!(driver.ask(end.clone()), Refused(SnapshotRefusal::Forgotten));
+    assert!(driver.rig.store().is_exporting());
+    driver.rig.pass(SNAPSHOT_IDLE_TIMEOUT);
+    assert!(!driver.rig.store().is_exporting());
+    driver.steps([PREPARE, Pause, end]);
+    assert!(!driver.is_paused());
+    driver.cut = first;
+    driver.cut();
 }
 
 #[test]
 fn a_later_try_replaces_an_earlier_one_and_not_the_reverse() {
-    let mut bench = Bench::new(8 << 10);
-    bench.steps([PREPARE, Pause]);
-    bench.cut.attempt = 2;
-    bench.steps([PREPARE]);
-    assert!(!bench.is_paused());
-    bench.cut.attempt = 1;
-    assert_eq!(bench.ask(PREPARE), Refused(SnapshotRefusal::OutOfTurn));
-    assert_eq!(bench.ask(Pause), Refused(SnapshotRefusal::Forgotten));
+    let mut driver = Driver::new(8 << 10);
+    driver.steps([PREPARE, Pause]);
+    driver.cut.attempt = 2;
+    driver.steps([PREPARE]);
+    assert!(!driver.is_paused());
+    driver.cut.attempt = 1;
+    assert_eq!(driver.ask(PREPARE), Refused(SnapshotRefusal::OutOfTurn));
+    assert_eq!(driver.ask(Pause), Refused(SnapshotRefusal::Forgotten));
 }
 
 #[test]
 fn logs_of_equal_ids_and_keys_have_different_names() {
     let listed = |seed| {
-        let bench = Bench::without_lease(8 << 10, seed);
-        bench.grant_lease();
-        bench.cut();
-        bench.ask(LIST)
+        let mut driver = Driver::without_lease(8 << 10, seed);
+        driver.rig.grant_lease();
+        driver.cut();
+        driver.ask(LIST)
     };
     assert_eq!(listed(1), listed(1));
     assert_ne!(listed(1), listed(2));
@@ -250,19 +223,19 @@ fn logs_of_equal_ids_and_keys_have_different_names() {
 
 #[test]
 fn an_eighth_of_the_log_is_copied_aside_then_the_cleaner_waits() {
-    let mut bench = Bench::new(256 << 10);
+    let mut driver = Driver::new(256 << 10);
     for key in 0..200 {
-        assert_eq!(bench.mutate(key % 100, 20_000), Status::Ok);
+        assert_eq!(driver.mutate(key % 100, 20_000), Status::Ok);
     }
-    let lengths = bench.cut();
-    let objects = bench.objects.clone();
-    let gone = |bench: &Bench| bench.master.store().writer().log().cleaner_steps().gone;
-    bench.clean(500);
-    assert_eq!((gone(&bench), bench.master.clean(Some(100))), (3, Cleaned::Waits));
-    let mut segments = Vec::from_iter(bench.fetch_next(&lengths));
-    bench.clean(500);
-    assert_eq!(gone(&bench), 4, "the segment that waited is fetched first");
-    segments.extend(std::iter::from_fn(|| bench.fetch_next(&lengths)));
+    let lengths = driver.cut();
+    let objects = driver.objects.clone();
+    let gone = |driver: &Driver| driver.rig.store().writer().log().cleaner_steps().gone;
+    driver.clean(500);
+    assert_eq!((gone(&driver), driver.rig.master.clean(Some(100))), (3, Cleaned::Waits));
+    let mut segments = Vec::from_iter(driver.fetch_next(&lengths));
+    driver.clean(500);
+    assert_eq!(gone(&driver), 4, "the segment that waited is fetched first");
+    segments.extend(std::iter::from_fn(|| driver.fetch_next(&lengths)));
     assert_eq!(live_objects(&segments), objects);
 }
 
@@ -291,24 +264,24 @@ proptest! {
         before in happenings(),
         during in happenings(),
     ) {
-        let mut bench = Bench::new(8 << 10);
+        let mut driver = Driver::new(8 << 10);
         let mut cut = None;
         let mut segments = Vec::new();
         for part in [before, during] {
             for happening in part {
                 match (happening, &cut) {
-                    (Happening::Mutate(key, len), _) => drop(bench.mutate(key, len)),
-                    (Happening::Clean(steps), _) => bench.clean(steps),
+                    (Happening::Mutate(key, len), _) => drop(driver.mutate(key, len)),
+                    (Happening::Clean(steps), _) => driver.clean(steps),
                     (Happening::Fetch, Some((lengths, _))) => {
-                        segments.extend(bench.fetch_next(lengths));
+                        segments.extend(driver.fetch_next(lengths));
                     }
                     (Happening::Fetch, None) => {}
                 }
             }
-            cut.get_or_insert_with(|| (bench.cut(), bench.objects.clone()));
+            cut.get_or_insert_with(|| (driver.cut(), driver.objects.clone()));
         }
         let (lengths, objects) = cut.unwrap();
-        segments.extend(std::iter::from_fn(|| bench.fetch_next(&lengths)));
+        segments.extend(std::iter::from_fn(|| driver.fetch_next(&lengths)));
         prop_assert_eq!(segments.len(), lengths.len());
         prop_assert_eq!(live_objects(&segments), objects);
     }
@@ -317,17 +290,17 @@ proptest! {
 /// A reader of the snapshot would commit a transaction whose locks a power failure can still lose.
 #[test]
 fn a_snapshot_has_no_transaction_that_a_power_failure_aborts() {
-    let mut bench = Bench::new(4_096);
-    bench.master.store().durability().enable_disk_sync();
-    assert_eq!(bench.mutate(1, 100), Status::Ok);
+    let mut driver = Driver::new(4_096);
+    driver.rig.store().durability().enable_disk_sync();
+    assert_eq!(driver.mutate(1, 100), Status::Ok);
     // A vote waits for the disks in this way, as `store/syncing.rs` shows.
-    let vote = bench.master.store().await_sync();
-    assert_eq!(bench.mutate(2, 100), Status::Ok);
-    bench.steps([PREPARE, Pause, Resume]);
-    assert_eq!(bench.ask(LIST), NotYet);
+    let vote = driver.rig.store().await_sync();
+    assert_eq!(driver.mutate(2, 100), Status::Ok);
+    driver.steps([PREPARE, Pause, Resume]);
+    assert_eq!(driver.ask(LIST), NotYet);
     // The plain write behind the vote need not be synced.
-    bench.master.store().durability().set_synced(vote);
-    assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
+    driver.rig.store().durability().set_synced(vote);
+    assert!(matches!(driver.ask(LIST), SnapshotResponse::Segments { .. }));
 }
 
 planted::caught! {

@@ -4,44 +4,44 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
 use ramkeep_wire::order::{Estimate, LastReport, OrderReply, RecoveryOrder};
 
-use super::world::{self, Backup, World, crashed, crashed_after, key};
-use crate::store::durable::make_durable;
+use super::crash::{OBJECTS, OTHER, crashed, crashed_after, key};
+use crate::rig::{Backup, Replica, Rig, TABLE, make_durable};
 
 #[test]
 pub(crate) fn what_does_not_fit_is_refused_before_anything_is_appended() {
     let (copies, mut order) = crashed();
-    let mut world = World::with_room(6, [(2, Backup::with(&copies))]);
-    let began = world.appended();
-    let free = world.store.stats().room;
+    let mut rig = Rig::with_room(6, [(2, Backup::with(&copies))]);
+    let began = rig.appended();
+    let free = rig.store().stats().room;
     for attempt in 1..4 {
         order.attempt = attempt;
-        let reply = world.recover(&order);
+        let reply = rig.recover(&order);
         let OrderReply::NoRoom { needs, room } = reply else {
             panic!("{reply:?}");
         };
         assert!(needs > room && room <= free, "{reply:?}");
-        world.settle();
-        assert_eq!(world.appended(), began, "nothing is left behind");
+        rig.settle();
+        assert_eq!(rig.appended(), began, "nothing is left behind");
     }
     // A part of it fits: it is cut by hashes.
     let mut part = order.clone();
     part.attempt += 1;
     part.tablets[0].range.last.0 /= 4;
-    let reply = world.recover(&part);
+    let reply = rig.recover(&part);
     assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    let found = world.store.stats().objects;
-    assert_eq!(world.write_other(b"more", 100), Status::Ok, "of {found}");
+    let found = rig.store().stats().objects;
+    assert_eq!(rig.write_other(b"more", 100), Status::Ok, "of {found}");
 }
 
 #[test]
 fn of_what_was_overwritten_only_what_wins_needs_memory() {
     let (copies, order) = crashed_after(8);
     let log: u64 = copies.iter().map(|copy| u64::from(copy.0.length)).sum();
-    let mut world = World::tight([(2, Backup::with(&copies))]);
-    let stats = world.store.stats();
+    let mut rig = Rig::tight([(2, Backup::with(&copies))]);
+    let stats = rig.store().stats();
     assert!(log > 2 * stats.room, "{log} {stats:?}");
-    world.succeed(&order);
-    assert_eq!(world.bad().len(), 0);
+    rig.succeed(&order);
+    assert_eq!(rig.bad().len(), 0);
 }
 
 #[test]
@@ -49,13 +49,13 @@ fn with_an_estimate_a_log_that_is_larger_than_the_room_is_read_once() {
     let (copies, order) = crashed_after(8);
     let log: u64 = copies.iter().map(|copy| u64::from(copy.0.length)).sum();
     let read = |estimate| {
-        let mut world = World::tight([(2, Backup::with(&copies))]);
-        world.estimate = estimate;
-        world.succeed(&order);
-        world.fetched_bytes
+        let mut rig = Rig::tight([(2, Backup::with(&copies))]);
+        rig.replays.estimate = estimate;
+        rig.succeed(&order);
+        rig.replays.fetched_bytes
     };
     let bytes = log / 7;
-    let objects = world::OBJECTS;
+    let objects = OBJECTS;
     let once = read(Some(Estimate { bytes, objects }));
     assert!(read(None) > once * 3 / 2, "{once} bytes");
     // What does not fit by the estimate may still fit when it is measured.
@@ -66,56 +66,56 @@ fn with_an_estimate_a_log_that_is_larger_than_the_room_is_read_once() {
 #[test]
 fn a_try_whose_estimate_is_too_low_fails_and_gives_its_memory_back() {
     let (copies, order) = crashed();
-    let mut world = World::with_room(6, [(2, Backup::with(&copies))]);
-    let before = world.store.stats();
-    world.estimate = Some(Estimate { bytes: 100, objects: u64::MAX });
-    assert!(world.fail(&order).contains("no memory left"));
-    while world.store.sweep(usize::MAX) {}
-    make_durable(&world.store);
-    let after = world.store.stats();
+    let mut rig = Rig::with_room(6, [(2, Backup::with(&copies))]);
+    let before = rig.store().stats();
+    rig.replays.estimate = Some(Estimate { bytes: 100, objects: u64::MAX });
+    assert!(rig.fail(&order).contains("no memory left"));
+    while rig.store().sweep(usize::MAX) {}
+    make_durable(rig.store());
+    let after = rig.store().stats();
     assert_eq!((after.objects, after.live), (before.objects, before.live));
-    assert_eq!(world.write_other(b"more", 100), Status::Ok);
+    assert_eq!(rig.write_other(b"more", 100), Status::Ok);
 }
 
 #[test]
 fn the_index_grows_before_the_first_entry_and_shrinks_if_the_entries_do_not_come() {
     let (copies, order) = crashed();
-    let mut world = World::roomy([(2, Backup::with(&copies))]);
-    let before = world.store.stats();
+    let mut rig = Rig::roomy([(2, Backup::with(&copies))]);
+    let before = rig.store().stats();
     let bytes = 2 << 20;
     let objects = 100_000;
     let last = order.last.map(|last| LastReport { objects, ..last });
     let order = RecoveryOrder { last, ..order };
-    world.estimate = Some(Estimate { bytes, objects });
-    world.succeed(&order);
-    assert!(world.store.stats().index > before.index, "{before:?}");
-    while world.store.sweep(usize::MAX) {}
-    assert_eq!(world.store.stats().index, before.index);
+    rig.replays.estimate = Some(Estimate { bytes, objects });
+    rig.succeed(&order);
+    assert!(rig.store().stats().index > before.index, "{before:?}");
+    while rig.store().sweep(usize::MAX) {}
+    assert_eq!(rig.store().stats().index, before.index);
 }
 
 #[test]
 pub(crate) fn what_is_promised_to_a_replay_no_client_takes() {
     let (copies, order) = crashed();
-    let mut world = World::tight([(2, Backup::with(&copies))]);
-    let began = world.appended();
+    let mut rig = Rig::tight([(2, Backup::with(&copies))]);
+    let began = rig.appended();
     let mut number = 1_000;
-    let mut reply = world.order(&order);
+    let mut reply = rig.order(&order);
     let mut refused = 0;
     while matches!(reply, OrderReply::Recovering { .. }) {
-        world.settle_a_little();
-        let replays = world.appended() != began;
+        rig.settle_a_little();
+        let replays = rig.appended() != began;
         while replays && refused == 0 {
-            make_durable(&world.store);
+            make_durable(rig.store());
             number += 1;
-            refused += usize::from(world.write_other(&key(number), 100) == Status::OutOfMemory);
+            refused += usize::from(rig.write_other(&key(number), 100) == Status::OutOfMemory);
         }
-        reply = world.order(&order);
+        reply = rig.order(&order);
     }
     assert!(refused > 0, "clients took all that was left");
     assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    world.succeed(&order);
+    rig.succeed(&order);
     // What all of it needs is kept: everything can be removed.
-    assert!(world.store.stats().objects > world::OBJECTS);
+    assert!(rig.store().stats().objects > OBJECTS);
 }
 
 #[test]
@@ -123,16 +123,16 @@ fn however_short_memory_is_it_is_refused_whole_or_replayed_whole() {
     let (copies, order) = crashed_after(3);
     let mut done = [0, 0];
     for segments in 2..30 {
-        let mut world = World::with_room(segments, [(2, Backup::with(&copies))]);
-        let began = world.appended();
-        match world.recover(&order) {
+        let mut rig = Rig::with_room(segments, [(2, Backup::with(&copies))]);
+        let began = rig.appended();
+        match rig.recover(&order) {
             OrderReply::NoRoom { .. } => {
                 done[0] += 1;
-                assert_eq!(world.appended(), began, "{segments}");
+                assert_eq!(rig.appended(), began, "{segments}");
             }
             OrderReply::Recovered(_) => {
                 done[1] += 1;
-                world.succeed(&order);
+                rig.succeed(&order);
             }
             reply => panic!("{segments}: {reply:?}"),
         }
@@ -140,59 +140,54 @@ fn however_short_memory_is_it_is_refused_whole_or_replayed_whole() {
     assert!(done[0] > 3 && done[1] > 3, "{done:?}");
 }
 
-/// A world with `segments` segments of memory, and optionally sorted indexes on both tables. Writes
+/// A rig with `segments` segments of memory, and optionally sorted indexes on both tables. Writes
 /// `keys` long keys, or as many as fit.
-fn with_long_keys(
-    copies: &[world::Copy],
-    segments: u64,
-    is_ordered: bool,
-    keys: u64,
-) -> (World, u64) {
-    let world = World::of_size(segments, 16 << 10, [(2, Backup::with(copies))]);
+fn with_long_keys(copies: &[Replica], segments: u64, is_ordered: bool, keys: u64) -> (Rig, u64) {
+    let rig = Rig::of_size(segments, 16 << 10, [(2, Backup::with(copies))]);
     let mut indexes = Indexes::default();
-    for table in [world::TABLE, world::OTHER].into_iter().filter(|_| is_ordered) {
+    for table in [TABLE, OTHER].into_iter().filter(|_| is_ordered) {
         indexes.add(table, BY_KEY, SortedBy::Key).unwrap();
     }
-    world.store.set_indexes(&indexes);
+    rig.store().set_indexes(&indexes);
     let fits = |number: &u64| loop {
-        make_durable(&world.store);
-        match world.write_other(format!("{number:0300}").as_bytes(), 0) {
+        make_durable(rig.store());
+        match rig.write_other(format!("{number:0300}").as_bytes(), 0) {
             Status::RetryLater => {}
             status => return status == Status::Ok,
         }
     };
     let written = (0..keys).take_while(fits).count() as u64;
-    (world, written)
+    (rig, written)
 }
 
 #[test]
 pub(crate) fn a_master_that_clients_have_filled_still_takes_a_small_partition() {
     let (copies, mut order) = crashed();
-    let (mut world, keys) = with_long_keys(&copies, 64, false, u64::MAX);
+    let (mut rig, keys) = with_long_keys(&copies, 64, false, u64::MAX);
     order.tablets[0].range.last.0 /= 4;
-    let reply = world.recover(&order);
+    let reply = rig.recover(&order);
     assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
-    assert!(world.store.stats().objects > keys);
+    assert!(rig.store().stats().objects > keys);
 }
 
 #[test]
 fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
     let (copies, order) = crashed();
-    let estimate = Estimate { bytes: 28_000, objects: world::OBJECTS };
+    let estimate = Estimate { bytes: 28_000, objects: OBJECTS };
     let mut gave_way = 0;
     for segments in (12..22).step_by(2) {
         for estimate in [None, Some(estimate)] {
             let (mut ordered, keys) = with_long_keys(&copies, segments, true, u64::MAX);
             let (mut plain, _) = with_long_keys(&copies, segments, false, keys);
-            assert_eq!(ordered.store.stats().room, plain.store.stats().room);
-            ordered.estimate = estimate;
-            plain.estimate = estimate;
+            assert_eq!(ordered.store().stats().room, plain.store().stats().room);
+            ordered.replays.estimate = estimate;
+            plain.replays.estimate = estimate;
             if matches!(plain.recover(&order), OrderReply::Recovered(_)) {
                 ordered.succeed(&order);
-                gave_way += ordered.store.index_report().waiting.len().min(1);
+                gave_way += ordered.store().index_report().waiting.len().min(1);
             } else {
                 assert!(matches!(ordered.recover(&order), OrderReply::NoRoom { .. }));
-                assert_eq!(ordered.store.index_report().waiting, [], "it gave way in vain");
+                assert_eq!(ordered.store().index_report().waiting, [], "it gave way in vain");
             }
         }
     }

@@ -2,40 +2,40 @@
 
 mod admission;
 mod attempts;
+mod crash;
 mod losses;
 mod too_new;
-mod world;
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_PER_PAGE;
 use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant, TeamMember};
 use ramkeep_wire::{ClientId, EndedClients, KeyHash, Micros, SegmentId, ServerId};
 
-use crate::store::durable::make_durable;
-use world::{Backup, Copy, World, crashed, forged, whole};
+use crate::rig::{Backup, Replica, Rig, SEGMENT, TABLE, make_durable, whole};
+use crash::{ME, OBJECTS, OTHER, crashed, crashed_with, forged};
 
 #[test]
 fn segments_spread_over_backups_are_recovered_once_all_is_durable() {
     let (copies, order) = crashed();
     let (older, newer) = copies.split_at(copies.len() / 2);
-    let mut world = World::new([(2, Backup::with(older)), (3, Backup::with(newer))]);
-    world.is_durable_late = true;
-    assert_eq!(world.order(&order), OrderReply::Recovering { segments: 0, of: 0, bytes: 0 });
-    world.settle();
+    let mut rig = Rig::recovering([(2, Backup::with(older)), (3, Backup::with(newer))]);
+    rig.replays.is_durable_late = true;
+    assert_eq!(rig.order(&order), OrderReply::Recovering { segments: 0, of: 0, bytes: 0 });
+    rig.settle();
     let all = copies.len() as u32;
-    let reply = world.order(&order);
+    let reply = rig.order(&order);
     assert!(
         matches!(reply, OrderReply::Recovering { segments, of, bytes }
             if segments == all && of == all && bytes > 0),
         "{reply:?}"
     );
-    assert!(world.store.take_tablets(&[TabletGrant { last: KeyHash(9), ..whole() }]).is_err());
-    make_durable(&world.store);
-    world.succeed(&order);
-    assert!(world.bad().is_empty());
-    let again = world.order(&order);
+    assert!(rig.store().take_tablets(&[TabletGrant { last: KeyHash(9), ..whole(TABLE) }]).is_err());
+    make_durable(rig.store());
+    rig.succeed(&order);
+    assert!(rig.bad().is_empty());
+    let again = rig.order(&order);
     assert!(matches!(again, OrderReply::Recovered(_)), "a late repetition: {again:?}");
-    assert_eq!(world.store.stats().objects, world::OBJECTS);
+    assert_eq!(rig.store().stats().objects, OBJECTS);
 }
 
 #[test]
@@ -46,15 +46,15 @@ fn a_damaged_copy_is_set_aside_reported_and_replaced_by_another() {
         // In the part of it that counts.
         damaged[at].1[500] ^= 4;
         let segment = damaged[at].0.segment;
-        let mut world = World::new([
+        let mut rig = Rig::recovering([
             (2, Backup::with(&damaged)),
             (3, Backup::with(&damaged)),
             (4, Backup::with(&copies)),
         ]);
-        world.succeed(&order);
-        let bad = world.bad();
+        rig.succeed(&order);
+        let bad = rig.bad();
         assert!(bad.iter().all(|(backup, id)| *id == segment && *backup != ServerId(4)), "{bad:?}");
-        let mut only = World::new([(2, Backup::with(&damaged))]);
+        let mut only = Rig::recovering([(2, Backup::with(&damaged))]);
         let reason = only.fail(&order);
         assert!(reason.contains(&format!("{segment:?} ")), "{reason}");
         assert!(reason.contains("damaged on [server-2]"), "{reason}");
@@ -67,30 +67,30 @@ fn a_missing_segment_is_named_and_another_try_finds_it() {
     let (copies, mut order) = crashed();
     let mut rest = copies.clone();
     let missing = rest.remove(1);
-    let mut world = World::new([(2, Backup::with(&rest)), (3, Backup::with(&rest))]);
-    let reason = world.fail(&order);
+    let mut rig = Rig::recovering([(2, Backup::with(&rest)), (3, Backup::with(&rest))]);
+    let reason = rig.fail(&order);
     let named = format!("no backup has an intact copy of {:?} of server-1", missing.0.segment);
     assert!(reason.starts_with(&named), "{reason}");
-    world.settle();
-    while world.store.sweep(64) {}
-    assert_eq!(world.store.stats().objects, 0, "what was replayed is swept");
+    rig.settle();
+    rig.sweep();
+    assert_eq!(rig.store().stats().objects, 0, "what was replayed is swept");
     // Its holder comes back.
-    world.backups.insert(ServerId(9), Backup::with([&missing]));
+    rig.backups.insert(ServerId(9), Backup::with([&missing]));
     order.attempt += 1;
-    world.succeed(&order);
+    rig.succeed(&order);
 }
 
 #[test]
 fn a_log_that_was_cleaned_is_recovered_at_any_moment() {
     let mut recovered = 0;
     for times in 10..40 {
-        let Some((copies, order)) = world::crashed_with(60, world::SEGMENT, times) else {
+        let Some((copies, order)) = crashed_with(60, SEGMENT, times) else {
             continue;
         };
         let has = copies.len() as u64;
-        let written = u64::from(times) * world::OBJECTS;
+        let written = u64::from(times) * OBJECTS;
         assert!(has < written / 15, "{written} objects in {has} segments");
-        World::new([(2, Backup::with(&copies))]).succeed(&order);
+        Rig::recovering([(2, Backup::with(&copies))]).succeed(&order);
         recovered += 1;
     }
     assert!(recovered > 10, "{recovered}");
@@ -99,21 +99,21 @@ fn a_log_that_was_cleaned_is_recovered_at_any_moment() {
 #[test]
 fn a_try_that_has_failed_stays_failed_and_appends_nothing_more() {
     let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies[1..]))]);
-    let reason = world.fail(&order);
-    world.settle();
-    let left = world.appended();
-    world.backups.insert(ServerId(3), Backup::with(&copies));
+    let mut rig = Rig::recovering([(2, Backup::with(&copies[1..]))]);
+    let reason = rig.fail(&order);
+    rig.settle();
+    let left = rig.appended();
+    rig.backups.insert(ServerId(3), Backup::with(&copies));
     for _ in 0..3 {
-        assert_eq!(world.fail(&order), reason, "whatever has come since");
-        world.settle();
+        assert_eq!(rig.fail(&order), reason, "whatever has come since");
+        rig.settle();
     }
-    assert_eq!(world.begun(), 1, "replays begun");
-    assert_eq!(world.appended(), left);
+    assert_eq!(rig.begun(), 1, "replays begun");
+    assert_eq!(rig.appended(), left);
 }
 
 /// Copies in which one bit of each of these segments is flipped; and those.
-fn damaged(copies: &[Copy], which: &[usize]) -> (Vec<Copy>, Vec<SegmentId>) {
+fn damaged(copies: &[Replica], which: &[usize]) -> (Vec<Replica>, Vec<SegmentId>) {
     let mut damaged = copies.to_vec();
     for at in which {
         damaged[*at].1[500] ^= 4;
@@ -125,26 +125,22 @@ fn damaged(copies: &[Copy], which: &[usize]) -> (Vec<Copy>, Vec<SegmentId>) {
 
 /// Checks that a recovery names the segments without a good replica and leaves no live data.
 /// Returns whether it appended anything.
-fn names_all_that_is_damaged(
-    world: &mut World,
-    order: &RecoveryOrder,
-    named: &[SegmentId],
-) -> bool {
-    let began = world.appended();
-    let reply = world.recover(order);
+fn names_all_that_is_damaged(rig: &mut Rig, order: &RecoveryOrder, named: &[SegmentId]) -> bool {
+    let began = rig.appended();
+    let reply = rig.recover(order);
     let OrderReply::CannotProve { segments, why } = reply else {
         panic!("{reply:?}");
     };
     assert_eq!(segments, named, "{why}");
     let more = format!("nor {} more", named.len() - 1);
     assert!(why.contains(&more), "{why}");
-    world.settle();
-    while world.store.sweep(64) {}
-    assert_eq!(world.store.stats().objects, 0);
-    let left = world.appended();
-    world.fail(order);
-    world.settle();
-    assert_eq!(world.appended(), left, "it appends nothing more");
+    rig.settle();
+    rig.sweep();
+    assert_eq!(rig.store().stats().objects, 0);
+    let left = rig.appended();
+    rig.fail(order);
+    rig.settle();
+    assert_eq!(rig.appended(), left, "it appends nothing more");
     left > began
 }
 
@@ -153,51 +149,51 @@ fn all_segments_that_no_copy_proves_are_named_at_once() {
     let (copies, order) = crashed();
     let (mut bad, mut named) = damaged(&copies, &[0, 2]);
     let backups = [(2, Backup::with(&bad)), (3, Backup::with(&bad))];
-    let appends = names_all_that_is_damaged(&mut World::new(backups), &order, &named);
+    let appends = names_all_that_is_damaged(&mut Rig::recovering(backups), &order, &named);
     assert!(appends, "there is room, and nobody knew before");
     // One that is nowhere is known before anything is replayed.
     named.insert(1, bad.remove(1).0.segment);
     let backups = [(2, Backup::with(&bad)), (3, Backup::with(&bad))];
-    let appends = names_all_that_is_damaged(&mut World::new(backups), &order, &named);
+    let appends = names_all_that_is_damaged(&mut Rig::recovering(backups), &order, &named);
     assert!(!appends);
 }
 
 #[test]
 fn where_memory_is_short_nothing_is_appended_before_all_is_proved() {
     let (copies, order) = crashed();
-    World::tight([(2, Backup::with(&copies))]).succeed(&order);
+    Rig::tight([(2, Backup::with(&copies))]).succeed(&order);
     for at in [0, copies.len() / 2, copies.len() - 2] {
         let (bad, named) = damaged(&copies, &[at]);
-        let mut world = World::tight([(2, Backup::with(&bad))]);
-        let began = world.appended();
+        let mut rig = Rig::tight([(2, Backup::with(&bad))]);
+        let began = rig.appended();
         let mut next = order.clone();
         for attempt in 1..9 {
             next.attempt = attempt;
-            let reply = world.recover(&next);
+            let reply = rig.recover(&next);
             let named =
                 matches!(&reply, OrderReply::CannotProve { segments, .. } if *segments == named);
             assert!(named, "{reply:?}");
-            world.settle();
-            assert_eq!(world.appended(), began, "nothing is left behind");
+            rig.settle();
+            assert_eq!(rig.appended(), began, "nothing is left behind");
         }
         // A copy comes, and there is still room.
-        world.backups.insert(ServerId(3), Backup::with(&copies));
+        rig.backups.insert(ServerId(3), Backup::with(&copies));
         next.attempt += 1;
-        world.succeed(&next);
+        rig.succeed(&next);
     }
 }
 
 #[test]
 fn what_clients_write_holds_up_no_replay() {
     let (copies, order) = crashed();
-    let mut world = World::roomy([(2, Backup::with(&copies))]);
+    let mut rig = Rig::roomy([(2, Backup::with(&copies))]);
     // A replay waits for its own bytes to become durable, but not for those of clients.
-    assert_eq!(world.write_other(b"large", 1_000_000), Status::Ok);
-    assert_eq!(world.write_other(b"large", 900_000), Status::Ok);
-    world.order(&order);
-    world.settle();
-    assert_eq!(world.waited, 0);
-    world.succeed(&order);
+    assert_eq!(rig.write_other(b"large", 1_000_000), Status::Ok);
+    assert_eq!(rig.write_other(b"large", 900_000), Status::Ok);
+    rig.order(&order);
+    rig.settle();
+    assert_eq!(rig.replays.waited, 0);
+    rig.succeed(&order);
 }
 
 #[test]
@@ -205,14 +201,14 @@ fn however_often_it_fails_memory_is_left_for_what_is_served() {
     let (copies, mut order) = crashed();
     let bytes: u64 = copies.iter().map(|copy| u64::from(copy.0.length)).sum();
     let (bad, _) = damaged(&copies, &[0]);
-    let mut world = World::new([(2, Backup::with(&bad))]);
+    let mut rig = Rig::recovering([(2, Backup::with(&bad))]);
     for attempt in 1..20 {
         order.attempt = attempt;
-        world.fail(&order);
-        world.settle();
-        while world.store.sweep(64) {}
+        rig.fail(&order);
+        rig.settle();
+        rig.sweep();
     }
-    let stats = world.store.stats();
+    let stats = rig.store().stats();
     let free = stats.memory - stats.used - stats.reserved;
     // In segments as small as these digests take as much as what is replayed.
     let least = stats.memory / 8 - bytes;
@@ -222,7 +218,7 @@ fn however_often_it_fails_memory_is_left_for_what_is_served() {
 #[test]
 fn tablets_are_recovered_only_once_it_is_known_which_clients_have_ended() {
     let (copies, mut order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies))]);
+    let mut rig = Rig::recovering([(2, Backup::with(&copies))]);
     let next = ClientId(MAX_CLIENTS_PER_PAGE as u64 + 100);
     let page = |from: u64| {
         let living = (from.max(1)..next.0).map(ClientId);
@@ -235,14 +231,14 @@ fn tablets_are_recovered_only_once_it_is_known_which_clients_have_ended() {
     for ended in [last.clone(), first] {
         order.ended = ended;
         for _ in 0..3 {
-            let reply = world.order(&order);
+            let reply = rig.order(&order);
             assert!(matches!(reply, OrderReply::Recovering { .. }), "{reply:?}");
-            world.settle();
+            rig.settle();
         }
     }
     order.ended = last;
-    world.succeed(&order);
-    assert_eq!(world.begun(), 1, "replays begun");
+    rig.succeed(&order);
+    assert_eq!(rig.begun(), 1, "replays begun");
 }
 
 #[test]
@@ -253,13 +249,13 @@ fn an_open_replica_of_a_closed_segment_does_not_count() {
     open[1].0.length -= 100;
     let length = open[1].0.length as usize;
     open[1].1.truncate(length);
-    let mut world = World::new([(2, Backup::with(&open))]);
-    let reason = world.fail(&order);
+    let mut rig = Rig::recovering([(2, Backup::with(&open))]);
+    let reason = rig.fail(&order);
     assert!(reason.contains("a different copy on server-2") && reason.contains("open"), "{reason}");
-    assert!(world.bad().is_empty(), "it is not damaged");
-    world.backups.insert(ServerId(3), Backup::with(&copies[1..2]));
+    assert!(rig.bad().is_empty(), "it is not damaged");
+    rig.backups.insert(ServerId(3), Backup::with(&copies[1..2]));
     order.attempt += 1;
-    world.succeed(&order);
+    rig.succeed(&order);
 }
 
 #[test]
@@ -269,8 +265,8 @@ fn the_end_is_taken_from_a_replica_that_is_long_enough() {
     let mut short = head.clone();
     short.0.length = order.end.length - 1;
     short.1.truncate(short.0.length as usize);
-    let mut world = World::new([(2, Backup::with(closed.iter().chain([&short])))]);
-    let reason = world.fail(&order);
+    let mut rig = Rig::recovering([(2, Backup::with(closed.iter().chain([&short])))]);
+    let reason = rig.fail(&order);
     assert!(reason.contains(&format!("{:?}", head.0.segment)), "{reason}");
     // Just as long, or longer, or closed by now.
     let mut exact = head.clone();
@@ -280,7 +276,7 @@ fn the_end_is_taken_from_a_replica_that_is_long_enough() {
     closed_end.0.closed = true;
     for good in [&exact, head, &closed_end] {
         let backups = [(2, Backup::with(closed.iter().chain([&short]))), (3, Backup::with([good]))];
-        World::new(backups).succeed(&order);
+        Rig::recovering(backups).succeed(&order);
     }
 }
 
@@ -298,10 +294,10 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
     self_made[1] = shorter;
     for lies in [other, self_made] {
         let segment = copies[1].0.segment;
-        let mut world = World::new([(2, Backup::with(&lies)), honest()]);
-        world.succeed(&order);
-        assert!(world.bad().is_subset(&[(ServerId(2), segment)].into()), "{:?}", world.bad());
-        let mut alone = World::new([(2, Backup::with(&lies))]);
+        let mut rig = Rig::recovering([(2, Backup::with(&lies)), honest()]);
+        rig.succeed(&order);
+        assert!(rig.bad().is_subset(&[(ServerId(2), segment)].into()), "{:?}", rig.bad());
+        let mut alone = Rig::recovering([(2, Backup::with(&lies))]);
         assert!(alone.fail(&order).contains(&format!("{segment:?}")));
         assert_eq!(alone.bad(), [(ServerId(2), segment)].into());
     }
@@ -312,9 +308,9 @@ fn a_backup_that_postpones_fetches_holds_up_no_segment_that_another_has() {
     let (copies, order) = crashed();
     for liar in [2, 3] {
         let backup = |id| Backup { stalls: id == liar, ..Backup::with(&copies) };
-        let mut world = World::new([2, 3].map(|id| (id, backup(id))));
-        world.succeed(&order);
-        assert!(world.now < Micros(2_000_000), "{:?}", world.now);
+        let mut rig = Rig::recovering([2, 3].map(|id| (id, backup(id))));
+        rig.succeed(&order);
+        assert!(rig.now < Micros(2_000_000), "{:?}", rig.now);
     }
 }
 
@@ -322,40 +318,40 @@ fn a_backup_that_postpones_fetches_holds_up_no_segment_that_another_has() {
 fn leases_are_waited_out_and_silent_backups_given_up() {
     let (copies, order) = crashed();
     let waiting = Backup { not_before: Micros(1_300_000), ..Backup::with(&copies) };
-    let mut world = World::new([(2, waiting)]);
-    world.succeed(&order);
-    assert!(world.now >= Micros(1_300_000));
+    let mut rig = Rig::recovering([(2, waiting)]);
+    rig.succeed(&order);
+    assert!(rig.now >= Micros(1_300_000));
     let silent = Backup { is_silent: true, ..Backup::with(&copies) };
-    let mut world = World::new([(2, silent.clone()), (3, Backup::with(&copies))]);
-    world.succeed(&order);
-    assert!(world.now < Micros(2_000_000), "nobody waits for it");
-    let mut world = World::new([(2, silent)]);
-    let began = world.now;
-    let reason = world.fail(&order);
+    let mut rig = Rig::recovering([(2, silent.clone()), (3, Backup::with(&copies))]);
+    rig.succeed(&order);
+    assert!(rig.now < Micros(2_000_000), "nobody waits for it");
+    let mut rig = Rig::recovering([(2, silent)]);
+    let began = rig.now;
+    let reason = rig.fail(&order);
     assert!(reason.contains("no backup has"), "{reason}");
-    assert!(world.now >= Micros(began.0 + 3_000_000));
+    assert!(rig.now >= Micros(began.0 + 3_000_000));
 }
 
 #[test]
 fn backups_that_come_and_show_nothing_do_not_keep_it_from_saying_what_is_missing() {
     let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies[1..]))]);
-    let began = world.now;
+    let mut rig = Rig::recovering([(2, Backup::with(&copies[1..]))]);
+    let began = rig.now;
     for number in 10..20 {
         // Each is gone before it can be told from one that is slow.
         let silent = Backup { is_silent: true, ..Backup::default() };
-        world.backups.remove(&ServerId(number - 1));
-        world.backups.insert(ServerId(number), silent);
-        let list = world.list();
-        world.recoveries.take_list(&world.store, &list);
+        rig.backups.remove(&ServerId(number - 1));
+        rig.backups.insert(ServerId(number), silent);
+        let list = rig.list();
+        rig.master.recoveries().take_list(rig.store(), &list);
         for _ in 0..100 {
-            if let OrderReply::CannotProve { segments, .. } = world.order(&order) {
+            if let OrderReply::CannotProve { segments, .. } = rig.order(&order) {
                 assert_eq!(segments, [copies[0].0.segment]);
-                assert!(world.now >= Micros(began.0 + 3_000_000));
+                assert!(rig.now >= Micros(began.0 + 3_000_000));
                 return;
             }
-            world.settle();
-            world.now = Micros(world.now.0 + 10_000);
+            rig.settle();
+            rig.now = Micros(rig.now.0 + 10_000);
         }
     }
     panic!("it waits for ever");
@@ -364,37 +360,37 @@ fn backups_that_come_and_show_nothing_do_not_keep_it_from_saying_what_is_missing
 #[test]
 fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
     let (copies, order) = crashed();
-    let mut world = World::new([(2, Backup::with(&copies)), (3, Backup::with(&copies))]);
-    world.order(&order);
+    let mut rig = Rig::recovering([(2, Backup::with(&copies)), (3, Backup::with(&copies))]);
+    rig.order(&order);
     for _ in 0..6 {
-        let asked = world.recoveries.poll_backup_request(world.now);
+        let asked = rig.master.recoveries().poll_backup_request(rig.now);
         drop(asked);
     }
-    world.backups.remove(&ServerId(2));
-    let list = world.list();
-    world.recoveries.take_list(&world.store, &list);
+    rig.backups.remove(&ServerId(2));
+    let list = rig.list();
+    rig.master.recoveries().take_list(rig.store(), &list);
     // What was asked of the live one is not answered either.
-    world.now = Micros(world.now.0 + 1);
-    world.backups.insert(ServerId(4), Backup::with(&copies));
-    let list = world.list();
-    world.recoveries.take_list(&world.store, &list);
-    world.succeed(&order);
+    rig.now = Micros(rig.now.0 + 1);
+    rig.backups.insert(ServerId(4), Backup::with(&copies));
+    let list = rig.list();
+    rig.master.recoveries().take_list(rig.store(), &list);
+    rig.succeed(&order);
 }
 
 #[test]
 fn a_master_that_a_released_coordinator_puts_in_a_team_reads_the_log_alone_at_once() {
     let (copies, mut order) = crashed();
-    let other = TabletGrant { table: world::OTHER, ..whole() };
+    let other = whole(OTHER);
     order.team = vec![
-        TeamMember { by: world::ME, attempt: 1, tablets: vec![whole()] },
+        TeamMember { by: ME, attempt: 1, tablets: vec![whole(TABLE)] },
         TeamMember { by: ServerId(3), attempt: 2, tablets: vec![other] },
     ];
-    let mut world = World::new([(2, Backup::with(&copies)), (3, Backup::with([]))]);
-    let began = world.now;
-    world.order(&order);
-    world.settle();
-    world.succeed(&order);
-    assert_eq!(world.now, began);
+    let mut rig = Rig::recovering([(2, Backup::with(&copies)), (3, Backup::with([]))]);
+    let began = rig.now;
+    rig.order(&order);
+    rig.settle();
+    rig.succeed(&order);
+    assert_eq!(rig.now, began);
 }
 
 planted::caught! {

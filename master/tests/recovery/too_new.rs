@@ -1,35 +1,26 @@
 //! A segment that a newer version wrote ends the attempt. No replica of it counts as damaged.
 
-use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::order::{OrderReply, RecoveryOrder};
 
-use super::world::{Backup, CLUSTER, Copy, DEAD, World, crashed};
+use super::crash::crashed;
+use crate::rig::{Backup, Replica, Rig, append_entry, certify, claim_of};
 
-fn append(copy: &mut Copy, entry: &NewEntry<'_>, order: &RecoveryOrder) {
+fn append(copy: &mut Replica, entry: &NewEntry<'_>, order: &RecoveryOrder) {
     let (replica, bytes) = copy;
-    let start = bytes.len();
-    bytes.resize(start + entry.encoded_len(), 0);
-    entry.write(&mut bytes[start..]);
+    append_entry(bytes, entry);
     replica.length = bytes.len() as u32;
-    let mut claim = Claim::closed(CLUSTER, DEAD, replica.segment, replica.kind, replica.length);
-    if !replica.closed {
-        claim.closed = false;
-        claim.epoch = replica.epoch;
-    }
-    let mut certifier = Certifier::new(&order.key);
-    certifier.update(bytes);
-    replica.certificate = certifier.certify(&claim);
+    replica.certificate = certify(&order.key, &claim_of(replica), bytes);
 }
 
 /// A crashed master's log whose segment number `at` has an entry of the unknown type 40.
-fn with_unknown_entry(at: usize) -> (Vec<Copy>, RecoveryOrder) {
+fn with_unknown_entry(at: usize) -> (Vec<Replica>, RecoveryOrder) {
     let (mut copies, mut order) = crashed();
     let fields = [40, 0, 0, 0, 0, 0, 0, 0];
     let unknown = [&crc32c(&fields).to_le_bytes()[..], &fields].concat();
     append(&mut copies[at], &NewEntry::Verbatim(&unknown), &order);
-    let item = |(replica, _): &Copy| DigestItem {
+    let item = |(replica, _): &Replica| DigestItem {
         segment: replica.segment,
         length: replica.length,
         certificate: replica.certificate,
@@ -51,15 +42,15 @@ fn a_segment_of_a_newer_version_is_neither_damaged_nor_skipped() {
         order.given_up = is_aborted.then(|| vec![segment]);
         let backups = || [2, 3].map(|id| (id, Backup::with(&copies)));
         // The second measures the log before it replays.
-        for mut world in [World::new(backups()), World::tight(backups())] {
-            let reply = world.recover(&order);
+        for mut rig in [Rig::recovering(backups()), Rig::tight(backups())] {
+            let reply = rig.recover(&order);
             let OrderReply::CannotRecover(why) = &reply else {
                 panic!("{reply:?}");
             };
             let named = format!("{segment:?} is intact, but a newer version");
             assert!(why.starts_with(&named), "{why}");
             assert!(why.ends_with("upgrade this server"), "{why}");
-            assert!(world.bad().is_empty(), "{:?}", world.bad());
+            assert!(rig.bad().is_empty(), "{:?}", rig.bad());
         }
     }
 }

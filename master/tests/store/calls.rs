@@ -4,31 +4,21 @@ use ramkeep_master::store::{MasterLease, Store, WallClock};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::limits::{MAX_CLIENTS_PER_PAGE, MAX_RPC_WINDOW};
-use ramkeep_wire::order::RecoveredTablet;
-use ramkeep_wire::{ClientId, EndedClients, EndedRound, LogPosition, RpcId};
+use ramkeep_wire::{ClientId, EndedClients, EndedRound, LogPosition, ServerId};
 
-use super::durable::make_durable;
-use super::replay::{empty, log_of, lost, recover};
-use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, each_entry, store, whole};
-
-pub(crate) const SEGMENT: u32 = 4_096;
+use crate::rig::{
+    Ask, Connection, MASTER, Reply, SEGMENT, TABLE, ask, begin, call_of, caller, each_entry, empty,
+    finish, log_of, lost, make_durable, recover_table, recovered, recovered_knowing,
+    replay_segment, store, whole,
+};
 
 pub(crate) const ONE: &[u8] = &1_i64.to_le_bytes();
 
 const CLIENT: ClientId = ClientId(4);
 
-/// A connection of a client on which its call `rpc` is sent next.
-fn caller(client: ClientId, ack: u64, rpc: u64) -> Connection {
-    Connection { client, ack: RpcId(ack), rpc: RpcId(rpc), ..Connection::default() }
-}
-
 /// The result of a call, once the log is durable.
 fn call(store: &Store, ack: u64, rpc: u64, ask: Ask<'_>) -> Reply {
     call_of(CLIENT, store, ack, rpc, ask)
-}
-
-pub(crate) fn call_of(client: ClientId, store: &Store, ack: u64, rpc: u64, ask: Ask<'_>) -> Reply {
-    caller(client, ack, rpc).call_durably(store, ask)
 }
 
 pub(crate) fn if_absent<'a>(key: &'a [u8], value: &'a [u8]) -> Ask<'a> {
@@ -39,27 +29,6 @@ pub(crate) fn if_absent<'a>(key: &'a [u8], value: &'a [u8]) -> Ask<'a> {
 fn counter(store: &Store, key: &[u8]) -> i64 {
     let read = Connection::default().read(store, key).unwrap();
     read.value.try_into().map_or(0, i64::from_le_bytes)
-}
-
-/// Another master that has recovered all of this one's.
-pub(crate) fn recovered(store: &Store) -> Store {
-    recovered_knowing(store, &[])
-}
-
-fn recovered_knowing(store: &Store, ended: &[EndedClients]) -> Store {
-    let target = empty(200);
-    let mut master = MASTER;
-    each_entry(store, LogPosition(u64::MAX), |_, entry| {
-        if let Entry::SegmentHeader(header) = entry {
-            master = header.master;
-        }
-    });
-    ended.iter().for_each(|page| target.clients_ended(page));
-    let all = [lost(whole(TABLE), LogPosition::ZERO)];
-    let finished = recover(&target, &all, &log_of(store, master));
-    let taken = RecoveredTablet { range: whole(TABLE), takeover: finished.takeover };
-    target.take_recovered(&[taken]).unwrap();
-    target
 }
 
 fn completions(store: &Store) -> usize {
@@ -249,10 +218,7 @@ fn a_call_runs_once_across_recoveries() {
 fn recovered_from(store: &Store) -> Store {
     let takeover = store.tablets().iter().next().unwrap().takeover;
     let target = empty(200);
-    let log = log_of(store, ramkeep_wire::ServerId(8));
-    let finished = recover(&target, &[lost(whole(TABLE), takeover)], &log);
-    let taken = RecoveredTablet { range: whole(TABLE), takeover: finished.takeover };
-    target.take_recovered(&[taken]).unwrap();
+    recover_table(&target, takeover, &log_of(store, ServerId(8)));
     target
 }
 
@@ -279,17 +245,14 @@ fn a_tablet_that_is_recovered_a_second_time_brings_its_calls_again() {
     let done = call(&first, 0, 1, ask(Op::Increment, b"n", ONE));
     let target = empty(200);
     let all = [lost(whole(TABLE), LogPosition::ZERO)];
-    let mut earlier = super::replay::begin(&target, &all);
+    let mut earlier = begin(&target, &all);
     for segment in log_of(&first, MASTER) {
-        super::replay::replay_segment(&mut earlier, &target, &segment).unwrap();
+        replay_segment(&mut earlier, &target, &segment).unwrap();
     }
-    super::replay::finish(&mut earlier, &target);
+    finish(&mut earlier, &target);
     target.end_replay(earlier.id());
     // It was not taken; another attempt begins, and what the first appended is before its takeover.
-    let finished = recover(&target, &all, &log_of(&first, MASTER));
-    let range = whole(TABLE);
-    let takeover = finished.takeover;
-    target.take_recovered(&[RecoveredTablet { range, takeover }]).unwrap();
+    recover_table(&target, LogPosition::ZERO, &log_of(&first, MASTER));
     let last = recovered_from(&target);
     assert_eq!(call(&last, 0, 1, ask(Op::Increment, b"n", ONE)), done);
     assert_eq!(counter(&last, b"n"), 1);

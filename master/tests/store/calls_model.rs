@@ -7,8 +7,8 @@ use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{ClientId, Version};
 
-use super::calls::{ONE, SEGMENT, call_of, if_absent, recovered};
-use super::support::{Ask, Reply, ask, store};
+use super::calls::{ONE, if_absent};
+use crate::rig::{Ask, Reply, SEGMENT, ask, call_of, recovered, store};
 
 #[derive(Clone, Debug)]
 enum Step {

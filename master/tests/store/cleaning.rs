@@ -3,24 +3,16 @@
 use std::collections::BTreeMap;
 
 use ramkeep_master::store::{Cleaned, ReplayStep, Store};
-use ramkeep_wire::data::{Op, RejectRules, Status};
-use ramkeep_wire::entry::{self, Entry};
+use ramkeep_wire::data::{Op, Status};
+use ramkeep_wire::entry::Entry;
 use ramkeep_wire::{ClientId, LogPosition, RpcId, SplitMix64, TableId, Version};
 
-use super::durable::{all_is_durable, make_durable};
-use super::replay::{begin, log_of, lost};
-use super::support::{Connection, MASTER, TABLE, ask, each_entry, owned, put, store, whole};
+use crate::rig::{
+    Connection, MASTER, TABLE, all_is_durable, ask, begin, each_entry, log_of, lost, make_durable,
+    mutate, put, store, whole,
+};
 
 pub(crate) const SEGMENT: u32 = 8 << 10;
-
-pub(crate) fn each(bytes: &[u8], mut visit: impl FnMut(usize, Entry<'_>)) {
-    let mut at = 0;
-    while at < bytes.len() {
-        let (entry, len) = entry::read(&bytes[at..]).expect("entries are whole");
-        visit(at, entry);
-        at += len;
-    }
-}
 
 #[test]
 fn a_small_set_of_keys_is_overwritten_for_ever() {
@@ -74,15 +66,9 @@ fn writers_that_help_the_cleaner_need_not_wait() {
     let keys = 2_000;
     for number in 0..20 * keys {
         let key = if number < keys { number } else { random.below(keys) };
-        let guard = store.pin();
-        let tablets = store.tablets();
-        let key = key.to_le_bytes();
-        let owned = owned(&tablets, &key);
-        let mut writer = store.writer();
-        let answer = writer.write(&guard, owned, &[7; 100], RejectRules::default());
-        let debt = writer.cleaning_debt();
-        drop((writer, guard));
-        waits += u32::from(answer.status == Status::RetryLater);
+        let status = put(&store, TABLE, &key.to_le_bytes(), &[7; 100]);
+        let debt = store.writer().cleaning_debt();
+        waits += u32::from(status == Status::RetryLater);
         all_is_durable(&store);
         if debt > 0 {
             helped += 1;
@@ -275,17 +261,7 @@ pub(crate) fn store_of_two_tables() -> Store {
 /// Writes, or removes if there is no value.
 pub(crate) fn change(store: &Store, table: TableId, key: u32, value: Option<&[u8]>) {
     make_durable(store);
-    let guard = store.pin();
-    let tablets = store.tablets();
-    let key = key.to_le_bytes();
-    let owned = tablets.owned(table, &key).unwrap();
-    let rules = RejectRules::default();
-    let mut writer = store.writer();
-    let answer = match value {
-        Some(value) => writer.write(&guard, owned, value, rules),
-        None => writer.remove(&guard, owned, rules),
-    };
-    assert_eq!(answer.status, Status::Ok);
+    assert_eq!(mutate(store, table, &key.to_le_bytes(), value).status, Status::Ok);
 }
 
 /// Overwrites one object until the cleaner has emptied the given number of further segments.

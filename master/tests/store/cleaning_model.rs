@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_master::store::Store;
-use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::{LogPosition, SegmentId, SplitMix64, Version};
 
-use super::cleaning::{SEGMENT, each};
-use super::support::{TABLE, contents, owned, store, whole};
+use super::cleaning::SEGMENT;
+use crate::rig::{TABLE, contents, each, mutate, store, whole};
 
 /// A key's state after a mutation, and the mutation's log position.
 struct Change {
@@ -19,7 +19,7 @@ struct Change {
 }
 
 /// A store whose backups answer when they like.
-struct World {
+struct Model {
     store: Store,
     random: SplitMix64,
     /// Closed segments that are on all backups.
@@ -36,7 +36,7 @@ struct World {
     left: usize,
 }
 
-impl World {
+impl Model {
     fn new(seed: u64) -> Self {
         let store = store(true, SEGMENT, 6);
         let takeover = store.tablets().iter().next().unwrap().takeover;
@@ -69,21 +69,13 @@ impl World {
     fn change(&mut self) {
         let key = vec![self.random.below(40) as u8; 1 + self.random.below(3) as usize];
         let value = vec![self.random.below(256) as u8; self.random.below(300) as usize];
-        let guard = self.store.pin();
-        let tablets = self.store.tablets();
-        let mut writer = self.store.writer();
-        let key_owned = owned(&tablets, &key);
-        let rules = RejectRules::default();
         let removes = self.random.below(3) == 0;
-        let answer = match removes {
-            true => writer.remove(&guard, key_owned, rules),
-            false => writer.write(&guard, key_owned, &value, rules),
-        };
+        let answer = mutate(&self.store, TABLE, &key, (!removes).then_some(&value));
         if !answer.appended {
             assert!(matches!(answer.status, Status::RetryLater | Status::Ok));
             return;
         }
-        let end = writer.log().appended_position();
+        let end = self.store.writer().log().appended_position();
         self.used.insert((key.clone(), answer.version));
         let value = (!removes).then_some((answer.version, value));
         self.changes.push(Change { end, key, value });
@@ -195,12 +187,12 @@ impl World {
 #[test]
 fn whenever_a_master_dies_its_log_is_whole() {
     for seed in 0..24 {
-        let mut world = World::new(seed);
+        let mut model = Model::new(seed);
         for _ in 0..6_000 {
-            world.step();
+            model.step();
         }
-        world.check();
-        assert!(world.left > 20, "only {} segments were cleaned", world.left);
+        model.check();
+        assert!(model.left > 20, "only {} segments were cleaned", model.left);
     }
 }
 

@@ -7,13 +7,9 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::transaction::{Change, Decision, Intent, Prepare, Priority, RecordKind, Shrinks};
 use ramkeep_wire::{ClientId, ProtocolVersion, RpcId, Version, WallTime};
 
-use super::calls::recovered;
-use super::durable::make_durable;
-use super::expiry::call;
 use super::overdraft::{full, with_retries};
-use super::quotas::limit;
-use super::support::{Ask, Connection, Reply, ask};
-use super::transactions::{NOW, decide, filled, locks, participant, plain, prepare_item, reserve};
+use super::transactions::{NOW, decide, filled, locks, participant, prepare_item, reserve};
+use crate::rig::{Ask, Connection, Reply, ask, call, limit, make_durable, plain, recovered};
 
 const TTL: Duration = Duration::from_secs(5);
 

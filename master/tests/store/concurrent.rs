@@ -6,10 +6,9 @@ use std::thread;
 
 use ramkeep_master::store::Store;
 use ramkeep_wire::SplitMix64;
-use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::data::Status;
 
-use super::durable::make_durable;
-use super::support::{TABLE, owned, put, store};
+use crate::rig::{TABLE, make_durable, mutate, owned, put, store};
 
 const KEYS: u64 = 500;
 const WRITES: u64 = 60_000;
@@ -62,12 +61,8 @@ fn readers_see_whole_objects_whose_versions_never_go_back() {
             let number = n * n % KEYS;
             let key = number.to_le_bytes();
             let version = versions.get(&number).map_or(1, |version| version + 1);
-            let answer = store.writer().write(
-                &store.pin(),
-                owned(&store.tablets(), &key),
-                &value(number, version, 1 + (n % 9) as usize),
-                RejectRules::default(),
-            );
+            let value = value(number, version, 1 + (n % 9) as usize);
+            let answer = mutate(&store, TABLE, &key, Some(&value));
             if answer.status == Status::Ok {
                 assert_eq!(answer.version.0, version);
                 versions.insert(number, version);

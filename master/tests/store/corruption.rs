@@ -1,18 +1,13 @@
 //! The cleaner and the sweep meet corrupt memory.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
-
-use ramkeep_master::store::{Cleaned, ReplayError, Store};
+use ramkeep_master::store::{Cleaned, ReplayError};
+use ramkeep_wire::LogPosition;
 use ramkeep_wire::entry::{Entry, NewEntry, Object};
 use ramkeep_wire::transaction::Change;
-use ramkeep_wire::{LogPosition, SegmentId};
 
-use super::cleaning::{OTHER, SMALL, change, clean, each, store_of_two_tables};
-use super::durable::make_durable;
-use super::replay::lost;
-use super::support::{TABLE, contents, store, whole};
+use super::cleaning::{OTHER, SMALL, change, clean, store_of_two_tables};
 use super::transactions::{filled, locks};
+use crate::rig::{TABLE, contents, corrupt, each, lost, make_durable, store, value_of, whole};
 
 #[test]
 fn a_rotten_segment_is_emptied_from_its_copy() {
@@ -44,23 +39,7 @@ fn a_rotten_segment_is_emptied_from_its_copy() {
         let _ = store.clean(Some(1_000));
         make_durable(&store);
     }
-    let guard = store.pin();
-    let tablets = store.tablets();
-    let key = 1u32.to_le_bytes();
-    let read = store.read(&guard, tablets.owned(TABLE, &key).unwrap());
-    assert_eq!(read.object.unwrap().value, b"honest");
-}
-
-/// Flips a bit of a segment's memory.
-pub(crate) fn corrupt(store: &Store, segment: SegmentId, at: usize) {
-    let slot = store.writer().log().info(segment).unwrap().slot;
-    let (address, byte) = {
-        let guard = store.pin();
-        let bytes = store.memory().slice(&guard, slot, at..at + 1).unwrap();
-        (bytes.as_ptr() as u64, bytes[0])
-    };
-    let memory = File::options().write(true).open("/proc/self/mem");
-    memory.unwrap().write_all_at(&[byte ^ 1], address).unwrap();
+    assert_eq!(value_of(&store, &1u32.to_le_bytes()).unwrap(), b"honest");
 }
 
 #[test]

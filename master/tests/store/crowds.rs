@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId};
 
-use super::durable::make_durable;
-use super::replay::{empty, log_of, lost, recover};
-use super::support::{Connection, Reply, TABLE, ask, store, whole};
+use crate::rig::{
+    Connection, Reply, TABLE, ask, empty, log_of, lost, make_durable, recover, store, whole,
+};
 
 const PRIME: u128 = (1 << 61) - 1;
 /// The point that the seed of zeros makes.

@@ -7,8 +7,8 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::data::{Op, ReadDates, Status};
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
 
-use super::support::{Reply, whole};
-use super::transactions::{filled, locks, plain};
+use super::transactions::{filled, locks};
+use crate::rig::{Reply, plain, whole};
 
 fn read(store: &Store, key: &[u8]) -> Reply {
     let mut item = Vec::new();

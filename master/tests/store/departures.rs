@@ -12,8 +12,7 @@ use ramkeep_wire::{
     Ballot, KeyHash, LogPosition, Micros, MoveId, ProtocolVersion, ServerId, WallTime, postcards,
 };
 
-use super::support::{Connection, TABLE, ask, whole};
-use crate::core::{master_config, send_list};
+use crate::rig::{Connection, TABLE, ask, master_config, send_list, whole};
 
 const SOURCE: ServerId = ServerId(1);
 const TARGET: ServerId = ServerId(2);

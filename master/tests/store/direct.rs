@@ -9,8 +9,7 @@ use ramkeep_master::store::{DirectReplies, Store, WallClock};
 use ramkeep_wire::data::Op;
 use ramkeep_wire::limits::LARGE_VALUE;
 
-use super::durable::make_durable;
-use super::support::{Connection, ask, header, store};
+use crate::rig::{Connection, ask, header, make_durable, store};
 
 const KEYS: [&[u8]; 4] = [b"small", b"large", b"small", b"later"];
 

@@ -11,11 +11,8 @@ use ramkeep_wire::redis_keys::{MARK, PART};
 use ramkeep_wire::standby::moves_can_spread;
 use ramkeep_wire::transaction::Change;
 
-use super::calls::recovered;
-use super::durable::make_durable;
-use super::expiry::call;
-use super::support::{Connection, TABLE, ask, store};
-use super::transactions::{locks, plain};
+use super::transactions::locks;
+use crate::rig::{Connection, TABLE, ask, call, make_durable, plain, recovered, store};
 
 /// The bytes of a key and its value.
 const OBJECT: u64 = 100;

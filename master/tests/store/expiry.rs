@@ -7,29 +7,15 @@ use ramkeep_master::store::{Cleaned, Gate, Store};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, SplitMix64, WallTime};
 
-use super::durable::make_durable;
-use super::replay::{empty, log_of, lost, recover};
 use super::scan::everything;
-use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, replay, segments, store, whole};
+use crate::rig::{
+    Connection, MASTER, Reply, TABLE, ask, call, empty, log_of, lost, make_durable, recover,
+    replay, segments, store, whole,
+};
 
 const TTL: Duration = Duration::from_micros(100);
 const DEADLINE: WallTime = WallTime(100);
 const ONE: &[u8] = &1i64.to_le_bytes();
-
-/// Runs an operation to its end, while the backups answer.
-pub(crate) fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Reply {
-    call_or_park(store, client, ask).unwrap()
-}
-
-/// The same, but `None` if the master parks the operation.
-pub(crate) fn call_or_park(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Option<Reply> {
-    let id = client.send(store, &[ask])[0];
-    while client.session.holds() {
-        make_durable(store);
-        client.release(store);
-    }
-    client.replies().remove(&id)
-}
 
 fn write_for(store: &Store, client: &mut Connection, key: &[u8], value: &[u8]) -> Status {
     client.gives.ttl = Some(TTL);

@@ -9,11 +9,10 @@ use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::transaction::{Change, Decision, Priority, Shrinks, Watch, WatchPurpose};
 use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, WallTime};
 
-use super::expiry::{call, call_or_park};
 use super::ranges::{indexed, request, value};
 use super::scan::{EVERYTHING, cursor};
-use super::support::{Connection, TABLE, ask, store};
-use super::transactions::{decide, plain, prepare_item};
+use super::transactions::{decide, prepare_item};
+use crate::rig::{Connection, TABLE, ask, call, call_or_park, plain, store};
 
 fn wall(millis: u64) -> WallTime {
     WallTime(100_000_000 + millis * 1_000)

@@ -1,13 +1,12 @@
 //! A master's RAM follows its live data, and its budget is only the limit.
 
 use ramkeep_master::store::{Cleaned, Store};
-use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::data::Status;
 use ramkeep_wire::{Micros, SplitMix64};
 
 use super::cleaning::change;
-use super::durable::all_is_durable;
 use super::shrinking::{recovered_keys, rest, segments, shrink};
-use super::support::{TABLE, owned, store};
+use crate::rig::{TABLE, all_is_durable, put, store};
 
 /// Large beside a digest.
 const SEGMENT: u32 = 64 << 10;
@@ -38,14 +37,9 @@ fn overwrite(store: &Store, count: u32, after: impl Fn(u64)) -> usize {
     let mut longest = 0;
     for _ in 0..count {
         let key = (random.below(KEYS.into()) as u32).to_le_bytes();
-        let guard = store.pin();
-        let tablets = store.tablets();
-        let mut writer = store.writer();
-        let answer = writer.write(&guard, owned(&tablets, &key), VALUE, RejectRules::default());
-        assert_eq!(answer.status, Status::Ok);
-        writer.update_write_rate(Micros(0));
-        let debt = writer.cleaning_debt();
-        drop((writer, guard));
+        assert_eq!(put(store, TABLE, &key, VALUE), Status::Ok);
+        store.writer().update_write_rate(Micros(0));
+        let debt = store.writer().cleaning_debt();
         all_is_durable(store);
         after(debt);
         longest = longest.max(segments(store));

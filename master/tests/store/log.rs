@@ -10,7 +10,7 @@ use ramkeep_wire::{
     Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, TableId, Version,
 };
 
-use super::support::{CLUSTER, Connection, KEY, MASTER, ask, each_entry, segments, store};
+use crate::rig::{CLUSTER, Connection, KEY, MASTER, ask, each_entry, segments, store};
 
 const SIZE: u32 = 4096;
 

@@ -5,7 +5,7 @@ use ramkeep_master::store::{Store, StoreConfig, StoreError};
 use ramkeep_wire::SegmentId;
 use ramkeep_wire::data::{Op, Status};
 
-use super::support::{Connection, MASTER, Reply, TABLE, ask, config, store};
+use crate::rig::{Connection, MASTER, Reply, TABLE, ask, config, store};
 
 /// Retries while the answer is `RetryLater`. Everything is durable at once.
 fn call(store: &Store, connection: &mut Connection, op: Op, key: &[u8], value: &[u8]) -> Reply {

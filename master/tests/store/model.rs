@@ -8,8 +8,7 @@ use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::{LogPosition, Version};
 
-use super::durable::make_durable;
-use super::support::{Ask, Connection, Objects, Reply, replay, store};
+use crate::rig::{Ask, Connection, Objects, Reply, make_durable, replay, store};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -9,13 +9,12 @@ use ramkeep_wire::entry::Entry;
 use ramkeep_wire::transaction::{Change, Decision, Priority};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, TableId, Version};
 
-use super::calls::recovered;
-use super::durable::make_durable;
-use super::expiry::call;
 use super::overdraft::full;
-use super::quotas::limit;
-use super::support::{Connection, Reply, TABLE, ask, each_entry, segments, store, whole};
-use super::transactions::{decide, filled, locks, plain};
+use super::transactions::{decide, filled, locks};
+use crate::rig::{
+    Connection, Reply, TABLE, ask, call, caller, each_entry, limit, make_durable, plain, recovered,
+    segments, store, whole,
+};
 
 const OTHER: TableId = TableId(2);
 
@@ -40,12 +39,7 @@ fn encoded(parts: &[CommitPart<'_>], is_fast: bool) -> Vec<u8> {
 }
 
 fn client(rpc: u64) -> Connection {
-    Connection {
-        client: ClientId(7),
-        ack: RpcId(rpc - 1),
-        rpc: RpcId(rpc),
-        ..Connection::default()
-    }
+    caller(ClientId(7), rpc - 1, rpc)
 }
 
 fn commit(store: &Store, rpc: u64, parts: &[CommitPart<'_>]) -> Reply {

@@ -9,10 +9,8 @@ use ramkeep_wire::limits::COMMIT_WINDOW_BYTES;
 use ramkeep_wire::transaction::{Change, Decision, Shrinks, Watch, WatchPurpose};
 use ramkeep_wire::{ClientId, ProtocolVersion};
 
-use super::calls::{call_of, recovered};
-use super::durable::make_durable;
-use super::support::{TABLE, ask, store};
-use super::transactions::{decide, locks, plain, prepare_item};
+use super::transactions::{decide, locks, prepare_item};
+use crate::rig::{TABLE, ask, call_of, make_durable, plain, recovered, store};
 
 const SHRINKS: Shrinks = Shrinks { memory: true, table: true };
 /// A quarter of it is the margin for locks, and an eighth the most debt.

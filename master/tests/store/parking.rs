@@ -8,8 +8,8 @@ use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::limits::MAX_IN_FLIGHT_ITEMS;
 use ramkeep_wire::transaction::{Priority, Watch, WatchPurpose};
 
-use super::support::{Connection, Reply, TABLE, ask, store};
 use super::waits::answers;
+use crate::rig::{Connection, Reply, TABLE, ask, store};
 
 fn send(store: &Store, connection: &mut Connection, ticket: u64, purpose: WatchPurpose) {
     let priority = Priority { ticket, age: Duration::ZERO };

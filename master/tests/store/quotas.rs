@@ -1,19 +1,14 @@
 //! What a quota refuses, and what it never refuses.
 
 use ramkeep_master::store::Store;
-use ramkeep_wire::access::Access;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId};
 
-use super::replay::{begin, empty, finish, log_of, lost, replay_segment};
-use super::support::{Connection, MASTER, TABLE, put, store};
-
-pub(crate) fn limit(store: &Store, bytes: u64) {
-    let mut access = Access::default();
-    access.set_quota(TABLE, Some(bytes)).unwrap();
-    store.set_access(access);
-}
+use crate::rig::{
+    Connection, MASTER, TABLE, begin, empty, finish, limit, log_of, lost, put, replay_segment,
+    store,
+};
 
 /// Writes an object of `bytes` bytes, its key included.
 fn write(store: &Store, key: u8, bytes: usize) -> Status {

@@ -9,10 +9,8 @@ use ramkeep_wire::indexes::{Indexes, SortedBy};
 use ramkeep_wire::transaction::{Change, Decision};
 use ramkeep_wire::{KeyHash, KeyHasher, Version, postcards};
 
-use super::durable::make_durable;
-use super::expiry::call;
-use super::support::{Connection, Reply, TABLE, ask, store};
-use super::transactions::{decide, locks, plain};
+use super::transactions::{decide, locks};
+use crate::rig::{Connection, Reply, TABLE, ask, call, make_durable, plain, store};
 
 pub(crate) fn index(store: &Store, exists: bool) {
     store.set_indexes(&definitions(exists));

@@ -8,10 +8,7 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::limits::MAX_VALUE;
 use ramkeep_wire::{ClientId, RpcId, Version, WallTime};
 
-use super::calls::recovered;
-use super::durable::make_durable;
-use super::expiry::call;
-use super::support::{Ask, Connection, Reply, ask, header, store};
+use crate::rig::{Ask, Connection, Reply, ask, call, header, make_durable, recovered, store};
 
 const ONE: &[u8] = &1i64.to_le_bytes();
 

@@ -2,133 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_master::store::{FinishedReplay, NotTaken, Replay, ReplayError, ReplayStep, Store};
-use ramkeep_wire::certificate::{Certifier, Claim};
-use ramkeep_wire::data::{Op, RejectRules, Status};
+use ramkeep_master::store::{FinishedReplay, NotTaken, Replay, ReplayError, Store};
+use ramkeep_wire::certificate::Claim;
+use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::entry::{Entry, NewEntry, Object, Tombstone};
 use ramkeep_wire::order::{LostTablet, RecoveredTablet, TabletGrant};
 use ramkeep_wire::segment::OwnedSegment;
-use ramkeep_wire::{KeyHash, LogPosition, ReplicationEpoch, SegmentId, ServerId, TableId, Version};
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version};
 
-use super::durable::make_durable;
 use super::replay_model::{Change, change};
-use super::support::{
-    CLUSTER, Connection, KEY, MASTER, Objects, SMALL_INDEX, TABLE, ask, config, each_entry, owned,
-    put, segments, store, whole,
+use crate::rig::{
+    CLUSTER, Connection, KEY, MASTER, SEGMENT, TABLE, append_entry, ask, begin, certify,
+    each_entry, empty, finish, log_of, lost, make_durable, mutate, objects_of, put, recover,
+    replay_segment, store, whole,
 };
-
-/// Small, but with room for a digest that names 60 segments.
-pub(crate) const SEGMENT: u32 = 4_096;
-
-const EPOCH: ReplicationEpoch = ReplicationEpoch(3);
-
-/// A store without tablets.
-pub(crate) fn empty(segments: u64) -> Store {
-    let memory = SMALL_INDEX + (8 << 10) + segments * u64::from(SEGMENT);
-    Store::new(config(ServerId(8), memory, SEGMENT)).unwrap()
-}
-
-pub(crate) fn lost(range: TabletGrant, takeover: LogPosition) -> LostTablet {
-    LostTablet { range, takeover }
-}
-
-/// Every segment of a store as its backups would give it.
-pub(crate) fn log_of(store: &Store, master: ServerId) -> Vec<OwnedSegment> {
-    let ids = segments(store);
-    let mut writer = store.writer();
-    let log = writer.log_mut();
-    let guard = store.pin();
-    ids.into_iter()
-        .map(|id| {
-            let info = log.info(id).unwrap();
-            let (claim, certificate) = match info.sealed {
-                Some(sealed) => {
-                    (Claim::closed(CLUSTER, master, id, info.kind, info.length), sealed)
-                }
-                None => {
-                    let open = Claim {
-                        epoch: EPOCH,
-                        closed: false,
-                        ..Claim::closed(CLUSTER, master, id, info.kind, info.length)
-                    };
-                    (open, log.certify(id, EPOCH).1)
-                }
-            };
-            let contents = log.bytes(&guard, id, 0..info.length).unwrap().to_vec();
-            OwnedSegment::verify(claim, certificate, contents, &KEY.into()).unwrap()
-        })
-        .collect()
-}
-
-pub(crate) fn begin(store: &Store, tablets: &[LostTablet]) -> Replay {
-    let mut replay = store.begin_replay(tablets).unwrap();
-    while replay.purge(store).unwrap() {}
-    replay
-}
-
-/// Replays a segment; the log rolls over as it must.
-pub(crate) fn replay_segment(
-    replay: &mut Replay,
-    store: &Store,
-    segment: &OwnedSegment,
-) -> Result<(), ReplayError> {
-    run_steps(store, |at| replay.step(store, &segment.segment(), at))
-}
-
-/// Calls `step` with each offset of a segment, and makes the log durable whenever it waits.
-pub(crate) fn run_steps(
-    store: &Store,
-    mut step: impl FnMut(usize) -> Result<ReplayStep, ReplayError>,
-) -> Result<(), ReplayError> {
-    let mut at = 0;
-    loop {
-        match step(at)? {
-            ReplayStep::At(next) => at = next,
-            ReplayStep::Wait(again) => {
-                make_durable(store);
-                at = again;
-            }
-            ReplayStep::Done => return Ok(()),
-        }
-    }
-}
-
-pub(crate) fn finish(replay: &mut Replay, store: &Store) -> FinishedReplay {
-    loop {
-        if let Some(finished) = replay.finish(store).unwrap() {
-            make_durable(store);
-            assert!(store.durability().reached(finished.end).is_some());
-            return finished;
-        }
-        make_durable(store);
-    }
-}
-
-pub(crate) fn recover(
-    store: &Store,
-    tablets: &[LostTablet],
-    log: &[OwnedSegment],
-) -> FinishedReplay {
-    let mut replay = begin(store, tablets);
-    for segment in log.iter().rev() {
-        replay_segment(&mut replay, store, segment).unwrap();
-    }
-    finish(&mut replay, store)
-}
-
-pub(crate) fn objects_of(store: &Store, keys: &[Vec<u8>]) -> Objects {
-    let guard = store.pin();
-    let tablets = store.tablets();
-    let mut found = Objects::new();
-    for key in keys {
-        if let Some(owned) = tablets.owned(TABLE, key)
-            && let Some(object) = store.read(&guard, owned).object
-        {
-            found.insert(key.clone(), (object.version, object.value.to_vec()));
-        }
-    }
-    found
-}
 
 /// Every tombstone of a log names the segment of that log in which its object stands.
 pub(crate) fn assert_tombstones_name_their_segments(store: &Store) {
@@ -188,9 +75,7 @@ fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_s
     }
     write(&master, b"k");
     make_durable(&master);
-    let guard = master.pin();
-    let tablets = master.tablets();
-    let removed = master.writer().remove(&guard, owned(&tablets, b"k"), RejectRules::default());
+    let removed = mutate(&master, TABLE, b"k", None);
     assert_eq!(removed.version, Version(2));
     let log = log_of(&master, MASTER);
     let target = empty(60);
@@ -389,16 +274,10 @@ planted::caught! {
 /// The first segment of a log, with these entries at its end.
 fn with_entries(log: &OwnedSegment, entries: &[NewEntry<'_>]) -> OwnedSegment {
     let mut contents = log.segment().contents().to_vec();
-    for entry in entries {
-        let at = contents.len();
-        contents.resize(at + entry.encoded_len(), 0);
-        entry.write(&mut contents[at..]);
-    }
+    entries.iter().for_each(|entry| append_entry(&mut contents, entry));
     let Claim { segment, kind, .. } = *log.segment().claim();
     let claim = Claim::closed(CLUSTER, MASTER, segment, kind, contents.len() as u32);
-    let mut certifier = Certifier::new(&KEY);
-    certifier.update(&contents);
-    OwnedSegment::verify(claim, certifier.certify(&claim), contents, &KEY.into()).unwrap()
+    OwnedSegment::verify(claim, certify(&KEY, &claim, &contents), contents, &KEY.into()).unwrap()
 }
 
 #[test]

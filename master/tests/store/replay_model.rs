@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use ramkeep_master::store::Store;
-use ramkeep_wire::data::{Op, RejectRules, Status};
+use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::segment::OwnedSegment;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, Version};
 
-use super::durable::make_durable;
-use super::replay::{
-    SEGMENT, assert_tombstones_name_their_segments, begin, empty, finish, log_of, lost, objects_of,
-    recover, replay_segment,
+use super::replay::assert_tombstones_name_their_segments;
+use crate::rig::{
+    Connection, MASTER, Objects, SEGMENT, TABLE, ask, begin, empty, finish, log_of, lost,
+    make_durable, mutate, objects_of, recover, replay_segment, store, whole,
 };
-use super::support::{Connection, MASTER, Objects, TABLE, ask, owned, store, whole};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
@@ -72,22 +71,11 @@ pub(crate) fn change(store: &Store, changes: &[Change]) -> BTreeMap<Vec<u8>, Ver
     let mut highest = BTreeMap::new();
     for change in changes {
         make_durable(store);
-        let guard = store.pin();
-        let tablets = store.tablets();
-        let mut writer = store.writer();
-        let rules = RejectRules::default();
-        let (key, answer) = match change {
-            Change::Write(number, value) => {
-                let key = key(*number);
-                let answer = writer.write(&guard, owned(&tablets, &key), value, rules);
-                (key, answer)
-            }
-            Change::Remove(number) => {
-                let key = key(*number);
-                let answer = writer.remove(&guard, owned(&tablets, &key), rules);
-                (key, answer)
-            }
+        let (key, value) = match change {
+            Change::Write(number, value) => (key(*number), Some(&value[..])),
+            Change::Remove(number) => (key(*number), None),
         };
+        let answer = mutate(store, TABLE, &key, value);
         assert_eq!(answer.status, Status::Ok);
         let known: &mut Version = highest.entry(key).or_default();
         *known = answer.version.max(*known);

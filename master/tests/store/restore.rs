@@ -8,11 +8,10 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::limits::{MAX_REMOVED_KEYS, MAX_RESTORED_VERSION};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, ServerId, TableId, Version, WallTime};
 
-use super::calls::recovered;
-use super::durable::make_durable;
-use super::expiry::call;
-use super::replay::{empty, log_of, lost, recover};
-use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, segments, store, whole};
+use crate::rig::{
+    Ask, Connection, MASTER, Reply, TABLE, ask, call, empty, log_of, lost, make_durable, mutate,
+    put, recover, recovered, segments, store, whole,
+};
 
 fn restoring<'a>(key: &'a [u8], value: &'a [u8], version: u64) -> Ask<'a> {
     let rules = RejectRules { unless_version: Some(Version(version)), ..RejectRules::default() };
@@ -94,15 +93,10 @@ fn a_new_table_takes_version_1_on_a_master_that_has_removed_high_versions() {
     let store = store(true, 4_096, 8);
     let busy = TableId(2);
     store.take_tablets(&[whole(busy)]).unwrap();
-    let guard = store.pin();
-    let tablets = store.tablets();
-    let owned = tablets.owned(busy, b"k").unwrap();
-    let rules = RejectRules::default();
     for _ in 0..9 {
-        store.writer().write(&guard, owned, b"v", rules);
-        store.writer().remove(&guard, owned, rules);
+        put(&store, busy, b"k", b"v");
+        mutate(&store, busy, b"k", None);
     }
-    drop(guard);
     assert_eq!(store.writer().log().safe_version(), Version(10));
     assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));
     assert_eq!(restore(&recovered(&store), b"other", 1), (Status::Ok, 1));
@@ -140,14 +134,9 @@ fn the_first_object_of_a_key_is_restored_below_the_removals_of_other_keys() {
 fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
     let store = store(false, 1 << 20, 8);
     assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));
-    let guard = store.pin();
-    let tablets = store.tablets();
-    for number in 0..MAX_REMOVED_KEYS {
-        let key = number.to_le_bytes();
-        let rules = RejectRules::default();
-        let owned = super::support::owned(&tablets, &key);
-        store.writer().write(&guard, owned, b"", rules);
-        assert!(store.writer().remove(&guard, owned, rules).appended);
+    for key in (0..MAX_REMOVED_KEYS).map(usize::to_le_bytes) {
+        put(&store, TABLE, &key, b"");
+        assert!(mutate(&store, TABLE, &key, None).appended);
     }
     let highest = MAX_REMOVED_KEYS as u64 + 1;
     for key in [&0usize.to_le_bytes()[..], b"other"] {

@@ -10,8 +10,7 @@ use ramkeep_wire::limits::{MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 
-use super::durable::make_durable;
-use super::support::{Connection, TABLE, ask, header, put, store, whole};
+use crate::rig::{Connection, TABLE, ask, header, make_durable, put, store, whole};
 
 pub(crate) const EVERYTHING: &RangeInclusive<u64> = &(0..=u64::MAX);
 

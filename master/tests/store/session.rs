@@ -5,8 +5,7 @@ use ramkeep_wire::data::{self, DataError, Op, Status};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_ITEMS, MAX_UNSENT, MAX_VALUE, RESPONSE_SPLIT};
 use ramkeep_wire::{ClientId, LeaseSecret, RpcId, envelope};
 
-use super::durable::make_durable;
-use super::support::{Connection, Reply, ask, header, store};
+use crate::rig::{Connection, Reply, ask, header, make_durable, store};
 
 fn large_store() -> Store {
     store(false, 8 << 20, 6)

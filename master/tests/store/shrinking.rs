@@ -4,8 +4,7 @@ use ramkeep_master::store::{Cleaned, Store};
 use ramkeep_wire::{LogPosition, Micros};
 
 use super::cleaning::{SEGMENT, change};
-use super::durable::all_is_durable;
-use super::support::{TABLE, replay, store};
+use crate::rig::{TABLE, all_is_durable, replay, store};
 
 const VALUE: Option<&[u8]> = Some(&[7; 100]);
 

@@ -10,9 +10,9 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::{KeyHash, LogPosition, Micros, SegmentId, ServerId, SplitMix64, WallTime};
 
-use super::durable::make_durable;
-use super::replay::{begin, finish, log_of, lost, replay_segment};
-use super::support::{Connection, TABLE, ask, config};
+use crate::rig::{
+    Connection, TABLE, ask, begin, config, finish, log_of, lost, make_durable, replay_segment,
+};
 
 const QUOTA: u64 = 24_000;
 /// The bytes of a key and its value.

@@ -9,9 +9,8 @@ use ramkeep_wire::transaction::{
 };
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId};
 
-use super::durable::make_durable;
-use super::support::{Ask, Connection, ask, store};
 use super::transactions::participant;
+use crate::rig::{Ask, Connection, ask, caller, make_durable, store};
 
 const CLIENT: u64 = 1;
 
@@ -26,9 +25,7 @@ impl OnDisks {
         let store = store(true, 4_096, 8);
         make_durable(&store);
         store.durability().enable_disk_sync();
-        let client =
-            Connection { client: ClientId(CLIENT), rpc: RpcId(1), ..Connection::default() };
-        Self { store, client }
+        Self { store, client: caller(ClientId(CLIENT), 0, 1) }
     }
 
     /// Sends an operation, and returns whether it is answered once the log is durable.

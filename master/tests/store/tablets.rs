@@ -5,7 +5,7 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, TableId};
 
-use super::support::{Connection, Reply, TABLE, put, store, whole};
+use crate::rig::{Connection, Reply, TABLE, put, store, whole};
 
 #[test]
 fn nothing_is_served_of_a_table_that_is_not_owned() {

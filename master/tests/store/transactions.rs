@@ -11,12 +11,11 @@ use ramkeep_wire::transaction::{
 };
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, SegmentId, TableId, Version, WallTime};
 
-use super::calls::{call_of, recovered};
-use super::durable::make_durable;
-use super::expiry::{call, call_or_park};
-use super::quotas::limit;
 use super::scan::everything;
-use super::support::{Connection, Reply, TABLE, ask, segments, store};
+use crate::rig::{
+    Connection, Reply, TABLE, ask, call, call_of, call_or_park, limit, make_durable, plain,
+    recovered, segments, store,
+};
 
 /// The primary of the first transaction of a client.
 pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
@@ -65,10 +64,6 @@ pub(crate) fn decide(store: &Store, client: u64, key: &[u8], decision: Decision)
 
 fn vote(store: &Store, client: u64, key: &[u8]) -> Option<Vote> {
     store.votes(&[participant(client, key)]).votes[0]
-}
-
-pub(crate) fn plain(store: &Store, op: Op, key: &[u8], value: &[u8]) -> Reply {
-    call(store, &mut Connection::default(), ask(op, key, value))
 }
 
 fn watch(store: &Store, key: &[u8]) -> Reply {

@@ -5,8 +5,7 @@ use ramkeep_wire::data::{KeyWait, Op, Status};
 use ramkeep_wire::limits::{MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
 use ramkeep_wire::{Micros, Version};
 
-use super::durable::make_durable;
-use super::support::{Connection, Reply, TABLE, ask, store};
+use crate::rig::{Connection, Reply, TABLE, ask, make_durable, store};
 
 /// A connection with the given number of waits for the key `k`.
 fn waiting(store: &Store, seen: u64, count: usize) -> Connection {

@@ -9,12 +9,12 @@ use ramkeep_wire::limits::{MAX_INDEXES_PER_TABLE, MAX_WORK};
 use ramkeep_wire::transaction::{Change, Decision};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, WallTime};
 
-use super::durable::{all_is_durable, make_durable};
-use super::expiry::call;
 use super::ranges::{page, request};
-use super::replay::{begin, finish, log_of, lost};
-use super::support::{Ask, Connection, MASTER, TABLE, ask, header, store, whole};
 use super::transactions::{locks, participant};
+use crate::rig::{
+    Ask, Connection, MASTER, TABLE, all_is_durable, ask, begin, call, finish, header, log_of, lost,
+    make_durable, store, whole,
+};
 
 const DOCUMENT: usize = 128 << 10;
 const DOCUMENTS: usize = 24;

@@ -2,17 +2,16 @@
 
 use ramkeep_master::mutants;
 use ramkeep_master::store::{FollowedLog, Follower, LentReplica};
-use ramkeep_wire::certificate::{Certifier, Claim};
+use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::entry::{DigestItem, NewEntry, Object, SegmentHeader, Tombstone};
 use ramkeep_wire::segment::OwnedSegment;
 use ramkeep_wire::{LogPosition, SegmentId, SegmentKind, Version};
 
-use super::rig::CrashedLog;
-use crate::store::durable::all_is_durable;
-use crate::store::replay::{SEGMENT, empty, lost};
-use crate::store::support::{CLUSTER, KEY, MASTER, TABLE, whole};
-use crate::store::transactions::plain;
+use crate::rig::{
+    CLUSTER, CrashedLog, KEY, MASTER, SEGMENT, TABLE, all_is_durable, append_entry, certify, empty,
+    lost, plain, whole,
+};
 
 planted::caught! {
     mutants::FOLLOW_PAST_GAP => a_late_survivor_revives_no_object,
@@ -33,14 +32,10 @@ impl Written {
             SegmentHeader { kind, cluster: CLUSTER, master: MASTER, segment, size: SEGMENT };
         let mut contents = Vec::new();
         for entry in [NewEntry::SegmentHeader(header)].iter().chain(entries) {
-            let start = contents.len();
-            contents.resize(start + entry.encoded_len(), 0);
-            entry.write(&mut contents[start..]);
+            append_entry(&mut contents, entry);
         }
         let claim = Claim::closed(CLUSTER, MASTER, segment, kind, contents.len() as u32);
-        let mut certifier = Certifier::new(&KEY);
-        certifier.update(&contents);
-        let certificate = certifier.certify(&claim);
+        let certificate = certify(&KEY, &claim, &contents);
         Self { claim, replica: LentReplica { certificate, contents: contents.into() } }
     }
 

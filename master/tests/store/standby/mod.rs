@@ -2,7 +2,6 @@
 
 mod late;
 mod model;
-mod rig;
 mod sorted;
 
 use std::time::Duration;
@@ -16,15 +15,13 @@ use ramkeep_wire::{
     ClientId, KeyHash, LogPosition, SegmentId, SegmentKind, Spot, WallTime, postcards,
 };
 
-use self::rig::{CrashedLog, absorb_all, listing};
-use super::calls::{ONE, call_of};
-use super::durable::make_durable;
-use super::expiry::call;
-use super::quotas::limit;
-use super::replay::{SEGMENT, empty};
+use super::calls::ONE;
 use super::scan::{EVERYTHING, cursor, read_page};
-use super::support::{Connection, MASTER, Reply, TABLE, ask, each_entry, store};
-use super::transactions::{decide, locks, plain};
+use super::transactions::{decide, locks};
+use crate::rig::{
+    Connection, CrashedLog, MASTER, Reply, SEGMENT, TABLE, absorb_all, ask, call, call_of,
+    each_entry, empty, limit, listing, make_durable, plain, store,
+};
 
 planted::caught! {
     mutants::ADOPT_FORGETS_CALLS => a_call_whose_result_is_adopted_does_not_run_again,

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_master::mutants;
 use ramkeep_master::store::{FollowedLog, Follower, ReplayError, Store};
-use ramkeep_wire::data::{Op, RejectRules, Status};
+use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, LogPosition, Micros, SegmentId, SplitMix64, Version};
 
-use super::rig::{CrashedLog, absorb_all, heads_are_durable, listing};
-use crate::store::durable::make_durable;
+use crate::rig::{
+    Connection, CrashedLog, MASTER, Objects, Reply, SEGMENT, TABLE, absorb_all, ask, empty,
+    heads_are_durable, listing, log_of, lost, make_durable, mutate, objects_of, recover, store,
+};
 use crate::store::ranges;
-use crate::store::replay::{SEGMENT, empty, log_of, lost, objects_of, recover};
-use crate::store::support::{Connection, MASTER, Objects, Reply, TABLE, ask, store};
 
 planted::caught! {
     mutants::FOLLOW_UNNAMED_SURVIVOR => no_takeover_or_second_crash_changes_a_key,
@@ -72,14 +72,10 @@ impl Model {
     /// Changes a key without waiting for backups.
     fn change(&mut self, store: &Store) {
         let (key, value) = self.draw_change();
-        let Some(owned) = store.tablets().owned(TABLE, &key) else {
+        if store.tablets().owned(TABLE, &key).is_none() {
             return;
-        };
-        let rules = RejectRules::default();
-        let answer = match &value {
-            Some(value) => store.writer().write(&store.pin(), owned, value, rules),
-            None => store.writer().remove(&store.pin(), owned, rules),
-        };
+        }
+        let answer = mutate(store, TABLE, &key, value.as_deref());
         if answer.appended {
             self.record(key, value, answer.version);
         }

@@ -7,13 +7,9 @@ use ramkeep_master::store::{FollowedLog, Follower, StandbyStep, Store};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{KeyHash, Micros, WallTime};
 
-use super::rig::{CrashedLog, absorb_all, listing};
 use super::{follow, master, place_of};
-use crate::store::expiry::call;
+use crate::rig::{Connection, CrashedLog, absorb_all, ask, call, empty, listing, plain};
 use crate::store::ranges::{build, definitions, index, page, request, value};
-use crate::store::replay::empty;
-use crate::store::support::{Connection, ask};
-use crate::store::transactions::plain;
 
 planted::caught! {
     mutants::RANGE_SKIPS_ADOPTED => a_range_shows_adopted_and_changed_objects_in_order,

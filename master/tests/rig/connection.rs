@@ -1,63 +1,14 @@
-//! Stores of every shape, sessions on them, and the log read back from its bytes.
+//! A client's connection to a store.
 
 use std::collections::BTreeMap;
 
-use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, Tablets, WallClock};
+use ramkeep_master::store::{DataSession, MasterLease, Store, WallClock};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
-use ramkeep_wire::entry::{self, Entry};
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{
-    ClientId, ClientLease, ClusterId, KeyHash, LeaseSecret, LogPosition, Party, RpcId, Secrets,
-    SegmentId, ServerId, TableId, Version, WallTime,
-};
+use ramkeep_wire::{ClientId, ClientLease, LeaseSecret, Party, RpcId, Version, WallTime};
 
-use super::durable::make_durable;
-
-pub(crate) const TABLE: TableId = TableId(1);
-pub(crate) const KEY: CertificateKey = CertificateKey([5; 32]);
-pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
-pub(crate) const MASTER: ServerId = ServerId(3);
-/// What an index takes that has not grown yet.
-pub(crate) const SMALL_INDEX: u64 = 64 << 10;
-
-/// Segments that a log needs beside those that objects fill.
-pub(crate) const OVERHEAD_SEGMENTS: u64 = 6;
-
-/// A store with the whole of [`TABLE`], and memory for `segments` segments of objects beside a
-/// small index.
-pub(crate) fn store(replicated: bool, segment_size: u32, segments: u64) -> Store {
-    let memory = SMALL_INDEX + (8 << 10) + (segments + OVERHEAD_SEGMENTS) * u64::from(segment_size);
-    let key = replicated.then_some(KEY);
-    let store = Store::new(StoreConfig { key, ..config(MASTER, memory, segment_size) }).unwrap();
-    store.take_tablets(&[whole(TABLE)]).unwrap();
-    store
-}
-
-/// The configuration of a replicated store.
-pub(crate) fn config(master: ServerId, memory: u64, segment_size: u32) -> StoreConfig {
-    StoreConfig {
-        cluster: CLUSTER,
-        secrets: Secrets::default(),
-        master,
-        key: Some(KEY),
-        memory,
-        segment_size,
-        first_segment: SegmentId(1),
-    }
-}
-
-/// Writes an object without a connection.
-pub(crate) fn put(store: &Store, table: TableId, key: &[u8], value: &[u8]) -> Status {
-    let owned = store.tablets().owned(table, key).unwrap();
-    store.writer().write(&store.pin(), owned, value, RejectRules::default()).status
-}
-
-pub(crate) fn whole(table: TableId) -> TabletGrant {
-    TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) }
-}
+use super::{MASTER, TABLE, make_durable};
 
 /// An answer as a client gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -239,66 +190,30 @@ pub(crate) fn header() -> Header {
     Header::new(Kind::DataRequest, 77, Party::server(MASTER), Party::client(ClientId(9)))
 }
 
-/// The bytes of a segment.
-pub(crate) fn contents(store: &Store, id: SegmentId) -> Vec<u8> {
-    let writer = store.writer();
-    let length = writer.log().info(id).unwrap().length;
-    let guard = store.pin();
-    writer.log().bytes(&guard, id, 0..length).unwrap().to_vec()
+/// Runs an operation to its end, while the backups answer.
+pub(crate) fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Reply {
+    call_or_park(store, client, ask).unwrap()
 }
 
-pub(crate) fn segments(store: &Store) -> Vec<SegmentId> {
-    store.writer().log().segments().collect()
-}
-
-/// Calls `visit` with every entry that ends at or before `until`, and where it ends.
-pub(crate) fn each_entry(
-    store: &Store,
-    until: LogPosition,
-    mut visit: impl FnMut(LogPosition, Entry<'_>),
-) {
-    for id in segments(store) {
-        let bytes = contents(store, id);
-        let mut at = 0;
-        while at < bytes.len() {
-            let (entry, len) = entry::read(&bytes[at..]).expect("the log's entries are whole");
-            at += len;
-            let end = LogPosition::new(id, at as u32);
-            if end <= until {
-                visit(end, entry);
-            }
-        }
+/// The same, but `None` if the master parks the operation.
+pub(crate) fn call_or_park(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Option<Reply> {
+    let id = client.send(store, &[ask])[0];
+    while client.session.holds() {
+        make_durable(store);
+        client.release(store);
     }
+    client.replies().remove(&id)
 }
 
-/// Objects by key: version and value.
-pub(crate) type Objects = BTreeMap<Vec<u8>, (Version, Vec<u8>)>;
-
-/// The objects that a replay of the log up to `until` gives: the highest version of a key counts,
-/// and a tombstone kills up to its own.
-pub(crate) fn replay(store: &Store, until: LogPosition) -> Objects {
-    let mut newest: BTreeMap<Vec<u8>, (Version, Option<Vec<u8>>)> = BTreeMap::new();
-    each_entry(store, until, |_, entry| match entry {
-        Entry::Object(object) => {
-            let known = newest.get(object.key).map_or(Version(0), |(version, _)| *version);
-            assert_ne!(known, object.version, "a version of a key was used twice");
-            if object.version > known {
-                let value = Some(object.value.to_vec());
-                newest.insert(object.key.to_vec(), (object.version, value));
-            }
-        }
-        Entry::Tombstone(dead) => {
-            let known = newest.get(dead.key).map_or(Version(0), |(version, _)| *version);
-            if dead.version >= known {
-                newest.insert(dead.key.to_vec(), (dead.version, None));
-            }
-        }
-        _ => {}
-    });
-    let alive = |(key, (version, value)): (_, (_, Option<_>))| Some((key, (version, value?)));
-    newest.into_iter().filter_map(alive).collect()
+pub(crate) fn plain(store: &Store, op: Op, key: &[u8], value: &[u8]) -> Reply {
+    call(store, &mut Connection::default(), ask(op, key, value))
 }
 
-pub(crate) fn owned<'k>(tablets: &Tablets, key: &'k [u8]) -> ramkeep_master::store::Owned<'k> {
-    tablets.owned(TABLE, key).expect("the whole table is owned")
+/// A connection of a client on which its call `rpc` is sent next.
+pub(crate) fn caller(client: ClientId, ack: u64, rpc: u64) -> Connection {
+    Connection { client, ack: RpcId(ack), rpc: RpcId(rpc), ..Connection::default() }
+}
+
+pub(crate) fn call_of(client: ClientId, store: &Store, ack: u64, rpc: u64, ask: Ask<'_>) -> Reply {
+    caller(client, ack, rpc).call_durably(store, ask)
 }

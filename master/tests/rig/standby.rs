@@ -10,9 +10,10 @@ use ramkeep_wire::segment::{LogKeys, OwnedSegment};
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
-use crate::store::durable::make_durable;
-use crate::store::replay::{begin, empty, finish, log_of, lost, replay_segment, run_steps};
-use crate::store::support::{KEY, MASTER, TABLE, contents, whole};
+use super::{
+    KEY, MASTER, TABLE, begin, contents, empty, finish, log_of, lost, make_durable, replay_segment,
+    run_steps, whole,
+};
 
 /// The id of a store that [`empty`] makes.
 const STANDBY: ServerId = ServerId(8);
@@ -24,7 +25,7 @@ fn tablets_of(store: &Store) -> Vec<LostTablet> {
 }
 
 /// A listing of a store's log, with the replicas that `is_lent` selects.
-pub(super) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool) -> FollowedLog {
+pub(crate) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool) -> FollowedLog {
     let ids = Vec::from_iter(store.writer().log().listed_segments());
     let lend = |id| {
         let certificate = store.writer().log().info(id).unwrap().sealed.unwrap();
@@ -40,7 +41,7 @@ pub(super) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool)
 }
 
 /// Makes the heads durable, and leaves the survivors as they are.
-pub(super) fn heads_are_durable(store: &Store) {
+pub(crate) fn heads_are_durable(store: &Store) {
     let mut writer = store.writer();
     let log = writer.log_mut();
     if let Some(previous) = log.previous_head() {
@@ -52,16 +53,16 @@ pub(super) fn heads_are_durable(store: &Store) {
 }
 
 /// What the backups and the coordinators have of a crashed master.
-pub(super) struct CrashedLog {
+pub(crate) struct CrashedLog {
     /// The last digest, without its own head and the mark of a takeover.
-    pub(super) digest: Vec<DigestItem>,
+    pub(crate) digest: Vec<DigestItem>,
     /// The segments of the master's memory; the last one is the end.
     segments: Vec<OwnedSegment>,
     tablets: Vec<LostTablet>,
 }
 
 impl CrashedLog {
-    pub(super) fn of_master(store: &Store) -> Self {
+    pub(crate) fn of_master(store: &Store) -> Self {
         Self::of(store, MASTER)
     }
 
@@ -80,11 +81,11 @@ impl CrashedLog {
     }
 
     /// A log of the whole table. The last of its segments is the end.
-    pub(super) fn of_segments(segments: Vec<OwnedSegment>, digest: Vec<DigestItem>) -> Self {
+    pub(crate) fn of_segments(segments: Vec<OwnedSegment>, digest: Vec<DigestItem>) -> Self {
         Self { digest, segments, tablets: vec![lost(whole(TABLE), LogPosition::ZERO)] }
     }
 
-    pub(super) fn segment(&self, id: SegmentId) -> &OwnedSegment {
+    pub(crate) fn segment(&self, id: SegmentId) -> &OwnedSegment {
         self.segments.iter().find(|held| held.segment().claim().segment == id).unwrap()
     }
 
@@ -93,7 +94,7 @@ impl CrashedLog {
     }
 
     /// Has `standby` take over. Returns the takeover; `None` if it adopts nothing.
-    pub(super) fn take_over(
+    pub(crate) fn take_over(
         &self,
         standby: &Store,
         follower: Follower,
@@ -103,7 +104,7 @@ impl CrashedLog {
     }
 
     /// The same, up to the finish of its replay.
-    pub(super) fn replay_tail(
+    pub(crate) fn replay_tail(
         &self,
         standby: &Store,
         mut follower: Follower,
@@ -133,7 +134,7 @@ impl CrashedLog {
     }
 
     /// Another master that has recovered the standby which adopted this log at `takeover`.
-    pub(super) fn recover_both(&self, standby: &Store, takeover: LogPosition) -> Store {
+    pub(crate) fn recover_both(&self, standby: &Store, takeover: LogPosition) -> Store {
         let second = Self::of(standby, STANDBY);
         let target = empty(45);
         let mut replay = begin(&target, &second.tablets);
@@ -161,7 +162,7 @@ impl CrashedLog {
 }
 
 /// Copies what can be copied. Returns whether the adoption has ended.
-pub(super) fn absorb_all(standby: &Store) -> bool {
+pub(crate) fn absorb_all(standby: &Store) -> bool {
     (0..MAX_STEPS).any(|_| {
         make_durable(standby);
         standby.absorb(Micros(0)) == StandbyStep::Idle
