@@ -43,8 +43,7 @@ use crate::mutants;
 use crate::store::Follower;
 use crate::store::tablets::first_overlap;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
-use gather::Gather;
-pub use gather::{BackupRequestId, ReplayJob};
+use gather::{BackupRequestId, Gather, ReplayJob};
 use ramkeep_wire::standby::AdoptedLog;
 pub use replayer::{Replayer, ReplayerOutcome, ReplayerStatus};
 pub(crate) use windows::ReplayLead;
@@ -126,7 +125,7 @@ pub struct RecoveryMaster {
     last: u64,
     active: Vec<ActiveRecovery>,
     started: VecDeque<(RecoveryId, Replayer)>,
-    bad: BTreeSet<DamagedReplica>,
+    damaged: BTreeSet<DamagedReplica>,
 }
 
 impl RecoveryMaster {
@@ -138,7 +137,7 @@ impl RecoveryMaster {
             last: 0,
             active: Vec::new(),
             started: VecDeque::new(),
-            bad: BTreeSet::new(),
+            damaged: BTreeSet::new(),
         }
     }
 
@@ -201,7 +200,7 @@ impl RecoveryMaster {
             return Err("a later attempt is under way".into());
         }
         if is_over(list, order.master) {
-            return Err(format!("nothing of {:?} is left", order.master));
+            return Err(format!("{:?} is recovered already", order.master));
         }
         let others = self.active.iter().filter(|active| !same(active));
         if others.filter(|active| active.is_running()).count() >= MAX_RECOVERIES {
@@ -212,7 +211,7 @@ impl RecoveryMaster {
             let failed =
                 |active: &ActiveRecovery| matches!(active.progress, AttemptState::Failed(_));
             let Some(oldest) = self.active.iter().position(failed) else {
-                return Err(format!("{MAX_HELD_ATTEMPTS} tries wait here to be taken"));
+                return Err(format!("{MAX_HELD_ATTEMPTS} attempts are held here already"));
             };
             store.end_replay(self.active.remove(oldest).replay);
         }
@@ -308,7 +307,7 @@ impl RecoveryMaster {
     ) {
         if let Some(active) = self.active.iter_mut().find(|active| active.id == id.recovery) {
             active.gather.handle_answer(now, id.request_id, answer);
-            record_damaged(&mut self.bad, &mut active.gather);
+            record_damaged(&mut self.damaged, &mut active.gather);
         }
     }
 
@@ -357,7 +356,7 @@ impl RecoveryMaster {
             }
             ReplayerOutcome::Failed(why) => active.fail(OrderReply::CannotRecover(why)),
         }
-        record_damaged(&mut self.bad, &mut active.gather);
+        record_damaged(&mut self.damaged, &mut active.gather);
     }
 
     /// The attempts that this master holds, for heartbeats.
@@ -386,7 +385,7 @@ impl RecoveryMaster {
     /// Replicas that were found damaged, for status and reports.
     #[must_use]
     pub fn damaged_replicas(&self) -> Vec<DamagedReplica> {
-        self.bad.iter().copied().collect()
+        self.damaged.iter().copied().collect()
     }
 
     /// Whether no recovery needs to be driven.
@@ -459,9 +458,9 @@ fn advance_round(mut round: EndedRound, page: &EndedClients) -> Option<EndedRoun
 }
 
 fn record_damaged(all: &mut BTreeSet<DamagedReplica>, gather: &mut Gather) {
-    for bad in gather.take_damaged() {
-        if all.len() < MAX_DAMAGED_REPORTED && all.insert(bad) {
-            let DamagedReplica { backup, master, segment } = bad;
+    for damaged in gather.take_damaged() {
+        if all.len() < MAX_DAMAGED_REPORTED && all.insert(damaged) {
+            let DamagedReplica { backup, master, segment } = damaged;
             tracing::warn!(%backup, %master, %segment, "a replica is damaged; another is used");
         }
     }

@@ -181,7 +181,8 @@ impl Replayer {
             ReplayerStep::Wait => ReplayerStatus::WaitsForBackups,
             ReplayerStep::Idle => match recoveries().next_job(id) {
                 ReplayerTask::Job(job) => {
-                    self.give(job);
+                    assert!(matches!(self.work, ReplayerState::Idle), "a job at a time");
+                    self.work = ReplayerState::Job(job);
                     ReplayerStatus::Worked
                 }
                 ReplayerTask::Nothing => ReplayerStatus::WaitsForSegments,
@@ -205,12 +206,6 @@ impl Replayer {
         };
         recoveries.handle_outcome(id, outcome);
         driven
-    }
-
-    /// Hands over the next job; the last one must be done.
-    fn give(&mut self, job: ReplayJob) {
-        assert!(matches!(self.work, ReplayerState::Idle), "a job at a time");
-        self.work = ReplayerState::Job(job);
     }
 
     fn step(&mut self, store: &Store) -> ReplayerStep {
@@ -306,9 +301,10 @@ impl Replayer {
                     IndexGrowth::Waits => ReplayerStep::Wait,
                     IndexGrowth::Done => {
                         let verified = self.end.take().ok_or(ReplayError::Ended)?;
-                        return match self.replay.adopts() {
-                            true => self.keep_tombstones(store, verified, 0),
-                            false => self.replay_batch(store, verified, 0),
+                        return if self.replay.adopts() {
+                            self.keep_tombstones(store, verified, 0)
+                        } else {
+                            self.replay_batch(store, verified, 0)
                         };
                     }
                 };
@@ -387,15 +383,15 @@ impl Replayer {
         let follower = self.follower.take()?;
         let master = follower.master();
         let end = end.segment().contents().len() as u64;
-        let tail = self.replay.adopt(store, follower, self.keys.own, digest, end, self.last);
-        match &tail {
-            Some(tail) => {
-                let adopted = digest.len() - tail.len();
-                tracing::info!(%master, adopted, replayed = tail.len(), "a standby takes over");
+        let unadopted = self.replay.adopt(store, follower, self.keys.own, digest, end, self.last);
+        match &unadopted {
+            Some(unadopted) => {
+                let adopted = digest.len() - unadopted.len();
+                tracing::info!(%master, adopted, replayed = unadopted.len(), "a standby takes over");
             }
             None => tracing::warn!(%master, "the standby cannot adopt, and replays the whole log"),
         }
-        tail
+        unadopted
     }
 
     fn keep_tombstones(
@@ -443,7 +439,7 @@ impl Replayer {
 
 /// The last digest of a head. The cleaner may have changed the log's segments since earlier ones.
 fn digest_of(segment: &VerifiedSegment<'_>) -> Option<Vec<DigestItem>> {
-    let digests = segment.entries().filter_map(|(_, entry)| match entry {
+    let mut digests = segment.entries().filter_map(|(_, entry)| match entry {
         Entry::Digest(digest) => Some(digest),
         Entry::Object(_)
         | Entry::Tombstone(_)
@@ -452,9 +448,7 @@ fn digest_of(segment: &VerifiedSegment<'_>) -> Option<Vec<DigestItem>> {
         | Entry::SegmentHeader(_)
         | Entry::Active(_) => None,
     });
-    let counts = match mutants::FIRST_DIGEST_COUNTS.is_planted() {
-        true => digests.min_by_key(|_| 0),
-        false => digests.last(),
-    };
-    counts.map(|digest| digest.iter().collect())
+    let is_first = mutants::FIRST_DIGEST_COUNTS.is_planted();
+    let digest = if is_first { digests.next() } else { digests.last() };
+    digest.map(|digest| digest.iter().collect())
 }

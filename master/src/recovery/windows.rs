@@ -40,9 +40,10 @@ impl Default for PartSize {
 
 impl PartSize {
     pub(super) fn bytes(&self) -> usize {
-        match self.min_rtt < LONG_LINK {
-            true => self.window.limit().min(SHORT_LINK_PART),
-            false => self.window.limit(),
+        if self.min_rtt < LONG_LINK {
+            self.window.limit().min(SHORT_LINK_PART)
+        } else {
+            self.window.limit()
         }
     }
 

@@ -57,7 +57,7 @@ fn a_damaged_copy_is_set_aside_reported_and_replaced_by_another() {
         let mut only = Rig::recovering([(2, Backup::with(&damaged))]);
         let reason = only.fail(&order);
         assert!(reason.contains(&format!("{segment:?} ")), "{reason}");
-        assert!(reason.contains("damaged on [server-2]"), "{reason}");
+        assert!(reason.contains("damaged on server-2"), "{reason}");
         assert_eq!(only.bad().into_iter().collect::<Vec<_>>(), [(ServerId(2), segment)]);
     }
 }

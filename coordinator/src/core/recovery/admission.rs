@@ -7,7 +7,7 @@
 //!    each frees its old replicas before the next begins (SAFETY 24). A stuck recovery reserves
 //!    neither frames nor memory.
 //! 3. A log is not planned while it is known not to fit. Recovery masters check their room before
-//!    they append anything. A partition that did not fit is cut again by its measured size, with a
+//!    they append anything. A partition that did not fit is split again by its measured size, with a
 //!    larger margin each time (SAFETY 26).
 
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
@@ -19,15 +19,15 @@ use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Share};
 use super::progress::{AttemptStatus, Obstacle, RecoveryProgress};
 use super::queries::RecoveryRound;
-use super::room::size;
+use super::text::size;
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::limits::{JOIN_TIMEOUT, REFUSAL_TTL, RESERVED_TABLETS, SHORT_RETRY_DELAY};
 use crate::mutants;
 use crate::state::Partition;
 
-/// The margin is 1 / 2^SLACK of the size, because hashes cut a log only roughly evenly.
-const SLACK: u32 = 4;
+/// The margin is 1 / 2^MARGIN_SHIFT of the size, because hashes split a log only roughly evenly.
+const MARGIN_SHIFT: u32 = 4;
 /// The margin doubles with each refusal, up to this many times.
 const MAX_REFUSALS: u32 = 3;
 
@@ -35,9 +35,9 @@ impl RecoveryProgress {
     /// The remaining needs of this recovery's plan.
     pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> PlanNeeds {
         let record = view.state.recoveries().by_master(master);
-        let is_orphaned = |part: &Partition| view.state.live_server(part.by).is_err();
+        let has_lost_master = |part: &Partition| view.state.live_server(part.by).is_err();
         let is_blocked = self.obstacle.is_some() || self.doubt.is_some() || self.replay_failed();
-        if record.is_some_and(|record| record.partitions.iter().any(is_orphaned))
+        if record.is_some_and(|record| record.partitions.iter().any(has_lost_master))
             && !is_blocked
             && view.are_frames_few()
         {
@@ -107,7 +107,7 @@ impl RecoveryProgress {
         Some(Allotment {
             by: part.by,
             bytes: bytes.div_ceil(parts as u64),
-            room: view.room(part.by).unwrap_or(0),
+            free_before: view.free_memory(part.by).unwrap_or(0),
         })
     }
 
@@ -136,8 +136,8 @@ impl RecoveryProgress {
         let has_shrunk = self.has_shrunk || view.state.losses().of(master).is_some();
         let is_exact = self.measured.is_some() || !has_shrunk;
         let takes = known.unwrap_or(found.bytes);
-        // Add a margin, because hashes cut the log unevenly.
-        let bytes = takes + (takes >> (SLACK - self.refusals.min(MAX_REFUSALS)));
+        // Add a margin, because hashes split the log unevenly.
+        let bytes = takes + (takes >> (MARGIN_SHIFT - self.refusals.min(MAX_REFUSALS)));
         let objects = stats.map_or(0, |stats| stats.objects);
         let candidates = view.candidates(budget, &self.overstated);
         let standby = self.standby(master, known, &candidates, view);
@@ -165,7 +165,7 @@ impl RecoveryProgress {
             shares: Vec::from_iter(masters.iter().map(|share| Allotment {
                 by: share.by,
                 bytes: share.of(bytes, &masters),
-                room: view.room(share.by).unwrap_or(u64::MAX),
+                free_before: view.free_memory(share.by).unwrap_or(u64::MAX),
             })),
             frames,
         };
@@ -208,8 +208,8 @@ impl RecoveryProgress {
         };
         let sizes = down.iter().map(size).collect();
         let kept = if self.refusals == 0 { RESERVED_TABLETS } else { 0 };
-        let room = tables.room().saturating_sub(kept);
-        for parts in partitions::plan(&down, masters, &sizes, room) {
+        let spare_tablets = tables.room().saturating_sub(kept);
+        for parts in partitions::plan(&down, masters, &sizes, spare_tablets) {
             self.proposed += 1;
             let end = found.end;
             round.propose(master, Command::PlanRecovery { master, end, parts });

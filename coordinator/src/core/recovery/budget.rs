@@ -13,8 +13,8 @@ use super::view::RecoveryView;
 pub(super) struct Allotment {
     pub(super) by: ServerId,
     pub(super) bytes: u64,
-    /// The master's reported room at that time.
-    pub(super) room: u64,
+    /// The master's reported free memory at that time.
+    pub(super) free_before: u64,
 }
 
 /// The memory and frames that one plan needs.
@@ -62,7 +62,7 @@ impl Budget {
     /// How many shares `by` was given, and the room that it will have when all of that is replayed.
     fn expected(&self, by: ServerId) -> (usize, u64) {
         let own = || self.shares.iter().filter(|share| share.by == by);
-        let most = own().map(|share| share.room).max().unwrap_or(u64::MAX);
+        let most = own().map(|share| share.free_before).max().unwrap_or(u64::MAX);
         let bytes: u64 = own().map(|share| share.bytes).sum();
         (own().count(), most.saturating_sub(bytes))
     }
@@ -91,7 +91,7 @@ impl RecoveryView<'_> {
             .map(|(id, server)| {
                 let (given, expected) = budget.expected(id);
                 let overstated = overstated.get(&id).copied().unwrap_or(0);
-                let room = self.room(id).unwrap_or(server.memory);
+                let room = self.free_memory(id).unwrap_or(server.memory);
                 Candidate {
                     server: id,
                     free: room.min(expected).saturating_sub(overstated),

@@ -10,7 +10,8 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MasterStats, Shortage, ShortageKind};
 use ramkeep_wire::standby::lack_for_moves;
 
-use super::room::{UNKNOWN_CAPACITY, placeable, size};
+use super::capacity::{UNKNOWN_CAPACITY, placeable};
+use super::text::{listed, size};
 use super::view::RecoveryView;
 use crate::core::view::LeaderView;
 use crate::mutants;
@@ -37,10 +38,10 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
         .servers()
         .iter()
         .filter(|(_, server)| server.roles.master && !server.is_crashed());
-    let (tested, masters): (Vec<_>, Vec<_>) =
+    let (on_probation, masters): (Vec<_>, Vec<_>) =
         live.map(|(id, _)| id).partition(|id| view.cuts.is_on_probation(*id));
     // A lone server stays on probation, and the operator must learn that it waits for backups.
-    let writers = if masters.is_empty() { &tested } else { &masters };
+    let writers = if masters.is_empty() { &on_probation } else { &masters };
     let mut all = Vec::from_iter(writers.iter().filter_map(|by| view.lacks_backups(*by)));
     let mut domains = BTreeMap::<String, Vec<ServerId>>::new();
     for (server, domain) in view.state.domains() {
@@ -144,18 +145,19 @@ impl<'a> AfterLoss<'a> {
         Some(Self { view, gone, data, masters, copies_at_restart })
     }
 
-    fn room(&self, master: ServerId) -> u64 {
-        self.view.room(master).unwrap_or(UNKNOWN_CAPACITY)
+    fn free_memory(&self, master: ServerId) -> u64 {
+        self.view.free_memory(master).unwrap_or(UNKNOWN_CAPACITY)
     }
 
-    fn total_room(&self) -> u64 {
-        self.masters.iter().map(|master| self.room(*master)).sum()
+    fn total_free_memory(&self) -> u64 {
+        self.masters.iter().map(|master| self.free_memory(*master)).sum()
     }
 
     /// The room that standbys would lack to take over, and to pass the data on.
     fn lack_for_takeover(&self) -> u64 {
         let memory = |master| self.view.master_stats(master).map_or(0, |stats| stats.memory);
-        let masters = self.masters.iter().map(|master| (self.room(*master), memory(*master)));
+        let masters =
+            self.masters.iter().map(|master| (self.free_memory(*master), memory(*master)));
         lack_for_moves(self.data.takes() + self.data.unused, masters)
     }
 
@@ -172,7 +174,7 @@ impl<'a> AfterLoss<'a> {
     }
 
     fn memory(&self) -> Lack {
-        let room = self.total_room();
+        let room = self.total_free_memory();
         let takes = self.data.takes() + self.data.takes() / 16 + self.data.unused;
         (takes > room).then(|| {
             self.lack_of_memory(&format!(
@@ -207,9 +209,10 @@ impl<'a> AfterLoss<'a> {
     /// Whether the masters could replicate `bytes`. None is its own backup, and none replicates more
     /// than its memory holds. A lack of memory is reported separately.
     fn could_copy(&self, bytes: u64) -> bool {
-        let mut left = bytes.min(self.total_room());
+        let mut left = bytes.min(self.total_free_memory());
         self.masters.iter().any(|master| {
-            left = left.saturating_sub(self.room(*master).min(self.view.placeable_bytes(*master)));
+            left = left
+                .saturating_sub(self.free_memory(*master).min(self.view.placeable_bytes(*master)));
             left == 0
         })
     }
@@ -252,7 +255,7 @@ impl<'a> AfterLoss<'a> {
             lost.filter_map(|server| Some(u64::from(view.backup_stats(*server)?.used))).sum();
         let needed = segments * copies + held;
         let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
-            format!("the other backups have only {free:?} free")
+            format!("the other backups have only {} free", listed(&free))
         } else if !self.could_copy(segments * segment) {
             "the servers with memory for it find too few on their backups".to_owned()
         } else if let Some(backup) = self.outgrown_disk(segments) {
@@ -262,7 +265,8 @@ impl<'a> AfterLoss<'a> {
                 < segments + segments / RESTART_MARGIN_DIVISOR
         {
             format!(
-                "a restart needs about {segments} on each other backup, and these have {free:?} free"
+                "a restart needs about {segments} on each other backup, and these have {} free",
+                listed(&free)
             )
         } else {
             return None;

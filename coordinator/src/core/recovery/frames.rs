@@ -11,9 +11,8 @@ use ramkeep_wire::coordinator::BackupStats;
 use ramkeep_wire::{Micros, ServerId};
 
 use super::budget::Budget;
-use super::end::and_more;
 use super::progress::{AttemptStatus, RecoveryProgress};
-use super::room::size;
+use super::text::{and_more, size};
 use super::view::RecoveryView;
 use crate::limits::JOIN_TIMEOUT;
 
@@ -111,9 +110,10 @@ impl RecoveryProgress {
                 u64::from(stats.used) + u64::from(left) + u64::from(stats.frames / HEADS_DIVISOR);
             let frames = needed.checked_sub(stats.frames.into()).filter(|frames| *frames > 0)?;
             let bytes = size(frames * view.segment_layout().0);
-            Some(match stats.lacks_room {
-                true => format!("{bytes} under the --data of server {server}"),
-                false => format!("{bytes} ({frames} more --frames) on server {server}"),
+            Some(if stats.lacks_room {
+                format!("{bytes} under the --data of server {server}")
+            } else {
+                format!("{bytes} ({frames} more --frames) on server {server}")
             })
         }));
         let more = and_more(", ", lacks.len().saturating_sub(MAX_NAMED));

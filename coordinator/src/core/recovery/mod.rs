@@ -13,6 +13,7 @@
 
 mod admission;
 mod budget;
+mod capacity;
 mod diverged;
 mod end;
 mod forecast;
@@ -23,11 +24,11 @@ mod queries;
 mod replay;
 mod report;
 mod rescued;
-mod room;
 mod search;
 mod securing;
 mod standby;
 mod steps;
+mod text;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -168,7 +169,7 @@ impl Recoveries {
         let view = &RecoveryView::new(view);
         self.review_doubts(view);
         let searches = self.active.values().filter(|recovery| recovery.is_searching());
-        let room = MAX_SEARCHES.saturating_sub(searches.count());
+        let searches_left = MAX_SEARCHES.saturating_sub(searches.count());
         let mut budget = Budget::default();
         for (master, progress) in &self.active {
             let planned = view.state.recoveries().by_master(*master).is_some();
@@ -178,8 +179,13 @@ impl Recoveries {
         }
         view.budget_adoptions(&mut budget);
         self.queries.remove_crashed(view);
-        let mut round =
-            RecoveryRound { view, queries: &mut self.queries, room, budget, effects: Vec::new() };
+        let mut round = RecoveryRound {
+            view,
+            queries: &mut self.queries,
+            searches_left,
+            budget,
+            effects: Vec::new(),
+        };
         for (master, progress) in &mut self.active {
             progress.advance(*master, self.reports.get(master), &mut round);
         }

@@ -1,8 +1,8 @@
-//! Chooses recovery masters, and cuts a crashed master's tablets into partitions for them.
+//! Chooses recovery masters, and splits a crashed master's tablets into partitions for them.
 //!
 //! # Invariants
 //! 1. The pieces of a tablet cover it completely, and are all in one command.
-//! 2. Each command, and each table after the cuts, stays within its limits.
+//! 2. Each command, and each table after the splits, stays within its limits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -128,40 +128,40 @@ pub(super) fn choose(
 fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
     let sum =
         |room: fn(&Candidate) -> u64| candidates.iter().map(room).fold(0, u64::saturating_add);
-    let room = match sum(Candidate::holds) >= bytes {
-        true => Candidate::holds,
-        false => |master: &Candidate| master.free,
+    let room = if sum(Candidate::holds) >= bytes {
+        Candidate::holds
+    } else {
+        |master: &Candidate| master.free
     };
     let none = sum(room) == 0;
     let with_room = candidates.iter().filter(|master| room(master) > 0 || none);
     with_room.map(|master| Share { by: master.server, weight: room(master).max(1) }).collect()
 }
 
-/// Cuts the tablets that are down into a share for each of `masters`, in one or more commands.
-/// `down` is sorted by table. `sizes` has the tablet count of each table. The map can take `room`
-/// more tablets.
+/// Splits the tablets that are down into a share for each of `masters`, in one or more commands.
+/// `down` is sorted by table. `sizes` has the tablet count of each table. The map can take
+/// `spare_tablets` more tablets.
 pub(super) fn plan(
     down: &[Tablet],
     masters: &[Share],
     sizes: &BTreeMap<TableId, usize>,
-    room: usize,
+    mut spare_tablets: usize,
 ) -> Vec<Parts> {
     if masters.is_empty() {
         return Vec::new();
     }
     let mut batches = Batches::default();
-    let mut room = room;
-    // The total hash width of the uncut tablets that each master got.
+    // The total hash width of the unsplit tablets that each master got.
     let mut given = vec![0_u128; masters.len()];
     for own in down.chunk_by(|tablet, next| tablet.table == next.table) {
         let table = own[0].table;
         let own: Vec<&Tablet> = own.iter().collect();
         let more = masters.len() - 1;
         let size = sizes.get(&table).copied().unwrap_or(own.len());
-        if size + more <= MAX_TABLETS_PER_TABLE && more <= room {
-            room -= more;
+        if size + more <= MAX_TABLETS_PER_TABLE && more <= spare_tablets {
+            spare_tablets -= more;
             for tablet in &own {
-                batches.add(cut(tablet, &own, masters));
+                batches.add(split(tablet, &own, masters));
             }
         } else {
             for tablet in own {
@@ -187,7 +187,7 @@ fn width(tablet: &Tablet) -> u128 {
 }
 
 /// The pieces of `tablet`, when the tablets `own` are laid end to end and shared by weight.
-fn cut(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGrant, ServerId)> {
+fn split(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGrant, ServerId)> {
     let total: u128 = own.iter().map(|tablet| width(tablet)).sum();
     let before = own.iter().take_while(|other| other.first < tablet.first);
     let start: u128 = before.map(|other| width(other)).sum();
@@ -352,7 +352,7 @@ mod tests {
             let weigh = |(by, weight): (u64, &u64)| Share { by: ServerId(by), weight: *weight };
             let masters: Vec<_> = (0..).zip(&weights[..count]).map(weigh).collect();
             let sum: u128 = masters.iter().map(|share| u128::from(share.weight)).sum();
-            let pieces = cut(&table, &[&table], &masters);
+            let pieces = split(&table, &[&table], &masters);
             for share in &masters {
                 let own = pieces.iter().filter(|(_, by)| *by == share.by);
                 let own: u128 = own.map(|(g, _)| u128::from(g.last.0 - g.first.0) + 1).sum();
@@ -385,6 +385,6 @@ mod tests {
         let per: Vec<usize> =
             plans.iter().map(|parts| parts.iter().map(|(grants, _)| grants.len()).sum()).collect();
         assert!(per.iter().all(|given| *given <= MAX_PLANNED_TABLETS), "{per:?}");
-        assert_eq!(per.iter().sum::<usize>(), 13_000, "as many cuts as there is room for");
+        assert_eq!(per.iter().sum::<usize>(), 13_000, "as many splits as there is room for");
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct RecoveryRound<'a> {
     pub(super) view: &'a RecoveryView<'a>,
     pub(super) queries: &'a mut Queries,
     /// The number of searches that may still start.
-    pub(super) room: usize,
+    pub(super) searches_left: usize,
     pub(super) budget: Budget,
     pub(super) effects: Vec<LeaderEffect>,
 }

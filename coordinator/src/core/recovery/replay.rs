@@ -50,9 +50,10 @@ impl Recoveries {
                 progress.moments.replayed = Some(now);
                 let ranges = recovery.tablets.iter().map(|lost| lost.range);
                 let taken = ranges.zip(at).collect();
-                let command = match is_adopted {
-                    true => Command::PartitionAdopted { master, attempt, by: server, taken },
-                    false => Command::PartitionRecovered { master, attempt, by: server, taken },
+                let command = if is_adopted {
+                    Command::PartitionAdopted { master, attempt, by: server, taken }
+                } else {
+                    Command::PartitionRecovered { master, attempt, by: server, taken }
                 };
                 effects.push(LeaderEffect::Propose(command, Origin::Recovery(master)));
             }

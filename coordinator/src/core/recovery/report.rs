@@ -8,10 +8,9 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::{Micros, ServerId};
 
 use super::budget::Budget;
-use super::end::and_more;
 use super::progress::{AttemptStatus, Moments, Obstacle, RecoveryProgress, SearchPhase};
-use super::room::size;
 use super::securing::EndSecuring;
+use super::text::{MAX_NAMED, and_more, first_few, listed, size};
 use super::view::RecoveryView;
 use super::{EndedRecovery, Recoveries};
 use crate::core::view::LeaderView;
@@ -19,8 +18,6 @@ use crate::state::{RecoveryRecord, State};
 
 /// Maximum number of recoveries that `status` shows.
 const MAX_REPORTS: usize = 64;
-/// Maximum number of partitions or segments that a text names.
-const MAX_NAMED: usize = 4;
 /// Maximum bytes of a phase's text.
 const MAX_PHASE: usize = 512;
 
@@ -159,11 +156,9 @@ fn describe(loss: &Loss) -> String {
         parts.push(format!("the tail after {after:?}"));
     }
     if !loss.segments.is_empty() {
-        let more = loss.segments.len().saturating_sub(MAX_NAMED);
-        let named: Vec<_> = loss.segments.iter().take(MAX_NAMED).collect();
-        parts.push(format!("{named:?}{}", and_more(" ", more)));
+        parts.push(first_few(&loss.segments));
     }
-    format!("{}, with {:?} dead", parts.join(" and "), loss.dead)
+    format!("{}, with {} dead", parts.join(" and "), listed(&loss.dead))
 }
 
 /// Describes the damaged replicas that the search found.
@@ -194,9 +189,10 @@ fn replays(
         if view.state.live_server(by).is_err() {
             let others = view.candidates(&Budget::default(), &BTreeMap::new());
             stuck |= others.is_empty();
-            texts.push(match others.is_empty() {
-                true => format!("{by:?} crashed during the replay, and no other master is ready"),
-                false => format!("{by:?} crashed during the replay; another master takes over"),
+            texts.push(if others.is_empty() {
+                format!("{by:?} crashed during the replay, and no other master is ready")
+            } else {
+                format!("{by:?} crashed during the replay; another master takes over")
             });
             continue;
         }

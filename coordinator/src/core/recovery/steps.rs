@@ -74,7 +74,7 @@ impl RecoveryProgress {
             self.found = Some(FoundEnd { end, bytes: 0 });
         }
         if searches {
-            if !self.may_search(master, view, &mut round.room) {
+            if !self.may_search(master, view, &mut round.searches_left) {
                 return;
             }
             if let Some(command) = self.continue_search(master, round) {
@@ -95,7 +95,12 @@ impl RecoveryProgress {
     }
 
     /// Starts a search if none runs and one is allowed. Returns whether a search runs.
-    fn may_search(&mut self, master: ServerId, view: &RecoveryView<'_>, room: &mut usize) -> bool {
+    fn may_search(
+        &mut self,
+        master: ServerId,
+        view: &RecoveryView<'_>,
+        searches_left: &mut usize,
+    ) -> bool {
         if !view.is_known_crashed(master) {
             self.phase = SearchPhase::Fencing;
             return false;
@@ -103,12 +108,12 @@ impl RecoveryProgress {
         if self.is_searching() {
             return true;
         }
-        if *room == 0 {
+        if *searches_left == 0 {
             self.phase = SearchPhase::Idle;
             self.next_step = view.now + SHORT_RETRY_DELAY;
             return false;
         }
-        *room -= 1;
+        *searches_left -= 1;
         let search = EndSearch::new(view.now, view.state.master_lease());
         self.phase = SearchPhase::Searching(Box::new(search));
         self.finder.suspects.clear_cache();
@@ -218,11 +223,9 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         let starved =
             replay.starved_since.is_some_and(|since| since + NO_BACKUPS_TIMEOUT <= view.now);
         // After a failure, check the log first: no master can replay a damaged log.
-        let is_known = match replay.replay_failed() {
-            true => progress.checked,
-            false => !lives || starved,
-        };
-        if replay.proposed || !is_known || progress.doubt.is_some() {
+        let needs_another =
+            if replay.replay_failed() { progress.checked } else { !lives || starved };
+        if replay.proposed || !needs_another || progress.doubt.is_some() {
             continue;
         }
         let first = part.tablets.first().map(|lost| lost.range);

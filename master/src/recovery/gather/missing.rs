@@ -51,25 +51,23 @@ impl Gather {
     /// Ends the verification phase once all available segments are verified. Fails if one is lost.
     pub(super) fn finish_verification(&mut self, now: Micros) -> Result<(), OrderReply> {
         if self.end.length as usize > SEGMENT_SIZE {
-            let why = format!("an end of {} bytes can't be", self.end.length);
+            let why = format!("the end of the log, {} bytes, exceeds a segment", self.end.length);
             return Err(OrderReply::CannotRecover(why));
         }
         if self.phase != GatherPhase::Verify {
             return Ok(());
         }
-        let verified = match self.has_digest {
-            true => self.needed.values().all(|needed| needed.verified),
-            false => self.needed.is_empty(),
+        let verified = if self.has_digest {
+            self.needed.values().all(|needed| needed.verified)
+        } else {
+            self.needed.is_empty()
         };
-        let first = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
-        if !(verified || first) {
+        let stops_early = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
+        if !(verified || stops_early) {
             return Ok(());
         }
         if self.lost.is_empty() {
-            self.phase = match self.admitted {
-                true => GatherPhase::Replay,
-                false => GatherPhase::Admit,
-            };
+            self.phase = if self.admitted { GatherPhase::Replay } else { GatherPhase::Admit };
         } else if self.inventory.is_settled(now) {
             return Err(self.failure());
         }
@@ -91,28 +89,18 @@ impl Gather {
     }
 
     fn describe_missing(&self, segment: SegmentId) -> String {
-        let damaged: Vec<_> = self.inventory.excluded_backups(segment).collect();
-        let mut other = Vec::new();
-        let mut silent = Vec::new();
-        for (server, info) in self.inventory.copies(segment) {
-            if self.inventory.is_lost(server) {
-                silent.push(server);
-            } else {
-                other.push((server, info.length, info.closed));
-            }
-        }
         let master = self.master;
         let mut text = format!("no backup has an intact copy of {segment:?} of {master:?}");
-        let mut add = |what: &str, who: String| text.push_str(&format!("; {what} {who}"));
-        if !damaged.is_empty() {
-            add("damaged on", format!("{damaged:?}"));
+        for server in self.inventory.excluded_backups(segment) {
+            text += &format!("; damaged on {server:?}");
         }
-        for (server, length, closed) in other {
-            let state = if closed { "closed" } else { "open" };
-            add("a different copy on", format!("{server:?} ({length} bytes, {state})"));
-        }
-        if !silent.is_empty() {
-            add("no answer from its backups", format!("{silent:?}"));
+        for (server, info) in self.inventory.copies(segment) {
+            let state = if info.closed { "closed" } else { "open" };
+            text += &if self.inventory.is_lost(server) {
+                format!("; no answer from its backup {server:?}")
+            } else {
+                format!("; a different copy on {server:?} ({} bytes, {state})", info.length)
+            };
         }
         text
     }

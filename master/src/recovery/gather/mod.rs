@@ -6,7 +6,7 @@
 //! 2. A segment is done when it is replayed. A damaged replica is excluded and the next one is
 //!    fetched. If none is left, the segment is lost and the replay stops. The other segments are
 //!    still verified, so that one failure names all lost segments.
-//! 3. At most [`MAX_FETCHES`] segments are being fetched or wait for the replayer. At most
+//! 3. At most `MAX_FETCHES` segments are being fetched or wait for the replayer. At most
 //!    [`MAX_BACKUP_REQUESTS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
 //!    immediate. Otherwise the log is verified and measured first, then fetched again (SAFETY 26).
@@ -28,30 +28,30 @@ use ramkeep_wire::{Certificate, ClusterId, Micros, SegmentId, ServerId};
 use super::inventory::Inventory;
 
 /// Segments that one recovery fetches ahead of its replayer. Each takes a buffer of fresh memory.
-pub const MAX_FETCHES: usize = 6;
+pub(super) const MAX_FETCHES: usize = 6;
 /// Requests in flight for one recovery.
 pub const MAX_BACKUP_REQUESTS: usize = 16;
 
 /// Identifies a request of one recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BackupRequestId(u64);
+pub(super) struct BackupRequestId(u64);
 
 /// A segment's bytes, not verified yet.
 #[derive(Clone, Debug)]
-pub struct FetchedReplica {
+pub(super) struct FetchedReplica {
     /// The backup that sent the bytes.
-    pub from: ServerId,
+    pub(super) from: ServerId,
     /// The expected identity and length of the segment.
-    pub claim: Claim,
+    pub(super) claim: Claim,
     /// The certificate that the claim and the bytes must match.
-    pub certificate: Certificate,
+    pub(super) certificate: Certificate,
     /// The bytes.
-    pub contents: Vec<u8>,
+    pub(super) contents: Vec<u8>,
 }
 
 /// Work for a replayer.
 #[derive(Clone, Debug)]
-pub enum ReplayJob {
+pub(super) enum ReplayJob {
     /// Verify the end, report its digest, and keep its bytes.
     End(FetchedReplica),
     /// All segments are verified: check that the live data fits in memory.
@@ -146,7 +146,7 @@ pub(super) struct Gather {
     finishing: bool,
     /// Buffers of finished segments, kept for reuse.
     spare: Vec<Vec<u8>>,
-    bad: Vec<DamagedReplica>,
+    damaged: Vec<DamagedReplica>,
 }
 
 impl Gather {
@@ -182,7 +182,7 @@ impl Gather {
             replayed: (0, 0),
             finishing: false,
             spare: Vec::new(),
-            bad: Vec::new(),
+            damaged: Vec::new(),
         }
     }
 
@@ -210,7 +210,7 @@ impl Gather {
     }
 
     pub(super) fn take_damaged(&mut self) -> Vec<DamagedReplica> {
-        std::mem::take(&mut self.bad)
+        std::mem::take(&mut self.damaged)
     }
 
     pub(super) fn next_job(&mut self) -> Option<ReplayJob> {
@@ -454,7 +454,7 @@ impl Gather {
     /// Excludes a damaged replica and records it for the next report.
     pub(super) fn handle_damaged(&mut self, segment: SegmentId, from: ServerId) {
         self.inventory.exclude(segment, from);
-        self.bad.push(DamagedReplica { backup: from, master: self.master, segment });
+        self.damaged.push(DamagedReplica { backup: from, master: self.master, segment });
         self.fetches.retain(|fetch| fetch.claim.segment != segment);
         self.release(segment);
     }

@@ -4,9 +4,7 @@ use ramkeep_wire::certificate::SegmentKind;
 use ramkeep_wire::entry::DigestItem;
 
 use super::{CrashedBackups, CrashedLog, EndFinder, HeldReplica};
-
-/// Maximum number of crashed backups that a status text names.
-const MAX_NAMED: usize = 4;
+use crate::core::recovery::text::first_few;
 
 impl EndFinder {
     /// Names the first missing segment, and the backups that may have it.
@@ -61,16 +59,6 @@ impl EndFinder {
     }
 }
 
-/// The end of a shortened list: "and 3 more" after `separator`, or nothing if `more` is 0.
-pub(in crate::core::recovery) fn and_more(separator: &str, more: usize) -> String {
-    match more {
-        0 => String::new(),
-        more => format!("{separator}and {more} more"),
-    }
-}
-
 pub(super) fn describe_holders(gone: &CrashedBackups) -> String {
-    let named: Vec<_> = gone.backups.iter().take(MAX_NAMED).collect();
-    let more = and_more(", ", gone.backups.len() - named.len());
-    format!("these crashed backups may have a copy: {named:?}{more}")
+    format!("these crashed backups may have a copy: {}", first_few(&gone.backups))
 }

@@ -54,7 +54,6 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
-pub(super) use explain::and_more;
 use explain::describe_holders;
 use ramkeep_wire::segment::LogKeys;
 pub(super) use suspects::Suspects;
@@ -213,13 +212,11 @@ impl CrashedLog {
                         .unwrap_or_default(),
                     tail: Some(LogPosition::new(end.segment, end.length)),
                 };
-                match self.has_given_up(&loss) {
-                    true => step,
-                    false => {
-                        let why = format!("{WHY}; {}", describe_holders(gone));
-                        FinderStep::Stuck(UnknownEnd { why, missing: Some(loss), power_cut: None })
-                    }
+                if self.has_given_up(&loss) {
+                    return step;
                 }
+                let why = format!("{WHY}; {}", describe_holders(gone));
+                FinderStep::Stuck(UnknownEnd { why, missing: Some(loss), power_cut: None })
             }
             FinderStep::Stuck(UnknownEnd { why, missing, power_cut: Some(_) }) => {
                 FinderStep::Stuck(UnknownEnd {
@@ -447,9 +444,10 @@ impl EndFinder {
 
     /// Whether a closed replica is trusted. `None`: it must be read first.
     fn is_intact(&self, dead: &CrashedLog, held: &HeldReplica) -> Option<bool> {
-        match dead.gave_up(held.replica.segment) || mutants::BELIEVE_INVENTORIES.is_planted() {
-            true => Some(true),
-            false => self.suspects.is_intact(held),
+        if dead.gave_up(held.replica.segment) || mutants::BELIEVE_INVENTORIES.is_planted() {
+            Some(true)
+        } else {
+            self.suspects.is_intact(held)
         }
     }
 
@@ -486,9 +484,10 @@ impl EndFinder {
         }
         let is_end = |held: &&HeldReplica| {
             let replica = &held.replica;
-            let fits = match end.is_closed() {
-                true => replica.closed && replica.certificate == end.certificate,
-                false => replica.length >= end.length,
+            let fits = if end.is_closed() {
+                replica.closed && replica.certificate == end.certificate
+            } else {
+                replica.length >= end.length
             };
             fits && replica.segment == end.segment
                 && replica.certificate.is_some()
@@ -565,10 +564,8 @@ impl EndFinder {
         if let Some(held) = to_verify.next() {
             return FinderStep::Verify(**held);
         }
-        let missing = match mutants::MISSING_SEGMENT_IGNORED.is_planted() {
-            true => Vec::new(),
-            false => missing,
-        };
+        let missing =
+            if mutants::MISSING_SEGMENT_IGNORED.is_planted() { Vec::new() } else { missing };
         let end = last.map_or(LogEnd::NOTHING, |(replica, _)| end_of(replica));
         if missing.is_empty() && no_end.is_none() {
             return FinderStep::Found(found(end, &present));

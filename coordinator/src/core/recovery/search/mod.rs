@@ -21,8 +21,9 @@ use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
 use super::end::{
-    CrashedBackups, CrashedLog, EndFinder, FinderStep, FoundEnd, HeldReplica, UnknownEnd, and_more,
+    CrashedBackups, CrashedLog, EndFinder, FinderStep, FoundEnd, HeldReplica, UnknownEnd,
 };
+use super::text::and_more;
 use crate::limits::{
     MAX_LISTED, NEW_BACKUP_TIMEOUT, RECOVERY_BACKOFF, SHORT_RETRY_DELAY, SILENT_BACKUP_TIMEOUT,
 };
@@ -241,9 +242,10 @@ impl EndSearch {
         let Some((server, listing)) = self.skipped() else {
             return stuck;
         };
-        let what = match listing.withholds {
-            true => "does not send intact what it lists: stop it if this lasts",
-            false => "has not listed its replicas yet",
+        let what = if listing.withholds {
+            "does not send intact what it lists: stop it if this lasts"
+        } else {
+            "has not listed its replicas yet"
         };
         format!("{}; {server:?} {what}", stuck.why).as_str().into()
     }
@@ -389,8 +391,8 @@ impl Listing {
             let after = std::mem::replace(&mut last, replica.segment) < replica.segment;
             after && replica.master == master
         });
-        let room = MAX_LISTED.saturating_sub(self.replicas.len());
-        ordered && page.len() <= MAX_INVENTORY.min(room)
+        let allowed = MAX_LISTED.saturating_sub(self.replicas.len());
+        ordered && page.len() <= MAX_INVENTORY.min(allowed)
     }
 }
 
@@ -430,9 +432,10 @@ impl ReplicaRead {
     fn retry(&mut self, now: Micros, wait: Duration) -> ReadProgress {
         self.query.retry_after(now, wait);
         let is_over = now >= *self.fails_since.get_or_insert(now) + SILENT_BACKUP_TIMEOUT;
-        match is_over && !mutants::WAIT_FOR_THE_HEAD.is_planted() {
-            true => ReadProgress::Withheld,
-            false => ReadProgress::InProgress,
+        if is_over && !mutants::WAIT_FOR_THE_HEAD.is_planted() {
+            ReadProgress::Withheld
+        } else {
+            ReadProgress::InProgress
         }
     }
 

@@ -305,7 +305,7 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
     else {
         panic!("found");
     };
-    assert!(why.contains("segment-5") && why.contains("[server-5]"), "{why}");
+    assert!(why.contains("segment-5") && why.ends_with("a copy: server-5"), "{why}");
     gone.held.insert(SegmentId(S0), C);
     let FinderStep::Stuck(UnknownEnd { why, .. }) = finder.step(&dead(), &[head.held], &gone)
     else {

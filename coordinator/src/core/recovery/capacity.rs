@@ -13,15 +13,6 @@ use crate::mutants;
 /// The capacity that is assumed for a server that has not reported.
 pub(super) const UNKNOWN_CAPACITY: u64 = 1 << 40;
 
-/// Formats a byte count with a unit.
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_240 => format!("{bytes} bytes"),
-        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
-    }
-}
-
 /// How many segments fit the `free` frames, with `copies` copies each on distinct backups.
 pub(super) fn placeable(free: &[u64], copies: u64) -> u64 {
     let fit = |segments: u64| {
@@ -43,7 +34,7 @@ pub(super) fn placeable(free: &[u64], copies: u64) -> u64 {
 
 impl RecoveryView<'_> {
     /// A master's free memory, from its last heartbeat.
-    pub(super) fn room(&self, server: ServerId) -> Option<u64> {
+    pub(super) fn free_memory(&self, server: ServerId) -> Option<u64> {
         Some(self.master_stats(server)?.room)
     }
 
@@ -121,7 +112,7 @@ impl RecoveryView<'_> {
 
     /// The advice to undrain a server that has free memory.
     pub(super) fn memory_advice(&self, used: &[ServerId]) -> String {
-        self.undrain_advice(|server| self.room(server).is_some_and(|room| room > 0), used)
+        self.undrain_advice(|server| self.free_memory(server).is_some_and(|room| room > 0), used)
     }
 
     /// The advice to undrain a server that has free frames.
