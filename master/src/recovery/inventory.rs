@@ -74,6 +74,7 @@ impl SourceBackup {
     }
 
     pub(super) fn failed(&mut self, now: Micros) {
+        // The part may have been too large for the link, so the next one is small.
         self.part_size = PartSize::default();
         self.back_off(now, RETRY_DELAY, BACKUP_TIMEOUT);
     }
@@ -127,6 +128,7 @@ impl Inventory {
         let Some(backup) = self.backups.get_mut(&from) else {
             return true;
         };
+        // The next request continues after the last id, so the ids must ascend.
         let mut last = backup.after.unwrap_or(SegmentId(0));
         for info in page {
             if info.master != master || info.segment <= last {
@@ -181,6 +183,8 @@ impl Inventory {
             self.waits_for_new = None;
             return !old;
         }
+        // All new backups share one deadline. Otherwise a backup that keeps restarting under new
+        // ids would delay the report of a missing segment for ever.
         *self.waits_for_new.get_or_insert(now) + BACKUP_TIMEOUT <= now
     }
 

@@ -1,15 +1,24 @@
 //! Recoveries on this master: a crashed master's tablets, replayed from what the backups hold.
 //!
+//! The leader's order names some tablets, the end of the log and the key of its certificates. It does
+//! not say where the segments are, and any backup may be slow, damaged or dishonest. Keys are spread
+//! over the whole log, and a certificate covers a whole segment. So a master that gets a quarter of the
+//! tablets of a log of 400 MiB still fetches and verifies all 400 MiB. It appends at most about 100 MiB
+//! to its own log.
+//!
 //! A recovery has two halves, both without IO. [`gather`] decides which replica to fetch from which
 //! backup. [`Replayer`] verifies and replays segments; it is CPU-bound and needs its own thread.
 //! The shell, or the simulator, connects them:
 //!
 //! ```text
-//! order ─► Recoveries ─ poll_backup_request ─► backups ─ handle_answer ─► Recoveries
-//!              │ poll_started                                             ▲   │
-//!              ▼                                                  outcomes│   │jobs
-//!          Replayer ─────────────────────────────── drive ────────────────┴───┘
+//!  leader ── handle_order ──► RecoveryMaster ── poll_backup_request ──► backups
+//!                               │       ▲    ◄───── handle_answer ─────
+//!                          jobs ▼       │ outcomes
+//!                            Replayer::drive ── appends ──► this master's log
 //! ```
+//!
+//! The master serves nothing until the coordinators assign the tablets to it. Until then they may give
+//! the same tablets to another *attempt*, here or elsewhere.
 //!
 //! # Invariants
 //! 1. Only verified segments are replayed. The end is verified against the decided certificate, and
@@ -17,9 +26,9 @@
 //! 2. The master reports tablets as recovered only when all segments of the digest are replayed,
 //!    the appended entries are durable, and it knows all client leases that had ended when the
 //!    attempt began. So it runs no call that the crashed master would have refused.
-//! 3. An attempt gets its replay when its order is accepted, and the replay ends when the attempt
-//!    is removed untaken. An order ends only lower attempts at the same crashed master. It waits
-//!    for any other replay of its tablets, until the coordinators end the obsolete one (SAFETY 36).
+//! 3. Removing an attempt discards what it has replayed, unless its tablets are served. An order ends
+//!    only lower attempts at the same crashed master. It waits for any other replay of its tablets,
+//!    until the coordinators end the obsolete one (SAFETY 36).
 //! 4. An [`AttemptId`] alone identifies an attempt. A repeated order, even with other contents,
 //!    neither restarts the attempt nor discards its result (SAFETY 25).
 //! 5. Memory, requests, running recoveries and remembered attempts are all bounded.
@@ -67,11 +76,9 @@ pub struct FetchId {
 /// A request to a backup. The shell always calls [`RecoveryMaster::handle_answer`] afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// The backup.
     pub to: ServerId,
     /// The id to pass back with the reply.
     pub id: FetchId,
-    /// The request.
     pub request: BackupRequest,
 }
 
@@ -89,9 +96,7 @@ pub struct AttemptInputs {
 /// A replayer's next task.
 #[derive(Debug)]
 enum ReplayerTask {
-    /// Do this job.
     Job(ReplayJob),
-    /// Nothing yet.
     Nothing,
     /// The attempt has failed or was cancelled.
     Ended,
@@ -99,7 +104,6 @@ enum ReplayerTask {
 
 #[derive(Debug)]
 enum AttemptState {
-    /// Under way.
     Running,
     /// All entries are in the log.
     Finished(FinishedReplay),
@@ -129,7 +133,6 @@ pub struct RecoveryMaster {
 }
 
 impl RecoveryMaster {
-    /// Starts without recoveries.
     #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
         Self {
@@ -165,16 +168,20 @@ impl RecoveryMaster {
     ) -> OrderReply {
         self.forget_served(store);
         let durable = store.durability().position();
+        // The leader polls by repeating its order, so most orders name an attempt that exists.
         if let Some(known) = self.active.iter_mut().find(|active| active.is_of(&order)) {
             known.record_ended_clients(&order.ended);
             return known.report(durable);
         }
+        // A late repetition finds no attempt, because its tablets are served. It must not replay
+        // them again.
         if let Some(reply) = served(store, &order) {
             return reply;
         }
         if let Err(reason) = self.check_can_start(store, &order, list) {
             return OrderReply::CannotRecover(reason);
         }
+        // These are lower attempts. They must end first, because a range has one replay at a time.
         let others: Vec<_> =
             self.active.extract_if(.., |active| overlaps(&active.order, &order)).collect();
         for lower in others {
@@ -182,6 +189,7 @@ impl RecoveryMaster {
         }
         match store.begin_replay(&order.tablets) {
             Ok(replay) => self.start(order, inputs(), replay, list).report(durable),
+            // The other replay may be the one that counts. Only the coordinators know (SAFETY 36).
             Err(ReplayError::InUse) => OrderReply::NotReady,
             Err(error) => OrderReply::CannotRecover(format!("the replay failed: {error}")),
         }
@@ -264,6 +272,7 @@ impl RecoveryMaster {
         self.active.retain(|active| {
             let mut ranges = active.order.tablets.iter();
             !ranges.all(|lost| tablets.takeover_of(&lost.range).is_some())
+                // `all` is true of no tablets, but such an attempt has served nothing.
                 || active.order.tablets.is_empty()
         });
     }
@@ -437,6 +446,7 @@ impl ActiveRecovery {
         let knows_ended = self.ended_round.is_none() || mutants::RECOVERED_BEFORE_TOLD.is_planted();
         match &self.progress {
             AttemptState::Finished(finished)
+                // After this reply the old replicas can be freed, so the new ones must exist.
                 if (finished.end <= durable && knows_ended)
                     || mutants::RECOVERED_BEFORE_DURABLE.is_planted() =>
             {

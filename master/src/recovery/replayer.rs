@@ -1,5 +1,15 @@
 //! The CPU-bound half of a recovery: verifies segments and replays them.
 //!
+//! The master serves its own clients meanwhile, and they need the same writer's lock and the same
+//! links to backups. So the replayer is a state machine that does one short step in each call. A segment
+//! of 2 MiB takes one step to verify, without a lock, and many steps to append.
+//!
+//! ```text
+//!  Purge ──► CatchUp* ──► Idle ──► Job ──┬──► Measure ──────────────────────┬──► Idle
+//!                                        ├──► KeepTombstones* ──► Replay ───┘
+//!  * only on a standby                   └──► Over, after the last job or an error
+//! ```
+//!
 //! # Invariants
 //! 1. Verification holds no lock. Replaying holds the writer's lock for one batch at a time. The
 //!    recoveries are locked only to take a job or report its result.
@@ -46,21 +56,18 @@ pub enum ReplayerOutcome {
     },
     /// A replica matches its certificate.
     Verified {
-        /// The segment.
         segment: SegmentId,
         /// The segment's buffer, for reuse.
         memory: Vec<u8>,
     },
     /// All live entries of a segment are in the log.
     Replayed {
-        /// The segment.
         segment: SegmentId,
         /// The segment's buffer, for reuse: fresh memory costs as much time as the replay.
         memory: Vec<u8>,
     },
     /// A replica does not match its certificate.
     Bad {
-        /// The segment.
         segment: SegmentId,
         /// The backup that sent the replica.
         from: ServerId,
@@ -142,6 +149,7 @@ pub struct Replayer {
 impl Replayer {
     pub(super) fn new(order: &RecoveryOrder, inputs: AttemptInputs, mut replay: Replay) -> Self {
         if order.given_up.is_some() {
+            // Clients may have seen versions that only the lost part had. None may be used again.
             replay.skip_lost_versions();
         }
         let AttemptInputs { estimate, adopted, mut follower } = inputs;
@@ -230,11 +238,14 @@ impl Replayer {
     }
 
     fn try_step(&mut self, store: &Store) -> Result<ReplayerStep, ReplayError> {
+        // Each arm that goes on sets the next state. So an error leaves the replayer in `Over`.
         match std::mem::replace(&mut self.work, ReplayerState::Over) {
             ReplayerState::Purge => {
                 if let Some(log) = self.adopted.take() {
                     self.replay.add_adopted(&log)?;
                 }
+                // An earlier attempt or ownership may have left objects of these tablets in the
+                // index. They must not compete with the versions in the crashed log.
                 self.work = match self.replay.purge(store)? {
                     true => ReplayerState::Purge,
                     false if self.follower.is_some() => ReplayerState::CatchUp,
@@ -296,6 +307,8 @@ impl Replayer {
                 Ok(ReplayerStep::Report(ReplayerOutcome::Admitted))
             }
             ReplayJob::ReplayEnd => {
+                // The end is replayed first. Growing the index before that leaves fewer entries to
+                // move.
                 let stepped = match self.replay.grow_index(store)? {
                     IndexGrowth::Worked => ReplayerStep::Worked,
                     IndexGrowth::Waits => ReplayerStep::Wait,
@@ -340,6 +353,7 @@ impl Replayer {
     }
 
     fn measure(&mut self, verified: &OwnedSegment) {
+        // After admission, segments are verified only to name the lost ones.
         if !self.admitted {
             self.replay.measure(&self.keys.own, &verified.segment());
         }
@@ -352,6 +366,7 @@ impl Replayer {
             let segment = end.segment().claim().segment;
             return self.fail(format!("the log's end, {segment:?}, has no digest"));
         };
+        // The digest may name segments of an adoption that is undecided or has ended (SAFETY 96).
         items.retain(|item| self.keys.has(item.segment));
         if let Some(items) = self.adopt(store, &items, &end) {
             self.admitted = true;
@@ -360,6 +375,8 @@ impl Replayer {
         }
         let lengths = items.iter().map(|item| u64::from(item.length));
         let bytes = lengths.sum::<u64>() + end.segment().contents().len() as u64;
+        // The whole log is a safe bound, so it is tried first. An estimate may be too low, and the
+        // attempt then fails halfway.
         let admitted = self.replay.admit_all(store, bytes, self.last);
         let by_estimate = |estimate| self.replay.admit_estimate(store, estimate, self.last);
         let is_admitted = admitted.is_ok() || self.estimate.map(by_estimate) == Some(Ok(()));

@@ -1,5 +1,17 @@
 //! Admits a replay when there are enough masters, memory and frames, and proposes its plan.
 //!
+//! A recovery needs space twice: the old replicas are freed only after the new ones exist. Two replays
+//! that each get half of the frames they need would both wait for ever. Say that segments have 2 MiB and
+//! two copies, and that two masters crash with 160 MiB of data each. With the margin, each replay needs
+//! 170 MiB, or (85 + 1) × 2 = 172 frames:
+//!
+//! ```text
+//!  free frames   promised   log A                             log B
+//!  300           0          is planned
+//!  300           172        is replayed                       waits, because 2 × 172 > 300
+//!  about 300     0          is served, and frees its frames   is planned
+//! ```
+//!
 //! # Invariants
 //! 1. A plan's needs count against later plans before any heartbeat shows them. A new leader
 //!    estimates them from the replies of the recovery masters.
@@ -124,6 +136,8 @@ impl RecoveryProgress {
         if let Some(why) = self.awaits_claims(master, found.bytes, view) {
             return self.wait(view, why);
         }
+        // This standby may have acknowledged writes to the tablets, which a replay elsewhere would
+        // lose (SAFETY 99).
         if let Some(by) = view.serving_standby(master).filter(|_| !self.has_failed) {
             return self.propose_plan(master, &[Share { by, weight: 1 }], round);
         }
@@ -135,12 +149,15 @@ impl RecoveryProgress {
         // If the size is not exact, the recovery masters decide whether there is room.
         let has_shrunk = self.has_shrunk || view.state.losses().of(master).is_some();
         let is_exact = self.measured.is_some() || !has_shrunk;
+        // A leader that was elected after the crash has no heartbeat. The log's length includes
+        // dead entries, so it guides the plan, but is no reason to refuse one.
         let takes = known.unwrap_or(found.bytes);
         // Add a margin, because hashes split the log unevenly.
         let bytes = takes + (takes >> (MARGIN_SHIFT - self.refusals.min(MAX_REFUSALS)));
         let objects = stats.map_or(0, |stats| stats.objects);
         let candidates = view.candidates(budget, &self.overstated);
         let standby = self.standby(master, known, &candidates, view);
+        // After a cold start, the first master that is ready would otherwise get all tablets.
         if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_TIMEOUT {
             return self.wait(view, "waiting for servers that are joining".into());
         }
@@ -169,6 +186,7 @@ impl RecoveryProgress {
             })),
             frames,
         };
+        // The next recovery in this round must see what this plan takes.
         budget.add(master, PlanNeeds::AtMost(allotted.clone()));
         self.allotted = Some(allotted);
         let whole = stats.map(|_| Estimate { bytes, objects });
@@ -207,6 +225,8 @@ impl RecoveryProgress {
             (tablet.table, record.map_or(0, |r| r.table.tablets.len()))
         };
         let sizes = down.iter().map(size).collect();
+        // The last places in the tablet map are for partitions that fit nowhere unless they are
+        // split.
         let kept = if self.refusals == 0 { RESERVED_TABLETS } else { 0 };
         let spare_tablets = tables.room().saturating_sub(kept);
         for parts in partitions::plan(&down, masters, &sizes, spare_tablets) {

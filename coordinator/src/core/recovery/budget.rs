@@ -83,6 +83,8 @@ impl RecoveryView<'_> {
         }
         let servers = self.state.servers().iter();
         let mut eligible_masters = self.state.eligible_masters();
+        // A master that cannot reach its backups cannot finish a replay. It stays a candidate only
+        // if no master is better off.
         if !eligible_masters.iter().all(|master| self.is_cut_from_backups(*master)) {
             eligible_masters.retain(|master| !self.is_cut_from_backups(*master));
         }
@@ -94,6 +96,8 @@ impl RecoveryView<'_> {
                 let room = self.free_memory(id).unwrap_or(server.memory);
                 Candidate {
                     server: id,
+                    // The heartbeat may show any part of the running replays. Subtracting their
+                    // shares from it would count that part twice.
                     free: room.min(expected).saturating_sub(overstated),
                     copied: self.placeable_bytes(id),
                     busy: busy.get(&id).copied().unwrap_or(0).max(given),

@@ -15,6 +15,8 @@ pub(super) const UNKNOWN_CAPACITY: u64 = 1 << 40;
 
 /// How many segments fit the `free` frames, with `copies` copies each on distinct backups.
 pub(super) fn placeable(free: &[u64], copies: u64) -> u64 {
+    // A backup holds at most one copy of a segment. So with 7, 0 and 24 free frames, only 7
+    // segments get two copies.
     let fit = |segments: u64| {
         let taken: u64 = free.iter().map(|free| *free.min(&segments)).sum();
         taken >= segments * copies
@@ -80,6 +82,7 @@ impl RecoveryView<'_> {
 
     /// The backups that some master uses.
     pub(super) fn shared_backups(&self) -> Vec<ServerId> {
+        // One more than the copies, because no master is its own backup.
         self.staying(self.backups_except(&[]), self.segment_layout().1 + 1)
     }
 
@@ -131,6 +134,7 @@ impl RecoveryView<'_> {
     /// The frames needed to replicate `bytes`, when `masters` masters replay them.
     pub(super) fn frames_for(&self, bytes: u64, masters: usize) -> u64 {
         let (segment, copies) = self.segment_layout();
+        // Each master ends in a partly filled segment.
         (bytes.div_ceil(segment) + masters as u64) * copies
     }
 

@@ -175,6 +175,7 @@ impl<'a> AfterLoss<'a> {
 
     fn memory(&self) -> Lack {
         let room = self.total_free_memory();
+        // A sixteenth is the margin with which a recovery is planned.
         let takes = self.data.takes() + self.data.takes() / 16 + self.data.unused;
         (takes > room).then(|| {
             self.lack_of_memory(&format!(
@@ -241,6 +242,7 @@ impl<'a> AfterLoss<'a> {
     }
 
     fn frames(&self) -> Lack {
+        // More frames would not help, and the lack of backups is reported by itself.
         if self.backups().is_some() {
             return None;
         }

@@ -40,7 +40,8 @@ impl RecoveryView<'_> {
     }
 
     /// The size of a partition, unless it follows from the data. While frames are few, all masters get a
-    /// share. One would double its log, whose copy might not fit at the next start.
+    /// share. A single recovery master would double its own log, and a later recovery of that log might
+    /// not find enough frames.
     pub(super) fn partition_bytes(&self) -> Option<u64> {
         self.partitioning.bytes.or_else(|| self.are_frames_few().then(|| self.segment_layout().0))
     }
@@ -57,6 +58,7 @@ impl RecoveryProgress {
     ) -> Option<String> {
         let free = view.free_frames();
         let taken = budget.frames;
+        // A recovery that has begun frees its old frames only by finishing, so it never waits.
         if view.state.recoveries().by_master(master).is_some()
             || (!budget.unknown && free >= taken + frames)
         {
@@ -69,6 +71,7 @@ impl RecoveryProgress {
                  this recovery needs {frames}"
             ));
         }
+        // No other replay runs. A log that fits may free frames, so it gets a moment to begin.
         let has_others = view.state.tables().lost().any(|tablet| tablet.owner != master);
         (has_others && view.now < *self.yields_since.get_or_insert(view.now) + JOIN_TIMEOUT).then(
             || {

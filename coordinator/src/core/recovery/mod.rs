@@ -1,6 +1,23 @@
 //! The leader's side of recovery: finds the end of each crashed master's log, plans partitions, and
 //! orders replays until all are done.
 //!
+//! The leader, the backups and the recovery masters can all crash during a recovery. So the coordinators
+//! decide only what must not change: the end of the log, who replays which tablets, and who serves them.
+//! A new leader finds out everything else by asking again.
+//!
+//! Say that master 3 crashes with 400 MiB of data, and has no standby:
+//!
+//! ```text
+//!  step      module       what happens                                      decision
+//!  fence     steps        all backups learn of the crash, and refuse 3
+//!  search    search, end  the log ends at byte 1,500 of segment 65
+//!  plan      admission    masters 4 and 5 get half each: attempts 1 and 2   PlanRecovery
+//!  secure    securing     the backups of segment 65 sync it up to that end
+//!  replay    replay       4 has replayed its half, and serves it            PartitionRecovered
+//!  reassign  steps        5 crashes, and 6 gets its half: attempt 3         AssignRecovery
+//!  replay    replay       6 serves the other half                           PartitionRecovered
+//! ```
+//!
 //! # Invariants
 //! 1. This state is not replicated. A new leader rebuilds it from the decisions in the replicated
 //!    state.
@@ -63,7 +80,6 @@ pub(super) struct Recoveries {
 /// Maximum number of finished recoveries that `status` shows.
 const MAX_ENDED: usize = 16;
 
-/// A finished recovery.
 #[derive(Debug)]
 struct EndedRecovery {
     master: ServerId,
@@ -90,6 +106,7 @@ impl Recoveries {
                 *lost += some.count;
             }
         }
+        // These logs are searched even if the map gives them no tablet.
         for master in rescued::possible_standbys(state) {
             counts.entry(master).or_default();
         }
@@ -149,6 +166,7 @@ impl Recoveries {
             team: Vec::new(),
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
+        // A standby adopts a log whole or not at all, and gets only the first attempt.
         let takes_over = record.is_first_attempt()
             && order.given_up.is_none()
             && state.cluster_version() >= ProtocolVersion::V14;
@@ -170,6 +188,8 @@ impl Recoveries {
         self.review_doubts(view);
         let searches = self.active.values().filter(|recovery| recovery.is_searching());
         let searches_left = MAX_SEARCHES.saturating_sub(searches.count());
+        // Heartbeats do not show yet what running replays will take. Without this sum, two
+        // recoveries could both plan with the same free memory.
         let mut budget = Budget::default();
         for (master, progress) in &self.active {
             let planned = view.state.recoveries().by_master(*master).is_some();
@@ -215,6 +235,7 @@ impl Recoveries {
         let dead = steps::crashed_log(state, master)?;
         let SearchPhase::Searching(search) = &mut progress.phase else { return None };
         search.answered(now, &dead, &mut progress.finder, server, token, answer);
+        // The search may have run only to get these bytes for a backup that lacks them.
         if let Some(head) = progress.finder.decided_head.take()
             && let Some(securing) = &mut progress.securing
         {
@@ -231,6 +252,7 @@ impl Recoveries {
     pub(super) fn decided(&mut self, now: Micros, master: ServerId, refused: bool) -> bool {
         let Some(progress) = self.active.get_mut(&master) else { return false };
         progress.proposed = progress.proposed.saturating_sub(1);
+        // Without a delay, the same command would be proposed and refused in a busy loop.
         if refused {
             progress.next_step = now + SHORT_RETRY_DELAY;
         }

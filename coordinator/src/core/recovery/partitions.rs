@@ -1,5 +1,18 @@
 //! Chooses recovery masters, and splits a crashed master's tablets into partitions for them.
 //!
+//! The leader does not know the keys, but hashes spread them evenly. So an equal share of a table's
+//! hashes is about an equal share of its data. Say that hashes run from 0 to 99, and three masters
+//! share two lost tablets of one table:
+//!
+//! ```text
+//!  lost tablets   |0                 29|     |70                99|
+//!  partitions     |0         19|20   29|     |70   79|80        99|
+//!  master               A          B             B         C
+//! ```
+//!
+//! Each recovery master reads the whole log. More masters divide only the appending, the indexing and
+//! the replication, so a small log goes to one.
+//!
 //! # Invariants
 //! 1. The pieces of a tablet cover it completely, and are all in one command.
 //! 2. Each command, and each table after the splits, stays within its limits.
@@ -133,6 +146,7 @@ fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
     } else {
         |master: &Candidate| master.free
     };
+    // If no master reports room, all get equal shares and check for themselves.
     let none = sum(room) == 0;
     let with_room = candidates.iter().filter(|master| room(master) > 0 || none);
     with_room.map(|master| Share { by: master.server, weight: room(master).max(1) }).collect()
@@ -156,6 +170,8 @@ pub(super) fn plan(
     for own in down.chunk_by(|tablet, next| tablet.table == next.table) {
         let table = own[0].table;
         let own: Vec<&Tablet> = own.iter().collect();
+        // Each table is shared by itself, because the sizes of tables are unknown here. Its n
+        // shares have n - 1 borders, and each border adds at most one tablet.
         let more = masters.len() - 1;
         let size = sizes.get(&table).copied().unwrap_or(own.len());
         if size + more <= MAX_TABLETS_PER_TABLE && more <= spare_tablets {
@@ -164,6 +180,7 @@ pub(super) fn plan(
                 batches.add(split(tablet, &own, masters));
             }
         } else {
+            // The table or the map is full, so each tablet goes whole to the least loaded master.
             for tablet in own {
                 let filled = |at: &usize| given[*at] / u128::from(masters[*at].weight);
                 let least = (0..masters.len()).min_by_key(filled).unwrap_or(0);

@@ -105,7 +105,7 @@ pub(super) struct RecoveryProgress {
     pub(super) found: Option<FoundEnd>,
     /// Set while the log has several partitions, of which none is served.
     pub(super) securing: Option<EndSecuring>,
-    /// The newest backup that took part in finding it.
+    /// The newest backup that took part in the search for the end.
     pub(super) newest_searched: Option<ServerId>,
     /// Commands proposed and not decided.
     pub(super) proposed: usize,
@@ -184,6 +184,7 @@ impl RecoveryProgress {
     }
 
     pub(super) fn follow(&mut self, now: Micros, master: ServerId, state: &State) {
+        // Servers have come or gone, so earlier failures say little about the next attempt.
         if self.members != state.list_version() {
             self.members = state.list_version();
             self.turns = 0;
@@ -196,6 +197,8 @@ impl RecoveryProgress {
             let replay = old.remove(&part.attempt);
             self.replays.insert(part.attempt, replay.unwrap_or_default());
         }
+        // A single partition cannot disagree with another about the end. Tablets that are still
+        // down will form a further one.
         let is_divided = parts.len() > 1 || self.down > 0;
         let needs_securing = is_divided
             && state.cluster_version() >= ProtocolVersion::V15
@@ -271,6 +274,7 @@ impl RecoveryProgress {
         }
         match &self.phase {
             SearchPhase::Idle => Some(self.next_step),
+            // Only the backups' confirmations end this wait, not a timer.
             SearchPhase::Fencing => None,
             SearchPhase::Searching(search) => search.due().map(|due| due.max(self.next_step)),
         }

@@ -27,6 +27,7 @@ impl Recoveries {
         let AttemptId { master, attempt } = recovery.id();
         let Some(progress) = self.active.get_mut(&master) else { return false };
         let Some(replay) = progress.replays.get_mut(&attempt) else { return false };
+        // A master that is not ready has begun no attempt, so it needs this page again.
         if reply != OrderReply::NotReady {
             replay.ended_sent.took(&recovery.ended);
         }
@@ -39,6 +40,8 @@ impl Recoveries {
             OrderReply::Recovered(at) | OrderReply::Adopted(at)
                 if at.len() == recovery.tablets.len() =>
             {
+                // The order is repeated, so this reply comes again once the end is secured (SAFETY
+                // 118).
                 if replay.proposed
                     || progress.securing.as_ref().is_some_and(|securing| !securing.is_done())
                 {
@@ -71,6 +74,7 @@ impl Recoveries {
                 progress.refusals += 1;
                 progress.distrust_estimates();
                 progress.refused = now;
+                // Otherwise the next plan would trust the same heartbeat, and fail in the same way.
                 if let Some(stats) = detector.heartbeat(server).and_then(|report| report.master) {
                     let overstated = stats.room.saturating_sub(room);
                     progress.overstated.insert(server, overstated);
@@ -104,6 +108,7 @@ impl Recoveries {
             return;
         };
         replay.failures += 1;
+        // A failed attempt gives the same reply to every order. Only the first starts a search.
         if !replay.replay_failed() {
             tracing::warn!(%server, %master, %why, "a partition can't be replayed");
             progress.finder.suspects.add(to_verify);

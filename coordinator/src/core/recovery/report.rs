@@ -112,6 +112,7 @@ impl Recoveries {
         let why = match progress.map(|progress| progress.missing.as_ref()) {
             None => format!("no tablet waits for the log of {master:?}"),
             Some(None) => format!("nothing of the log of {master:?} is known to be missing"),
+            // Only an exact match counts: more may have been lost since the operator looked.
             Some(Some(missing)) if missing == loss => return Ok(()),
             Some(Some(missing)) => format!(
                 "this is not what is missing of the log of {master:?}: {}",

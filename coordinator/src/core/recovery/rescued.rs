@@ -1,6 +1,14 @@
 //! Finds a takeover that a rescue of the coordinators has lost, if the standby has crashed too
 //! (SAFETY 99). A standby that lives reports its takeover itself.
 //!
+//! Say that master 3 crashed, standby 4 took over and acknowledged writes, and the rescued state has
+//! neither event. A replay of 3's log would serve old values. The only evidence is a mark in 4's digest:
+//!
+//! ```text
+//!  the rescued map:   tablet ──► log of 3
+//!  the backups:                  log of 3 ◄── mark ── log of 4, with the newer writes
+//! ```
+//!
 //! # Invariants
 //! 1. A master from before a rescue is *in doubt* until it reports to this leader. Its log is not
 //!    replayed before the last digests of all other crashed masters are read.
@@ -55,6 +63,7 @@ impl Recoveries {
         if mutants::RESCUE_FORGETS_ADOPTION.is_planted() {
             return None;
         }
+        // Any live master may be the standby that serves these tablets.
         if let Some(unreported) = view.unreported_master() {
             return Some(RescueDoubt::Unreported(unreported));
         }

@@ -15,12 +15,12 @@ use crate::limits::SHORT_RETRY_DELAY;
 /// A backup that makes no progress for this long is skipped. If the end is then lost, the remaining
 /// tablets wait for an operator.
 const SECURING_TIMEOUT: Duration = Duration::from_secs(4);
-/// The same for a backup on probation. Its disk may hang, and a moment earlier nobody waited for it.
+/// The same for a backup on probation. It is shorter, because that backup's disk is not checked yet
+/// and may hang.
 const PROBATION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bytes of the head in one request.
 const PART_BYTES: usize = 256 << 10;
 
-/// The progress of one backup.
 #[derive(Debug)]
 struct BackupProgress {
     query: Query,
@@ -52,6 +52,7 @@ impl EndSecuring {
     }
 
     pub(super) fn is_done(&self) -> bool {
+        // The map is empty before the first poll, when nothing is secured yet.
         !self.backups.is_empty() && self.awaited().is_none()
     }
 
@@ -69,6 +70,7 @@ impl EndSecuring {
     pub(super) fn offer_head(&mut self, now: Micros, bytes: Vec<u8>) {
         if self.wants_head() && bytes.len() >= self.end.length as usize {
             self.head = Some(bytes);
+            // The backups have waited for the leader, so their timeouts start anew.
             self.backups.values_mut().for_each(|backup| backup.progressed = now);
         }
     }
@@ -123,6 +125,8 @@ impl EndSecuring {
         else {
             return false;
         };
+        // Each answer restarts the timeout. A backup that asked for the same bytes again and again
+        // would otherwise keep the tablets down.
         let advances =
             |from: u32| backup.lacks.is_none_or(|last| from as usize >= last as usize + PART_BYTES);
         match answer {

@@ -50,6 +50,7 @@ impl RecoveryProgress {
                 round.ask(master, server, request)
             });
         }
+        // The state does not show an undecided command, so a further step would propose it again.
         if self.proposed > 0 || self.is_held(master, view.state) {
             return;
         }
@@ -69,6 +70,7 @@ impl RecoveryProgress {
         if (self.down == 0 && !searches) || self.next_step > view.now || self.proposed > 0 {
             return;
         }
+        // Tablets that are planned later must use the decided end, also under a new leader.
         if let Some(record) = record {
             let end = record.end;
             self.found = Some(FoundEnd { end, bytes: 0 });
@@ -82,6 +84,7 @@ impl RecoveryProgress {
                 round.propose(master, command);
                 return;
             }
+            // The search may just have shown that the log is complete, which failed attempts wait for.
             reassign(self, master, round);
         }
         if self.down > 0 && self.found.is_some() {
@@ -89,7 +92,7 @@ impl RecoveryProgress {
         }
     }
 
-    /// Whether a rescue has left it open that this log has the newest data.
+    /// Whether the recovery must wait after a rescue, because newer data may be elsewhere.
     pub(super) fn is_held(&self, master: ServerId, state: &State) -> bool {
         self.awaits_diverged || state.moves().doubts(master)
     }
@@ -101,6 +104,8 @@ impl RecoveryProgress {
         view: &RecoveryView<'_>,
         searches_left: &mut usize,
     ) -> bool {
+        // The master may still run. Until its backups refuse it, its log can grow past any end that
+        // a search finds.
         if !view.is_known_crashed(master) {
             self.phase = SearchPhase::Fencing;
             return false;
@@ -189,6 +194,7 @@ impl RecoveryProgress {
     /// The command that accepts what a power failure cut off, if the leader is to do that itself.
     fn accept_power_loss(&self, master: ServerId, view: &RecoveryView<'_>) -> Option<Command> {
         let cut = self.power_cut.filter(|_| view.accepts_power_losses)?;
+        // Machines boot at different speeds, and an absent backup may have synced more.
         if cut.awaits_backups && view.now < self.since + ABSENT_BACKUP_TIMEOUT {
             return None;
         }
@@ -228,6 +234,8 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         if replay.proposed || !needs_another || progress.doubt.is_some() {
             continue;
         }
+        // The attempt's number changes with each assignment, so the first range names the
+        // partition.
         let first = part.tablets.first().map(|lost| lost.range);
         let failed = first.map(|range| progress.failed.entry(range).or_default());
         let Some(failed) = failed else { continue };
@@ -235,6 +243,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
             failed.insert(part.by);
         }
         let mut candidates = view.candidates(&round.budget, &BTreeMap::new());
+        // Another master helps only if it has the frames that this one lacks.
         if starved {
             candidates.retain(|candidate| candidate.copied > 0);
         }

@@ -44,6 +44,8 @@ impl Gather {
             return false;
         }
         let mut chosen = None;
+        // Newest first: the replay then meets a key's last version first, and skips the older ones
+        // instead of appending them.
         for (&segment, needed) in self.needed.iter().rev() {
             let is_done = needed.verified && self.phase == GatherPhase::Verify;
             if needed.taken || is_done {
@@ -72,6 +74,7 @@ impl Gather {
             backup.fetches += 1;
         }
         let mut contents = self.spare.pop().unwrap_or_default();
+        // Segments differ a little in length. Rounding up lets the next one reuse the buffer.
         ramkeep_memory::reserve_huge(&mut contents, (length as usize).next_power_of_two());
         self.fetches.push(Fetch {
             from,
@@ -115,6 +118,7 @@ impl Gather {
         let fetch = &self.fetches[at];
         let left = fetch.claim.length as usize - fetch.contents.len();
         let right = replica.segment == segment && self.fits(segment, &needed, replica);
+        // Without a minimum, a backup could hold up the recovery by sending a byte at a time.
         let min_len = MIN_PART.min(*part_lengths(fetch.claim.length as usize, left).start());
         if !right || !(min_len..=left).contains(&bytes.len()) {
             self.handle_damaged(segment, from);
@@ -138,6 +142,7 @@ impl Gather {
     fn claim(&self, segment: SegmentId, kind: SegmentKind, length: u32) -> Claim {
         let closed = Claim::closed(self.cluster, self.master, segment, kind, length);
         let is_end = segment == self.end.segment;
+        // The certificate of an open head also covers its epoch.
         if is_end && !self.end.is_closed() {
             Claim { kind: SegmentKind::Head, epoch: self.end.epoch, closed: false, ..closed }
         } else {

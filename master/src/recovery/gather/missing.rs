@@ -11,6 +11,7 @@ impl Gather {
     /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
     /// them up. A lost segment that is available again becomes needed again.
     pub(super) fn detect_missing(&mut self, now: Micros) {
+        // A backup that has not sent its whole inventory may still have any segment.
         if !self.inventory.is_settled(now) || (self.is_searched && self.lost.is_empty()) {
             return;
         }
@@ -35,6 +36,8 @@ impl Gather {
                 tracing::warn!(%master, %segment, "skipping a segment that an operator gave up");
             } else {
                 self.lost.insert(segment, needed);
+                // Further appends would be wasted. Verifying goes on, so that the operator learns
+                // of all lost segments at once.
                 self.phase = GatherPhase::Verify;
             }
         }
@@ -67,6 +70,7 @@ impl Gather {
             return Ok(());
         }
         if self.lost.is_empty() {
+            // An admitted replay gets here if its lost segments have turned up again.
             self.phase = if self.admitted { GatherPhase::Replay } else { GatherPhase::Admit };
         } else if self.inventory.is_settled(now) {
             return Err(self.failure());

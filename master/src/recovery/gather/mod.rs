@@ -1,6 +1,22 @@
 //! Gathers a crashed master's segments: first the backups' inventories, then the log's end and its
 //! digest, then all other segments, newest first, from several backups at a time.
 //!
+//! A replay that runs out of memory halfway has filled the log with entries that nobody will serve. So
+//! memory is reserved first, which is called *admission*. Say that a log of 400 MiB has 90 MiB of live
+//! data. With 2 GiB free, the replay starts at once. With 150 MiB free and no estimate from the leader,
+//! a first pass only verifies the segments and measures the 90 MiB. A second pass fetches them again.
+//!
+//! ```text
+//!                the log or its estimate fits
+//!  end verified ─────────────────────────────────────────► Replay ──► finished
+//!       │ otherwise                                         ▲  │
+//!       ▼         all verified          the live data fits  │  │ a segment is lost
+//!     Verify ─────────────────► Admit ──────────────────────┘  ▼
+//!       │ a segment is lost       │ it does not              Verify
+//!       ▼                         ▼
+//!   CannotProve                 NoRoom
+//! ```
+//!
 //! # Invariants
 //! 1. A replica is fetched only if its inventory entry matches the decided end or the digest.
 //! 2. A segment is done when it is replayed. A damaged replica is excluded and the next one is
@@ -45,7 +61,6 @@ pub(super) struct FetchedReplica {
     pub(super) claim: Claim,
     /// The certificate that the claim and the bytes must match.
     pub(super) certificate: Certificate,
-    /// The bytes.
     pub(super) contents: Vec<u8>,
 }
 
@@ -56,7 +71,6 @@ pub(super) enum ReplayJob {
     End(FetchedReplica),
     /// All segments are verified: check that the live data fits in memory.
     Admit,
-    /// Replay the end.
     ReplayEnd,
     /// Verify a segment and measure its live data.
     Verify(FetchedReplica),
@@ -77,7 +91,6 @@ enum GatherPhase {
     Replay,
 }
 
-/// A segment that is needed.
 #[derive(Clone, Copy, Debug)]
 struct NeededSegment {
     length: u32,
@@ -219,6 +232,7 @@ impl Gather {
             return (!requested).then_some(ReplayJob::Admit);
         }
         let replays = self.phase == GatherPhase::Replay;
+        // The end is the newest segment, so it goes first. The replayer has kept its bytes.
         if replays && std::mem::take(&mut self.end_waits) {
             return Some(ReplayJob::ReplayEnd);
         }
@@ -228,6 +242,7 @@ impl Gather {
             return Some(ReplayJob::Finish);
         }
         let fetched = self.fetched.pop_front()?;
+        // Without the digest, the end is the only segment that is known and fetched.
         Some(if !self.has_digest {
             ReplayJob::End(fetched)
         } else if replays {
@@ -252,6 +267,8 @@ impl Gather {
         if self.requests.len() >= MAX_BACKUP_REQUESTS {
             return Ok(None);
         }
+        // Inventories go first: each one widens the choice of backups, and no segment can be
+        // reported missing without them.
         if let Some(request) = self.request_inventory(now) {
             return Ok(Some(request));
         }
@@ -293,6 +310,8 @@ impl Gather {
     /// Whether a replica, as its backup describes it, matches the needed segment.
     fn fits(&self, segment: SegmentId, needed: &NeededSegment, info: &ReplicaInfo) -> bool {
         if segment == self.end.segment && !self.end.is_closed() {
+            // A replica of an open head may have grown past the decided end. Its own certificate
+            // then differs, but its first bytes still verify against that of the end.
             return info.length >= needed.length;
         }
         info.closed && info.length == needed.length && info.certificate == needed.certificate
@@ -305,6 +324,7 @@ impl Gather {
         id: BackupRequestId,
         answer: Option<(BackupResponse, &[u8])>,
     ) {
+        // A request is unknown if its backup has crashed since, or the attempt has stopped.
         let Some(SentBackupRequest { to: from, target, at }) = self.requests.remove(&id) else {
             return;
         };
@@ -315,6 +335,7 @@ impl Gather {
         if let FetchTarget::Inventory = target {
             backup.is_requested = false;
         }
+        // The search visits every segment, so the usual answer, more bytes, must not repeat it.
         self.is_searched &= matches!(
             (target, &answer),
             (FetchTarget::Bytes(..), Some((BackupResponse::Bytes { .. }, _)))
@@ -379,6 +400,8 @@ impl Gather {
             end.verified = true;
         }
         for item in items {
+            // The digest was written before its own head was complete. The order describes that
+            // head.
             if item.segment == self.end.segment {
                 continue;
             }
@@ -412,6 +435,7 @@ impl Gather {
         let mut mismatches = Vec::new();
         for (&segment, needed) in self.needed.iter().filter(|(_, needed)| !needed.taken) {
             let copies = self.inventory.copies(segment);
+            // An open replica of a closed segment is outdated, not damaged.
             let wrong = copies.filter(|(_, info)| info.closed && !self.fits(segment, needed, info));
             mismatches.extend(wrong.map(|(server, _)| (segment, server)));
         }
@@ -423,6 +447,7 @@ impl Gather {
     /// Starts the replay phase, once the live data is known to fit in memory.
     pub(super) fn handle_admitted(&mut self) {
         self.admitted = true;
+        // If a segment was lost meanwhile, the phase is `Verify` again, and must stay so.
         if self.phase == GatherPhase::Admit {
             self.phase = GatherPhase::Replay;
         }

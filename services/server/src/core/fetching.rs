@@ -89,6 +89,7 @@ impl Fetches {
         pump |= self.scrub(now, master);
         let mut left = MAX_LOCAL_PER_TICK;
         loop {
+            // Each local answer can make the recovery ask for its next part.
             self.send_recovery_fetches(now, master);
             if left == 0 {
                 break;
@@ -147,6 +148,8 @@ impl Fetches {
 
     fn send_recovery_fetches(&mut self, now: Micros, master: &Master) {
         loop {
+            // A `while let` would keep the recoveries locked, and a fetch that fails at once locks
+            // them again.
             let fetch = master.recoveries().poll_backup_request(now);
             let Some(FetchRequest { to, id, request }) = fetch else {
                 return;

@@ -292,6 +292,8 @@ impl EndFinder {
         let still = decided.and_then(|end| self.check(dead, end, inventory, gone));
         let step = match still.unwrap_or_else(|| self.choose(dead, inventory, gone)) {
             FinderStep::Stuck(stuck) => {
+                // If a power failure explains the gap, a shorter complete log is offered instead of
+                // one with holes.
                 let prefix = self.prefix(dead, inventory, gone);
                 prefix.unwrap_or(FinderStep::Stuck(stuck))
             }
@@ -334,6 +336,8 @@ impl EndFinder {
             };
             match self.facts_of(longest) {
                 None => return FinderStep::Read(*longest),
+                // Without the mark, nothing in this head was acknowledged, and the one before it
+                // may not be closed.
                 Some(facts) if facts.active => {
                     last = segment;
                     break;
@@ -341,7 +345,7 @@ impl EndFinder {
                 Some(_) => {}
             }
         }
-        // A third head never opens. So an open replica is stale if a later head was closed.
+        // At most two heads are open at once. So an open replica is stale if a later head was closed.
         let overtaking = inventory.iter().filter_map(|held| {
             let replica = &held.replica;
             let is_later = replica.segment > last && replica.closed && is_certified_head(replica);
@@ -351,11 +355,14 @@ impl EndFinder {
         if let Some((next, closed)) = overtaking.max_by_key(|(next, _)| *next)
             && !mutants::END_AT_OVERTAKEN_HEAD.is_planted()
         {
+            // A backup could invent a closed head, so it must match its certificate first.
             if self.facts_of(closed).is_none() {
                 return FinderStep::Read(*closed);
             }
             last = next;
         }
+        // The master may have crashed while it closed this head, so a closed replica can be the
+        // longest.
         let open = heads.remove(&last).into_iter().flatten();
         let closed = inventory.iter().filter(|held| {
             let replica = &held.replica;
@@ -385,6 +392,7 @@ impl EndFinder {
                 let mut facts = HeadFacts::default();
                 for (_, entry) in verified.entries() {
                     match entry {
+                        // The last digest counts, because the cleaner changes the log's segments.
                         Entry::Digest(digest) => facts.digest = Some(digest.iter().collect()),
                         Entry::Active(_) => facts.active = true,
                         Entry::Object(_)
@@ -457,6 +465,7 @@ impl EndFinder {
 
     fn is_quarantined(&self, held: &HeldReplica) -> bool {
         let known = self.quarantined.get(&(held.by, held.replica.segment));
+        // The verdict holds only for the state that was read. The replica may have changed since.
         known == Some(&head_claim(&held.replica))
     }
 
@@ -560,6 +569,7 @@ impl EndFinder {
         let others = digest.filter(|item| Some(item.segment) != own && dead.keys.has(item.segment));
         let (present, missing): (Vec<&DigestItem>, Vec<_>) =
             others.partition(|item| is_present(item));
+        // A segment is not missing while one of its copies is unread.
         let mut to_verify = missing.iter().filter_map(|item| unread.get(&named(item)));
         if let Some(held) = to_verify.next() {
             return FinderStep::Verify(**held);
@@ -591,6 +601,7 @@ impl EndFinder {
         } else if !gone.backups.is_empty() {
             reasons.push(describe_holders(gone));
         }
+        // The accepted loss must fit one command.
         let can_be_named =
             loss.segments.len() <= MAX_GIVEN_UP && loss.dead.len() <= MAX_ASSERTED_DEAD;
         FinderStep::Stuck(UnknownEnd {

@@ -3,6 +3,13 @@
 //! Each backup then has what it had synced. So the newest heads may be missing, and a head may be
 //! there without the one before it. The log is complete up to the master's synced position.
 //!
+//! ```text
+//!  head   on the disks        its digest needs   verdict
+//!  129    open, 300 bytes     1 and 65, closed   no end: 65 was not synced to its close
+//!  65     open, 9,000 bytes   1, closed          the end; all after byte 9,000 is the lost tail
+//!  1      closed
+//! ```
+//!
 //! # Invariants
 //! 1. The prefix ends with the longest replica of the newest head whose digest is complete. Epochs
 //!    do not matter, because all replicas of a head begin with the same bytes.
@@ -39,6 +46,7 @@ impl EndFinder {
         gone: &CrashedBackups,
     ) -> Option<FinderStep> {
         let marks = || inventory.iter().filter_map(mark_of);
+        // Without a sign of a reboot, no power has failed.
         if !gone.has_rebooted && marks().next().is_none() {
             return None;
         }
@@ -46,6 +54,7 @@ impl EndFinder {
         // A backup that was declared crashed before the master's last known write has no later one.
         let away = gone.crashed_in.iter().filter(|crashed| **crashed > list);
         let away = away.count();
+        // All backups of a later head could be among the absent ones.
         if away >= usize::from(dead.replicas) && !mutants::PREFIX_WITHOUT_BACKUPS.is_planted() {
             return None;
         }
@@ -66,6 +75,7 @@ impl EndFinder {
                 return Some(FinderStep::Read(*held));
             };
             let last = Some((&held.replica, facts));
+            // Any reason, even an empty one, makes `complete` count the tail as lost.
             let loss = match self.complete(dead, last, inventory, gone, Some(String::new())) {
                 FinderStep::Stuck(stuck) => stuck.missing,
                 step => return Some(step),

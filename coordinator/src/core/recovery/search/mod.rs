@@ -1,5 +1,18 @@
 //! Lists the replicas that live backups hold of one crashed master's log, and fetches those that
-//! must be verified.
+//! must be verified. [`EndFinder`] draws the conclusions; this module asks, waits and retries.
+//!
+//! The search should hear every backup, but one silent backup must not keep tablets down for ever. Say
+//! that B and C hold the head, and both are known to refuse the crashed master. B lists its replicas,
+//! and C stays silent. After a lease and 10 s, the search goes on with B's replica, which has every
+//! acknowledged write. If a segment is missing then, `status` names C and offers no loss.
+//!
+//! ```text
+//!           all listed or skipped
+//!  listing ──────────────────────► EndFinder::step ──► Found or Stuck
+//!     ▲                       Read or │     ▲
+//!     │ the replica has        Verify ▼     │ all its bytes
+//!     └─ changed, or is withheld ──── reading
+//! ```
 //!
 //! # Invariants
 //! 1. The search waits for a complete inventory from every live backup, with three exceptions. It
@@ -78,6 +91,7 @@ impl Query {
     pub(super) fn ask(&mut self, now: Micros, ask: impl FnOnce() -> Option<u64>) {
         if self.asked.is_none() && self.due <= now {
             self.asked = ask();
+            // This matters only if too many queries were in flight, so that none was sent.
             self.due = now + SHORT_RETRY_DELAY;
         }
     }
@@ -148,6 +162,7 @@ impl EndSearch {
         self.follow(now, backups, gone);
         self.request_listings(now, dead.master, ask);
         self.listed = self.check_listings(now);
+        // Any backup may have the longest replica of the last head.
         if !self.listed {
             return SearchOutcome::Pending;
         }
@@ -180,6 +195,8 @@ impl EndSearch {
         let listings = &mut self.listings;
         for (server, listing) in listings.extract_if(.., |server, _| !backups.contains_key(server))
         {
+            // If a segment turns out to be missing, `status` can then name the server to bring
+            // back.
             let inventory = listing.replicas.iter();
             gone.held.extend(inventory.map(|replica| (replica.segment, server)));
         }
@@ -446,6 +463,8 @@ impl ReplicaRead {
             None => self.retry(now, SHORT_RETRY_DELAY),
             Some((BackupResponse::NotYet { wait_us }, _)) => self.retry(now, retry_delay(wait_us)),
             Some((BackupResponse::Bytes { replica, .. }, bytes))
+                // The bytes are verified against the listed certificate, so the replica must still
+                // be the listed one.
                 if replica == self.held.replica
                     && wanted <= SEGMENT_SIZE
                     && part_lengths(wanted, left).contains(&bytes.len()) =>
