@@ -168,11 +168,8 @@ impl RecoveryProgress {
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|candidate| candidate.free).sum();
         if known.is_some() && is_exact && free < takes {
-            return self.mark_stuck(
-                view.now,
-                master,
-                no_memory(view, takes, candidates.len(), free),
-            );
+            let why = no_memory(view, takes, candidates.len(), free);
+            return self.mark_stuck(view.now, master, why);
         }
         let frames = view.frames_for(bytes, masters.len());
         if let Some(why) = self.awaits_frames(master, frames, budget, view) {

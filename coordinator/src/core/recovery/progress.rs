@@ -242,6 +242,22 @@ impl RecoveryProgress {
         matches!(self.phase, SearchPhase::Searching(_))
     }
 
+    /// Records that a partition which `needs` so many bytes did not fit the master `by`.
+    pub(super) fn record_refusal(
+        &mut self,
+        now: Micros,
+        by: ServerId,
+        needs: u64,
+        overstated: Option<u64>,
+    ) {
+        self.measured = Some(self.measured.unwrap_or(0) + needs);
+        self.refusals += 1;
+        self.refused = now;
+        self.distrust_estimates();
+        // Otherwise the next plan would trust the same heartbeat, and fail in the same way.
+        self.overstated.extend(overstated.map(|bytes| (by, bytes)));
+    }
+
     /// Forgets the refusals, and relies on heartbeats alone again.
     pub(super) fn trust_reports(&mut self) {
         self.refusals = 0;

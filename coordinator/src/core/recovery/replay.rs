@@ -70,15 +70,9 @@ impl Recoveries {
                 tracing::warn!(%server, %master, needs, room, "a partition does not fit");
                 replay.proposed = true;
                 replay.status = AttemptStatus::NoRoom { needs };
-                progress.measured = Some(progress.measured.unwrap_or(0) + needs);
-                progress.refusals += 1;
-                progress.distrust_estimates();
-                progress.refused = now;
-                // Otherwise the next plan would trust the same heartbeat, and fail in the same way.
-                if let Some(stats) = detector.heartbeat(server).and_then(|report| report.master) {
-                    let overstated = stats.room.saturating_sub(room);
-                    progress.overstated.insert(server, overstated);
-                }
+                let stats = detector.heartbeat(server).and_then(|report| report.master);
+                let overstated = stats.map(|stats| stats.room.saturating_sub(room));
+                progress.record_refusal(now, server, needs, overstated);
                 progress.proposed += 1;
                 let command = Command::GiveBackPartition { master, attempt };
                 effects.push(LeaderEffect::Propose(command, Origin::Recovery(master)));
