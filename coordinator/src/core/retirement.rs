@@ -20,10 +20,12 @@ impl Retirement {
     /// The commands that are due. It needs no timer, because checkups wake the leader.
     pub(super) fn poll(&mut self, now: Micros, state: &State, copies: &CopyCounts) -> Vec<Command> {
         let is_healed = || state.replicas() == 0 || copies.redundancy(state).is_healed;
-        let waits = !state.retired().is_empty() && is_healed();
+        let waits = !state.standing().retired().is_empty() && is_healed();
         self.healed_since = waits.then(|| self.healed_since.unwrap_or(now));
         match self.healed_since.take_if(|since| now.since(*since) >= RETIREMENT_DELAY) {
-            Some(_) => state.retired().iter().copied().map(Command::ForgetServer).collect(),
+            Some(_) => {
+                state.standing().retired().iter().copied().map(Command::ForgetServer).collect()
+            }
             None => Vec::new(),
         }
     }

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::{ListVersion, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
-use super::{State, invalid};
-use crate::command::{Applied, CommandOutcome};
+use super::{Changed, Servers, invalid};
 
 /// A head that was recorded with fewer than k backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,56 +54,36 @@ impl DegradedWrites {
     pub(super) fn forget(&mut self, master: ServerId) {
         self.short_heads.remove(&master);
     }
-}
-
-impl State {
-    /// The backups that each segment should have: k.
-    pub(crate) fn replicas(&self) -> u8 {
-        self.settings().map_or(0, |settings| settings.replicas)
-    }
 
     /// The fewest backups with which a write is acknowledged.
-    #[must_use]
-    pub fn min_replicas(&self) -> u8 {
-        self.degraded.min_replicas.unwrap_or(self.replicas())
-    }
-
-    /// The backups that a write needs, if only the live servers that `counts` selects are there. While
-    /// no master is up, masters wait for k.
-    pub(crate) fn required_backups(&self, counts: impl Fn(ServerId) -> bool) -> u8 {
-        if !self.servers.iter().any(|(_, server)| server.is_ready_master()) {
-            return self.replicas();
-        }
-        let backups = || {
-            let all = self.servers.iter().filter(|(id, _)| !self.probation().contains(id));
-            all.filter(|(id, server)| server.roles.backup && !server.is_crashed() && counts(*id))
-        };
-        let own = usize::from(backups().any(|(_, server)| server.roles.master));
-        let others = backups().skip(own).take(self.replicas().into()).count();
-        self.min_replicas().max(others as u8)
+    pub(super) fn min_replicas(&self, replicas: u8) -> u8 {
+        self.min_replicas.unwrap_or(replicas)
     }
 
     /// The heads from a master's floor on that had fewer than k backups.
-    pub(crate) fn short_heads(&self, master: ServerId) -> impl Iterator<Item = ShortHead> {
-        self.degraded.short_heads.get(&master).into_iter().flat_map(|heads| heads.values().copied())
+    pub(super) fn short_heads(&self, master: ServerId) -> impl Iterator<Item = ShortHead> {
+        self.short_heads.get(&master).into_iter().flat_map(|heads| heads.values().copied())
     }
 
-    pub(super) fn set_min_replicas(&mut self, min_replicas: u8) -> CommandOutcome {
-        let replicas = self.replicas();
+    pub(super) fn set_min_replicas(
+        &mut self,
+        min_replicas: u8,
+        replicas: u8,
+        servers: &Servers,
+    ) -> Result<Changed, Refused> {
         check_min_replicas(min_replicas, replicas).map_err(invalid)?;
-        if min_replicas == self.min_replicas() {
-            return Ok(Applied::Done);
+        if min_replicas == self.min_replicas(replicas) {
+            return Ok(Changed::Nothing);
         }
-        self.degraded.min_replicas = Some(min_replicas);
+        self.min_replicas = Some(min_replicas);
         // A head that has shrunk for reads may take writes from here on.
-        for (master, server) in self.servers.iter().filter(|(_, server)| !server.is_crashed()) {
+        for (master, server) in servers.iter().filter(|(_, server)| !server.is_crashed()) {
             for (segment, recorded) in &server.epochs {
                 let head = ShortHead { backups: recorded.backups.len(), since: server.enlisted_in };
-                self.degraded.record(master, *segment, head, replicas);
+                self.record(master, *segment, head, replicas);
             }
         }
         // Masters ask for the minimum when their list changes.
-        self.list_changed();
-        Ok(Applied::Done)
+        Ok(Changed::List)
     }
 }

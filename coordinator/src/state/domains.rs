@@ -1,32 +1,37 @@
 //! The failure domains of servers.
 
+use std::collections::BTreeMap;
+
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Domain, Refused};
+use serde::{Deserialize, Serialize};
 
-use super::{Server, State};
-use crate::command::{Applied, CommandOutcome};
+use super::{Changed, Server, Servers};
 
-impl State {
-    /// The failure domain of a listed server.
-    #[must_use]
-    pub fn domain_of(&self, id: ServerId, server: &Server) -> Domain {
-        let named = self.domains.get(&id).cloned();
+/// The domains that listed servers have named.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NamedDomains(BTreeMap<ServerId, String>);
+
+impl NamedDomains {
+    /// A server that has named no domain shares one with the other servers on its machine.
+    pub(super) fn of(&self, id: ServerId, server: &Server) -> Domain {
+        let named = self.0.get(&id).cloned();
         named.map_or(Domain::of_machine(server.boot), Domain::Named)
     }
 
-    /// The live servers with their domains.
-    #[must_use]
-    pub fn domains(&self) -> Vec<(ServerId, Domain)> {
-        let live = self.servers.iter().filter(|(_, server)| !server.is_crashed());
-        live.map(|(id, server)| (id, self.domain_of(id, server))).collect()
+    pub(super) fn set(
+        &mut self,
+        server: ServerId,
+        name: &str,
+        servers: &Servers,
+    ) -> Result<Changed, Refused> {
+        servers.live_server(server)?;
+        Domain::check_name(name).map_err(Refused::Invalid)?;
+        let old = self.0.insert(server, name.to_owned());
+        Ok(Changed::List.only_if(old.as_deref() != Some(name)))
     }
 
-    pub(super) fn set_domain(&mut self, server: ServerId, name: &str) -> CommandOutcome {
-        self.servers.live_server(server)?;
-        Domain::check_name(name).map_err(Refused::Invalid)?;
-        if self.domains.insert(server, name.to_owned()).as_deref() != Some(name) {
-            self.list_changed();
-        }
-        Ok(Applied::Done)
+    pub(super) fn forget(&mut self, server: ServerId) {
+        self.0.remove(&server);
     }
 }

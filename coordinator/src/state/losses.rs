@@ -14,8 +14,7 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Loss, Refused};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use serde::{Deserialize, Serialize};
 
-use super::State;
-use crate::command::{Applied, CommandOutcome};
+use super::{Servers, Tables};
 use crate::limits::LOSSES_KEPT;
 
 /// The accepted losses, by master. Ids grow, so the oldest come first.
@@ -33,6 +32,42 @@ impl Losses {
     pub fn iter(&self) -> impl Iterator<Item = AcceptedLoss> + '_ {
         self.0.iter().map(|(master, loss)| AcceptedLoss { master: *master, loss: loss.clone() })
     }
+
+    /// Returns whether the loss is new.
+    pub(super) fn accept(
+        &mut self,
+        accepted: &AcceptedLoss,
+        may_hide_takeover: bool,
+        servers: &Servers,
+        tables: &Tables,
+    ) -> Result<bool, Refused> {
+        let AcceptedLoss { master, loss } = accepted;
+        check_loss(loss)?;
+        servers.check_crashed(*master)?;
+        if self.of(*master) == Some(loss) {
+            return Ok(false);
+        }
+        let is_waited_for = |master: ServerId| tables.lost().any(|tablet| tablet.owner == master);
+        if !is_waited_for(*master) && !may_hide_takeover {
+            let what = format!("no tablet waits for the log of {master:?}");
+            return Err(Refused::Invalid(what));
+        }
+        let away = servers.away();
+        if let Some(there) = loss.dead.iter().find(|server| !away.contains(server)) {
+            let what = format!("{there:?} is not dead, or its frames are there");
+            return Err(Refused::Invalid(what));
+        }
+        self.0.insert(*master, loss.clone());
+        // A loss whose recovery still runs must stay, because later attempts depend on it.
+        while self.0.len() > LOSSES_KEPT {
+            let mut known = self.0.keys().copied();
+            let Some(oldest) = known.find(|master| !is_waited_for(*master)) else {
+                break;
+            };
+            self.0.remove(&oldest);
+        }
+        Ok(true)
+    }
 }
 
 /// The checks of a loss that need no state.
@@ -48,36 +83,4 @@ pub(crate) fn check_loss(loss: &Loss) -> Result<(), Refused> {
         )));
     }
     Ok(())
-}
-
-impl State {
-    pub(super) fn accept_loss(&mut self, accepted: &AcceptedLoss) -> CommandOutcome {
-        let AcceptedLoss { master, loss } = accepted;
-        check_loss(loss)?;
-        self.check_crashed(*master)?;
-        if self.losses.of(*master) == Some(loss) {
-            return Ok(Applied::Done);
-        }
-        let tables = &self.tables;
-        let is_waited_for = |master: ServerId| tables.lost().any(|tablet| tablet.owner == master);
-        if !is_waited_for(*master) && !self.may_hide_takeover(*master) {
-            let what = format!("no tablet waits for the log of {master:?}");
-            return Err(Refused::Invalid(what));
-        }
-        let away = self.servers.away();
-        if let Some(there) = loss.dead.iter().find(|server| !away.contains(server)) {
-            let what = format!("{there:?} is not dead, or its frames are there");
-            return Err(Refused::Invalid(what));
-        }
-        self.losses.0.insert(*master, loss.clone());
-        while self.losses.0.len() > LOSSES_KEPT {
-            let mut known = self.losses.0.keys().copied();
-            let Some(oldest) = known.find(|master| !is_waited_for(*master)) else {
-                break;
-            };
-            self.losses.0.remove(&oldest);
-        }
-        self.give_up_plan(*master);
-        Ok(Applied::Done)
-    }
 }

@@ -9,41 +9,37 @@ use ramkeep_wire::coordinator::{Tablet, TabletState};
 use ramkeep_wire::order::RecoveredTablet;
 use ramkeep_wire::{LogPosition, ServerId};
 
-use super::State;
-use crate::command::{Applied, CommandOutcome};
+use super::Tables;
 use crate::mutants;
 
-impl State {
-    pub(super) fn merge(
-        &mut self,
-        owner: ServerId,
-        merged: &[RecoveredTablet],
-        at: LogPosition,
-    ) -> CommandOutcome {
-        self.live_server(owner)?;
-        let has_stayed = |part: &Tablet| {
-            (part.owner, part.state) == (owner, TabletState::Normal)
-                && (part.takeover < at || mutants::MERGE_LATE.is_planted())
+pub(super) fn merge(
+    tables: &mut Tables,
+    owner: ServerId,
+    merged: &[RecoveredTablet],
+    at: LogPosition,
+) {
+    // A part that left and came back after the owner's check has a takeover from `at` on.
+    let has_stayed = |part: &Tablet| {
+        (part.owner, part.state) == (owner, TabletState::Normal)
+            && (part.takeover < at || mutants::MERGE_LATE.is_planted())
+    };
+    for &RecoveredTablet { range, takeover } in merged {
+        let Some(record) = tables.by_id(range.table) else {
+            continue;
         };
-        for &RecoveredTablet { range, takeover } in merged {
-            let Some(record) = self.table(range.table) else {
-                continue;
-            };
-            let all = &record.table.tablets;
-            let start = all.partition_point(|tablet| tablet.last < range.first);
-            let end = all.partition_point(|tablet| tablet.first <= range.last);
-            if let Some(parts @ [first, .., last]) = all.get(start..end)
-                && (first.first, last.last) == (range.first, range.last)
-                && parts.iter().all(has_stayed)
-                && parts.iter().map(|part| part.takeover).min() == Some(takeover)
-            {
-                let mut tablets = all.clone();
-                let last = range.last;
-                let joined = Tablet { last, takeover, ..*first };
-                tablets.splice(start..end, [joined]);
-                self.tables.set_tablets(range.table, tablets);
-            }
+        let all = &record.table.tablets;
+        let start = all.partition_point(|tablet| tablet.last < range.first);
+        let end = all.partition_point(|tablet| tablet.first <= range.last);
+        if let Some(parts @ [first, .., last]) = all.get(start..end)
+            && (first.first, last.last) == (range.first, range.last)
+            && parts.iter().all(has_stayed)
+            && parts.iter().map(|part| part.takeover).min() == Some(takeover)
+        {
+            let mut tablets = all.clone();
+            let last = range.last;
+            let joined = Tablet { last, takeover, ..*first };
+            tablets.splice(start..end, [joined]);
+            tables.set_tablets(range.table, tablets);
         }
-        Ok(Applied::Done)
     }
 }

@@ -1,5 +1,9 @@
 //! The replicated state: the cluster's servers, the owners of tablets, and the epochs of each log.
 //!
+//! Each feature has a module that checks and changes its own part, and is given the other parts that
+//! it uses. [`State`] only joins them: this file has the queries, `apply.rs` passes commands and their
+//! consequences from part to part, and `image.rs` stores the whole.
+//!
 //! # Invariants
 //! 1. [`State::apply`] is a function of the state and the command alone: the same commands in the
 //!    same order give the same bytes on every peer.
@@ -8,14 +12,17 @@
 //! 4. Nothing changes on behalf of a server declared crashed (SAFETY 4).
 //! 5. Every change of the server list raises its version. The same holds for the tablet map.
 //! 6. A refused command changes nothing, except that its result may be stored.
+//! 7. The cluster version never falls, and no live server is older than it (SAFETY 40).
 
+mod access;
 mod adoptions;
+mod apply;
 mod clients;
 mod degraded;
 mod diverged;
 mod domains;
+mod image;
 mod indexes;
-mod invariants;
 mod losses;
 mod merges;
 mod moves;
@@ -25,28 +32,25 @@ mod servers;
 mod standing;
 mod tables;
 mod together;
-mod version;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use paxos::sessions::{Admission, Sessions};
-use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
-use ramkeep_wire::coordinator::{Refused, ServerList, Settings, TabletMap};
-use ramkeep_wire::copies::check_min_replicas;
-use ramkeep_wire::eviction::EvictionPolicy;
+use paxos::sessions::Sessions;
+use ramkeep_wire::access::Access;
+use ramkeep_wire::coordinator::{Domain, MappedTable, Refused, ServerList, Settings, TabletMap};
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::limits::MAX_NAME;
 use ramkeep_wire::mirror::{DecisionId, Lineage};
+use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, ProtocolVersion, Secrets,
     ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Applied, Command, CommandOutcome, Principal};
-use crate::mutants;
+use crate::command::CommandOutcome;
 
+pub(crate) use access::{check_change, check_name};
 pub use adoptions::Adoption;
 pub use clients::ClientLeases;
 use degraded::DegradedWrites;
@@ -55,7 +59,7 @@ pub use diverged::DivergedServers;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;
-pub(crate) use moves::{MOVE_WHOLE, check_ranges};
+pub(crate) use moves::{MOVE_WHOLE, check_found_move, check_ranges};
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
@@ -77,7 +81,7 @@ pub struct Constants {
     pub settings: Settings,
 }
 
-/// The replicated state. Its fields are the layout of every stored snapshot: a new one is skipped
+/// The replicated state. Its fields are the layout of every stored image: a new one is skipped
 /// here, and written by [`State::to_bytes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -94,21 +98,18 @@ pub struct State {
     access: Access,
     #[serde(skip)]
     version: ProtocolVersion,
-    /// The domains that listed servers have named.
     #[serde(skip)]
-    domains: BTreeMap<ServerId, String>,
+    domains: domains::NamedDomains,
     #[serde(skip)]
     moves: Moves,
     #[serde(skip)]
     indexes: Indexes,
-    /// The adoptions, by the master whose log needs the segments.
     #[serde(skip)]
-    adoptions: BTreeMap<ServerId, Adoption>,
+    adoptions: adoptions::Adoptions,
     #[serde(skip)]
     degraded: DegradedWrites,
-    /// The names of the tables that lie together on one master.
     #[serde(skip)]
-    together: BTreeSet<String>,
+    together: together::Together,
     /// The rescues since cluster version 16.
     #[serde(skip)]
     lineage: Lineage,
@@ -119,325 +120,6 @@ pub struct State {
 }
 
 impl State {
-    /// Applies a decided command.
-    pub fn apply(&mut self, command: &Command) -> CommandOutcome {
-        match command {
-            Command::Bootstrap { cluster, secrets, settings } => {
-                self.bootstrap(ProtocolVersion::V12, *cluster, *secrets, settings)
-            }
-            Command::BootstrapAt { version, cluster, secrets, settings } => {
-                self.bootstrap(*version, *cluster, *secrets, settings)
-            }
-            Command::BootstrapWithMinimum { version, cluster, secrets, settings, min_replicas } => {
-                check_min_replicas(*min_replicas, settings.replicas).map_err(invalid)?;
-                self.bootstrap(*version, *cluster, *secrets, settings)?;
-                self.set_min_replicas(*min_replicas)
-            }
-            Command::Lead { ballot } => self.lead(*ballot),
-            _ if self.constants.is_none() => {
-                Err(Refused::Invalid("there is no cluster yet".into()))
-            }
-            _ => self.apply_in_cluster(command),
-        }
-    }
-
-    fn apply_in_cluster(&mut self, command: &Command) -> CommandOutcome {
-        match command {
-            Command::Bootstrap { .. }
-            | Command::BootstrapAt { .. }
-            | Command::BootstrapWithMinimum { .. }
-            | Command::Lead { .. } => unreachable!("these need no cluster"),
-            Command::Enlist { request, key } => self.enlist(ProtocolVersion::V12, request, *key),
-            Command::EnlistAt { version, request, key } => self.enlist(*version, request, *key),
-            Command::RaiseVersion { version, list } => self.raise_version(*version, *list),
-            Command::DeclareCrashed { server } => self.declare_crashed(*server),
-            Command::Fenced { server } => self.fenced(*server),
-            Command::ServerReady { server } => self.server_ready(*server),
-            Command::CreateTable { name, by } => self.create_table_once(name, by),
-            Command::TabletsTaken { owner, taken } => self.tablets_taken(*owner, taken),
-            Command::DropTable { name, by } => self.drop_table_once(name, by),
-            Command::TableDropped { table, owner } => self.tables_dropped(*owner, &[*table]),
-            Command::RecordEpoch { master, segment, epoch, backups } => {
-                self.record_epoch(*master, *segment, *epoch, backups)
-            }
-            Command::RaiseFloor { master, segment, epoch } => {
-                self.raise_floor(*master, *segment, *epoch)
-            }
-            Command::OpenClientLease { nonce, user } => self.open_client(*nonce, user.as_ref()),
-            Command::ExpireClientLease { client } => self.expire_client(*client),
-            Command::PlanRecovery { .. }
-            | Command::AssignRecovery { .. }
-            | Command::PartitionRecovered { .. }
-            | Command::PartitionAdopted { .. }
-            | Command::AdoptionEnded { .. }
-            | Command::AdoptionFound { .. }
-            | Command::AcceptLoss(_)
-            | Command::GiveUpPlan { .. }
-            | Command::GiveBackPartition { .. } => self.apply_recovery_step(command),
-            Command::TablesDropped { owner, tables } => self.tables_dropped(*owner, tables),
-            Command::ChangeAccess { change, by } => self.change_access_once(change, by),
-            Command::Block { who, blocked } => self.block(who, *blocked),
-            Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
-            Command::SetEviction { table, policy } => self.set_eviction(*table, *policy),
-            Command::RenameTables(names) => self.rename_tables(names),
-            Command::ReplaceTables(names) => self.replace_tables(names),
-            Command::SetDomain { server, name } => self.set_domain(*server, name),
-            Command::BeginMove { ranges, from, to } => self.begin_move(ranges, *from, *to),
-            Command::EndMove { id, outcome } => self.end_move(*id, outcome),
-            Command::CloseMove(id) => Ok(self.close_move(*id)),
-            Command::SetDraining { server, drains } => self.set_draining(*server, *drains),
-            Command::SetBalancing(wanted) => Ok(self.set_balancing(*wanted)),
-            Command::BalanceByDefault => Ok(self.balance_by_default()),
-            Command::SetMinReplicas(backups) => self.set_min_replicas(*backups),
-            Command::MoveFound { after, found } => self.move_found(*after, found.as_ref()),
-            Command::SetTogether { name, is_together, by } => {
-                self.set_together(name, *is_together, by)
-            }
-            Command::ServerDiverged { address, server } => self.server_diverged(address, *server),
-            Command::EndProbation(server) => Ok(self.end_probation(*server)),
-            Command::ForgetServer(server) => self.forget_retired(*server),
-            Command::CheckJournals => Ok(Applied::Done),
-            Command::Balanced => Ok(self.balanced()),
-            Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
-            Command::SetIndex { table, name, sorted_by, by } => {
-                self.set_index(*table, name, sorted_by.as_ref(), by)
-            }
-        }
-    }
-
-    fn apply_recovery_step(&mut self, command: &Command) -> CommandOutcome {
-        match command {
-            Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
-            Command::AssignRecovery { master, attempt, by } => {
-                self.assign_recovery(*master, *attempt, *by)
-            }
-            Command::PartitionRecovered { master, attempt, by, taken } => {
-                self.partition_recovered(*master, *attempt, *by, taken)
-            }
-            Command::PartitionAdopted { master, attempt, by, taken } => {
-                self.partition_adopted(*master, *attempt, *by, taken)
-            }
-            &Command::AdoptionEnded { master, by } => self.adoption_ended(master, by),
-            &Command::AdoptionFound { master, by, takeover } => {
-                self.adoption_found(master, by, takeover)
-            }
-            Command::AcceptLoss(accepted) => self.accept_loss(accepted),
-            Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
-            &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),
-            _ => unreachable!("this is no step of a recovery"),
-        }
-    }
-
-    fn create_table_once(&mut self, name: &str, by: &Principal) -> CommandOutcome {
-        // This refusal is not stored, because the leader retries once the name is free.
-        let kept = !self.tables.is_dropping(name);
-        self.run_once(by, kept, |state| state.create_table(name, by))
-    }
-
-    fn open_client(&mut self, nonce: [u8; 16], user: Option<&String>) -> CommandOutcome {
-        self.clients.open(nonce, user).map(Applied::Client)
-    }
-
-    fn expire_client(&mut self, client: ClientId) -> CommandOutcome {
-        self.clients.expire(client);
-        self.results.expire(&client);
-        Ok(Applied::Done)
-    }
-
-    /// Runs a client's request, or returns its stored result. A result is stored if `kept` is set.
-    /// `NoMaster` is never stored, because the client retries it.
-    fn run_once(
-        &mut self,
-        by: &Principal,
-        kept: bool,
-        run: impl FnOnce(&mut Self) -> CommandOutcome,
-    ) -> CommandOutcome {
-        let once = by.once.filter(|_| !mutants::FORGET_ONCE.is_planted());
-        let Some(once) = once else { return run(self) };
-        let client = once.lease.client;
-        if !self.clients.holds(client) {
-            return Err(Refused::Unknown);
-        }
-        match self.results.admit(client, once.sequence, once.acked) {
-            Admission::Run => {
-                let outcome = run(self);
-                if kept && outcome != Err(Refused::NoMaster) {
-                    let result = outcome.clone();
-                    self.results.finish(&client, once.sequence, result);
-                }
-                outcome
-            }
-            Admission::Replay(outcome) => outcome,
-            Admission::Stale => Err(Refused::Invalid("its result was received before".into())),
-            Admission::Full => Err(Refused::Limit("results that were not acknowledged".into())),
-        }
-    }
-
-    fn bootstrap(
-        &mut self,
-        version: ProtocolVersion,
-        cluster: ClusterId,
-        secrets: Secrets,
-        settings: &Settings,
-    ) -> CommandOutcome {
-        if self.constants.is_some() {
-            return Err(Refused::Invalid("the cluster exists already".into()));
-        }
-        check_settings(settings)?;
-        self.version = version;
-        self.constants = Some(Constants { cluster, secrets, settings: settings.clone() });
-        // Version 0 is reserved for callers that have no list or map.
-        self.list_version = ListVersion(1);
-        self.tables.version = MapVersion(1);
-        Ok(Applied::Done)
-    }
-
-    fn lead(&mut self, ballot: Ballot) -> CommandOutcome {
-        if ballot <= self.ballot {
-            return Err(Refused::Invalid(format!("ballot {ballot} is not above {}", self.ballot)));
-        }
-        self.ballot = ballot;
-        Ok(Applied::Done)
-    }
-
-    /// Raises all versions and ids above any that lost coordinators published (SAFETY 38).
-    pub(crate) fn skip_versions(&mut self, skipped: u64) {
-        self.list_version.0 += skipped;
-        self.tables.skip_versions(skipped);
-        self.clients.skip_ids(skipped);
-        if self.version >= ProtocolVersion::V13 {
-            self.moves.rescued(self.version);
-        }
-        if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
-            self.servers.skip_ids();
-        }
-        if !mutants::RESCUE_REUSES_TRIES.is_planted() {
-            self.skip_attempts();
-        }
-    }
-
-    /// Records that a rescue continues this state after `slot`, as the era `next`.
-    pub(crate) fn begin_era(&mut self, slot: u64, next: u32) {
-        if self.version >= ProtocolVersion::V16 {
-            self.lineage.begin_era(slot, next);
-        }
-        // The operator has chosen anew which servers count.
-        self.diverged = DivergedServers::default();
-    }
-
-    /// The servers that have refused this group since the last rescue.
-    pub(crate) fn diverged(&self) -> &DivergedServers {
-        &self.diverged
-    }
-
-    fn server_diverged(&mut self, address: &str, server: ServerId) -> CommandOutcome {
-        self.diverged.add(address, server);
-        Ok(Applied::Done)
-    }
-
-    /// The decisions from which this state descends.
-    #[must_use]
-    pub fn lineage(&self) -> &Lineage {
-        &self.lineage
-    }
-
-    /// Whether a rescue has lost a decision that a server knows from its mirror. Below version 16
-    /// there are no mirrors, so a rescue has lost even the raise of the version.
-    pub(crate) fn has_lost(&self, decision: DecisionId) -> bool {
-        self.version < ProtocolVersion::V16 || self.lineage.has_lost(decision)
-    }
-
-    fn list_changed(&mut self) {
-        self.list_version.0 += 1;
-    }
-
-    fn drop_table_once(&mut self, name: &str, by: &Principal) -> CommandOutcome {
-        self.run_once(by, true, |state| state.drop_table(name, by))
-    }
-
-    fn change_access_once(&mut self, change: &AccessChange, by: &Principal) -> CommandOutcome {
-        self.run_once(by, true, |state| state.change_access(change, by))
-    }
-
-    fn map_changed(&mut self) {
-        self.tables.version.0 += 1;
-        let tables = &self.tables;
-        let exists = |table| tables.by_id(table).is_some();
-        if self.access.retain(exists) | self.indexes.retain(|table, _| exists(table)) {
-            self.list_changed();
-        }
-    }
-
-    /// Blocks or unblocks a holder. A blocked server is unreachable, so it is declared crashed.
-    fn block(&mut self, who: &Holder, blocked: bool) -> CommandOutcome {
-        check_name(who.name())?;
-        let before = self.access.clone();
-        self.access.block(who, blocked).map_err(Refused::Limit)?;
-        if self.access == before {
-            return Ok(Applied::Done);
-        }
-        self.list_changed();
-        if let (Holder::Server(name), true) = (who, blocked) {
-            let of_that_name = self.servers.iter();
-            let of_that_name =
-                of_that_name.filter(|(_, server)| server.name.as_ref() == Some(name));
-            let crashed: Vec<_> = of_that_name.map(|(id, _)| id).collect();
-            crashed.into_iter().for_each(|server| self.crash(server));
-        }
-        Ok(Applied::Done)
-    }
-
-    fn set_quota(&mut self, table: TableId, bytes: Option<u64>) -> CommandOutcome {
-        self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
-        if self.access.quota(table) != bytes {
-            self.access.set_quota(table, bytes).map_err(Refused::Limit)?;
-            self.list_changed();
-        }
-        Ok(Applied::Done)
-    }
-
-    fn set_eviction(&mut self, table: TableId, policy: EvictionPolicy) -> CommandOutcome {
-        self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
-        if self.access.eviction(table) != policy {
-            self.access.set_eviction(table, policy).map_err(Refused::Limit)?;
-            self.spread_cache(table);
-            self.list_changed();
-        }
-        Ok(Applied::Done)
-    }
-
-    /// Checks that `by` administers `table`, or all tables. The check runs in command order, so no
-    /// command after a revocation still has the right.
-    fn check_admin(
-        &self,
-        by: &Principal,
-        table: Option<TableId>,
-        what: &str,
-    ) -> Result<(), Refused> {
-        let Some(user) = &by.user else {
-            return Ok(());
-        };
-        if self.access.permissions(user).on(table).has(Rights::ADMIN) {
-            return Ok(());
-        }
-        Err(Refused::Denied { user: user.clone(), what: what.to_owned() })
-    }
-
-    fn change_access(&mut self, change: &AccessChange, by: &Principal) -> CommandOutcome {
-        check_change(change)?;
-        let table = change.scope.table;
-        self.check_admin(by, table, "say what others may do there")?;
-        if table.is_some_and(|table| self.tables.by_id(table).is_none()) {
-            return Err(Refused::NoSuchTable);
-        }
-        let before = self.access.clone();
-        self.access.change(change).map_err(Refused::Limit)?;
-        if self.access != before {
-            self.list_changed();
-        }
-        Ok(Applied::Done)
-    }
-
     /// Cluster and settings, once there is a cluster.
     #[must_use]
     pub fn constants(&self) -> Option<&Constants> {
@@ -447,6 +129,11 @@ impl State {
     /// The cluster's settings, once there is a cluster.
     pub(crate) fn settings(&self) -> Option<&Settings> {
         Some(&self.constants.as_ref()?.settings)
+    }
+
+    /// The backups that each segment should have: k.
+    pub(crate) fn replicas(&self) -> u8 {
+        self.settings().map_or(0, |settings| settings.replicas)
     }
 
     /// The length of a master lease; zero before there is a cluster.
@@ -470,6 +157,12 @@ impl State {
         self.ballot
     }
 
+    /// The newest version whose commands, formats and operations the cluster may use.
+    #[must_use]
+    pub fn cluster_version(&self) -> ProtocolVersion {
+        self.version
+    }
+
     /// Version of the server list.
     #[must_use]
     pub fn list_version(&self) -> ListVersion {
@@ -479,7 +172,7 @@ impl State {
     /// Version of tables and tablets.
     #[must_use]
     pub fn map_version(&self) -> MapVersion {
-        self.tables.version
+        self.tables.version()
     }
 
     /// The servers.
@@ -518,6 +211,33 @@ impl State {
         &self.access
     }
 
+    /// The moves.
+    #[must_use]
+    pub fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    /// The indexes of all tables.
+    #[must_use]
+    pub fn indexes(&self) -> &Indexes {
+        &self.indexes
+    }
+
+    /// The decisions from which this state descends.
+    #[must_use]
+    pub fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// The servers that have refused this group since the last rescue.
+    pub(crate) fn diverged(&self) -> &DivergedServers {
+        &self.diverged
+    }
+
+    pub(crate) fn standing(&self) -> &standing::Standing {
+        &self.standing
+    }
+
     /// Returns a server that is up or joining, or the refusal for a crashed or unknown one.
     pub fn live_server(&self, server: ServerId) -> Result<&Server, Refused> {
         self.servers.live_server(server)
@@ -527,6 +247,99 @@ impl State {
     #[must_use]
     pub fn table(&self, table: TableId) -> Option<&TableRecord> {
         self.tables.by_id(table)
+    }
+
+    /// The joining servers that masters neither use nor count as backups (SAFETY 129).
+    #[must_use]
+    pub fn probation(&self) -> &BTreeSet<ServerId> {
+        self.standing.probation()
+    }
+
+    /// The adoptions, each with the master whose log needs the segments.
+    pub fn adoptions(&self) -> impl Iterator<Item = (ServerId, &Adoption)> {
+        self.adoptions.iter()
+    }
+
+    /// The log whose segments the log of `by` needs, if any.
+    #[must_use]
+    pub fn adopted_by(&self, by: ServerId) -> Option<AdoptedLog> {
+        self.adoptions.log_of(by, &self.servers)
+    }
+
+    /// The crashed master whose segments the log of `by` needs, if any.
+    #[must_use]
+    pub fn adopted_master(&self, by: ServerId) -> Option<ServerId> {
+        self.adoptions.master_of(by)
+    }
+
+    /// The failure domain of a listed server.
+    #[must_use]
+    pub fn domain_of(&self, id: ServerId, server: &Server) -> Domain {
+        self.domains.of(id, server)
+    }
+
+    /// The live servers with their domains.
+    #[must_use]
+    pub fn domains(&self) -> Vec<(ServerId, Domain)> {
+        let live = self.servers.iter().filter(|(_, server)| !server.is_crashed());
+        live.map(|(id, server)| (id, self.domain_of(id, server))).collect()
+    }
+
+    /// The tables that the leader keeps together.
+    pub fn tables_together(&self) -> impl Iterator<Item = &MappedTable> {
+        self.together.iter(&self.tables, &self.moves)
+    }
+
+    /// The fewest backups with which a write is acknowledged.
+    #[must_use]
+    pub fn min_replicas(&self) -> u8 {
+        self.degraded.min_replicas(self.replicas())
+    }
+
+    /// The heads from a master's floor on that had fewer than k backups.
+    pub(crate) fn short_heads(&self, master: ServerId) -> impl Iterator<Item = ShortHead> {
+        self.degraded.short_heads(master)
+    }
+
+    /// The backups that a write needs, if only the live servers that `counts` selects are there. While
+    /// no master is up, masters wait for k.
+    pub(crate) fn required_backups(&self, counts: impl Fn(ServerId) -> bool) -> u8 {
+        if !self.servers.iter().any(|(_, server)| server.is_ready_master()) {
+            return self.replicas();
+        }
+        let backups = || {
+            let all = self.servers.iter().filter(|(id, _)| !self.probation().contains(id));
+            all.filter(|(id, server)| server.roles.backup && !server.is_crashed() && counts(*id))
+        };
+        // A master cannot be its own backup.
+        let own = usize::from(backups().any(|(_, server)| server.roles.master));
+        let others = backups().skip(own).take(self.replicas().into()).count();
+        self.min_replicas().max(others as u8)
+    }
+
+    /// The masters that may get tablets: the ready ones that do not drain, or else all ready ones.
+    #[must_use]
+    pub fn eligible_masters(&self) -> Vec<ServerId> {
+        let ready = self.servers.iter().filter(|(_, server)| server.is_ready_master());
+        let ready = ready.map(|(id, _)| id);
+        let (draining, others): (Vec<_>, Vec<_>) =
+            ready.partition(|id| self.moves.draining().contains(id));
+        if others.is_empty() { draining } else { others }
+    }
+
+    /// Whether a master may have had a part in a takeover that a rescue has lost (SAFETY 99). A rescue
+    /// that had mirrors, and so began an era, loses none.
+    pub(crate) fn may_hide_takeover(&self, master: ServerId) -> bool {
+        self.recoveries.may_be_forgotten(master)
+            && self.lineage.ended.is_empty()
+            && self.cluster_version() >= ProtocolVersion::V14
+            && self.settings().is_some_and(|settings| settings.replicas > 0)
+    }
+
+    /// Whether a rescue has lost a decision that a server knows from its mirror. Below version 16
+    /// there are no mirrors, so a rescue has lost even the raise of the version.
+    pub(crate) fn has_lost(&self, decision: DecisionId) -> bool {
+        self.version < ProtocolVersion::V16 || self.lineage.has_lost(decision)
     }
 
     /// The whole server list of version 12.
@@ -556,54 +369,35 @@ impl State {
             ..self.tables.changes_since(known)
         }
     }
+
+    /// Checks the tablet map. It visits every tablet, so only tests and the simulator call it.
+    ///
+    /// # Panics
+    /// When an invariant is broken.
+    pub fn check_invariants(&self) {
+        self.tables.check_invariants(&self.servers);
+        self.recoveries.check_invariants(&self.tables);
+        self.moves.check_invariants(&self.tables);
+    }
+}
+
+/// Which version a feature's change must raise, so that servers or clients hear of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+enum Changed {
+    Nothing,
+    /// The server list, or the rules and settings that masters get with it.
+    List,
+    /// The tablet map.
+    Map,
+}
+
+impl Changed {
+    fn only_if(self, has_changed: bool) -> Self {
+        if has_changed { self } else { Self::Nothing }
+    }
 }
 
 fn invalid(why: impl Into<String>) -> Refused {
     Refused::Invalid(why.into())
-}
-
-pub(crate) fn check_change(change: &AccessChange) -> Result<(), Refused> {
-    change.scope.user.as_deref().map_or(Ok(()), check_name)
-}
-
-/// Refuses names that no certificate can have, before they reach the journal.
-pub(crate) fn check_name(name: &str) -> Result<(), Refused> {
-    if name.is_empty() || name.len() > MAX_NAME {
-        return Err(Refused::Limit(format!("names of {MAX_NAME} characters")));
-    }
-    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        let why = format!("{name:?} matches no certificate: write the name in lower case");
-        return Err(Refused::Invalid(why));
-    }
-    Ok(())
-}
-
-/// Segments are whole pages, as frames are.
-const SEGMENT_UNIT: usize = 4096;
-
-fn check_settings(settings: &Settings) -> Result<(), Refused> {
-    let refuse = |why: &str| Err(Refused::Invalid(why.into()));
-    if usize::from(settings.replicas) > ramkeep_wire::limits::MAX_REPLICAS {
-        return refuse("more replicas than a segment may have");
-    }
-    let size = settings.segment_size as usize;
-    if !size.is_multiple_of(SEGMENT_UNIT)
-        || !(1..=ramkeep_wire::limits::SEGMENT_SIZE).contains(&size)
-    {
-        return refuse("the segment size must be a multiple of 4096 bytes, within the limit");
-    }
-    if settings.lease_us == 0 || settings.heartbeat_us == 0 {
-        return refuse("lease and heartbeat must be above zero");
-    }
-    if settings.suspect_us <= settings.heartbeat_us {
-        return refuse("the time until a suspicion must be longer than the heartbeat interval");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-#[test]
-fn a_name_with_a_capital_is_refused_because_it_matches_no_peer() {
-    assert!(matches!(check_name("Alice"), Err(Refused::Invalid(_))));
-    assert_eq!(check_name("alice"), Ok(()));
 }

@@ -1,5 +1,15 @@
 //! Moves of tablets, servers that drain, and whether the leader balances.
 //!
+//! A move (a migration) takes three decisions, and only the second changes the tablet map:
+//!
+//! ```text
+//! BeginMove ──> Copying ──EndMove──> Committed or Aborted ──CloseMove──> closed
+//!
+//! the commit of hashes 40..=59, from server 1 to server 2:
+//! before  |                 0..=99 on 1                 |
+//! after   | 0..=39 on 1 | 40..=59 on 2 |  60..=99 on 1  |
+//! ```
+//!
 //! # Invariants
 //! 1. The map names a move's source until the commit, which is the only change of the map.
 //! 2. A server is in one open move at most. A move is open until both masters have confirmed its end.
@@ -19,8 +29,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{LogPosition, MoveId, ProtocolVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::{SKIPPED_IDS, State, grant, invalid};
-use crate::command::{Applied, CommandOutcome};
+use super::{Changed, SKIPPED_IDS, Servers, Tables, grant, invalid};
 use crate::limits::{CLOSED_MOVES_KEPT, MAX_OPEN_MOVES, RESERVED_TABLETS};
 use crate::mutants;
 
@@ -138,88 +147,55 @@ impl Moves {
             self.doubted = copying.map(|open| open.id).collect();
         }
     }
-}
 
-/// The checks of a move's ranges that need no state.
-pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
-    if ranges.len() > MAX_MOVED_RANGES {
-        return Err(Refused::Limit(format!("{MAX_MOVED_RANGES} ranges in a move")));
-    }
-    match ranges.is_empty() || ranges.iter().any(|range| range.first > range.last) {
-        true => Err(invalid("a move needs ranges that are not empty")),
-        false => Ok(()),
-    }
-}
-
-/// Sorts ranges, and merges those that touch. One replay gives them one takeover (SAFETY 62).
-fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
-    let mut merged = ranges.to_vec();
-    merged.sort_unstable();
-    merged.dedup_by(|next, kept| {
-        let touches = next.table == kept.table && next.first.0.saturating_sub(1) <= kept.last.0;
-        if touches {
-            kept.last = kept.last.max(next.last);
-        }
-        touches
-    });
-    merged
-}
-
-impl State {
-    /// The moves.
-    #[must_use]
-    pub fn moves(&self) -> &Moves {
-        &self.moves
-    }
-
-    /// The masters that may get tablets: the ready ones that do not drain, or else all ready ones.
-    #[must_use]
-    pub fn eligible_masters(&self) -> Vec<ServerId> {
-        let ready = self.servers.iter().filter(|(_, server)| server.is_ready_master());
-        let ready = ready.map(|(id, _)| id);
-        let (draining, others): (Vec<_>, Vec<_>) =
-            ready.partition(|id| self.moves.draining.contains(id));
-        if others.is_empty() { draining } else { others }
-    }
-
-    pub(super) fn begin_move(
+    pub(super) fn begin(
         &mut self,
         ranges: &[TabletGrant],
         from: ServerId,
         to: ServerId,
-    ) -> CommandOutcome {
+        servers: &Servers,
+        tables: &Tables,
+    ) -> Result<MoveId, Refused> {
         check_ranges(ranges)?;
-        let id = MoveId(self.moves.last.0 + 1);
+        let id = MoveId(self.last.0 + 1);
         let stage = MoveStage::Copying;
         let what = Move { id, ranges: merged(ranges), from, to, stage };
-        for other in self.moves.open() {
+        for other in self.open() {
+            // A retry gets the id of the move that it has begun.
             if (Move { id, ..other.clone() }) == what {
-                return Ok(Applied::Move(other.id));
+                return Ok(other.id);
             }
             if let Some(busy) = [from, to].iter().find(|id| [other.from, other.to].contains(id)) {
                 return Err(Refused::Limit(format!("server {busy} is in move {}", other.id)));
             }
         }
-        self.check_masters(from, to)?;
-        self.tablets_after(&what, LogPosition::ZERO)?;
-        self.moves.last = id;
+        self.check_masters(from, to, servers, tables)?;
+        // A dry run of the commit refuses a bad move before any byte is copied.
+        self.tablets_after(&what, LogPosition::ZERO, servers, tables)?;
+        self.last = id;
         let begun = MoveReport { what, is_closed: false, bytes: 0, why: None };
-        self.moves.open.insert(id, begun);
-        Ok(Applied::Move(id))
+        self.open.insert(id, begun);
+        Ok(id)
     }
 
-    fn check_masters(&self, from: ServerId, to: ServerId) -> Result<(), Refused> {
+    fn check_masters(
+        &self,
+        from: ServerId,
+        to: ServerId,
+        servers: &Servers,
+        tables: &Tables,
+    ) -> Result<(), Refused> {
         let is_ready =
-            |id: &ServerId| self.live_server(*id).is_ok_and(super::Server::is_ready_master);
+            |id: &ServerId| servers.live_server(*id).is_ok_and(super::Server::is_ready_master);
         if let Some(unfit) = [from, to].iter().find(|id| !is_ready(id)) {
             Err(invalid(format!("server {unfit} is not a running master")))
         } else if from == to {
             Err(invalid(format!("server {to} has these ranges already")))
-        } else if self.moves.draining.contains(&to) {
+        } else if self.draining.contains(&to) {
             Err(invalid(format!("server {to} is being drained")))
-        } else if self.moves.search.is_some() || self.tables.lost().next().is_some() {
+        } else if self.search.is_some() || tables.lost().next().is_some() {
             Err(Refused::Limit("nothing moves while a recovery is under way".into()))
-        } else if self.moves.open.len() >= MAX_OPEN_MOVES {
+        } else if self.open.len() >= MAX_OPEN_MOVES {
             Err(Refused::Limit(format!("{MAX_OPEN_MOVES} moves at a time")))
         } else {
             Ok(())
@@ -231,19 +207,21 @@ impl State {
         &self,
         what: &Move,
         takeover: LogPosition,
+        servers: &Servers,
+        tables: &Tables,
     ) -> Result<Vec<(TableId, Vec<Tablet>)>, Refused> {
         let mut after = Vec::new();
-        let mut room = self.tables.room().saturating_sub(RESERVED_TABLETS);
+        let mut spare = tables.room().saturating_sub(RESERVED_TABLETS);
         // A commit that was lost has happened, whatever has become of the masters and the limits.
-        let may_refuse = !self.moves.doubted.contains(&what.id);
+        let may_refuse = !self.doubted.contains(&what.id);
         // The rescue may also have lost a table, or the recovery that gave the ranges to the source.
-        let is_found = self.moves.search.is_some();
-        let state = match self.live_server(what.to) {
+        let is_found = self.search.is_some();
+        let state = match servers.live_server(what.to) {
             Err(_) if !may_refuse => TabletState::Down,
             _ => TabletState::Normal,
         };
         for ranges in what.ranges.chunk_by(|range, other| range.table == other.table) {
-            let record = self.table(ranges[0].table);
+            let record = tables.by_id(ranges[0].table);
             if is_found && record.is_none_or(|record| record.dropping.is_some()) {
                 continue;
             }
@@ -264,159 +242,137 @@ impl State {
                         what.from
                     )));
                 }
-                let cut =
+                let narrowed =
                     |like: Tablet, TabletGrant { first, last, .. }| Tablet { first, last, ..like };
                 let moved = Tablet { owner: what.to, takeover, state, ..old[0] };
                 let left = |&tablet: &Tablet| {
-                    grant(&tablet).without(range).map(move |part| cut(tablet, part))
+                    grant(&tablet).without(range).map(move |part| narrowed(tablet, part))
                 };
-                let mut new = Vec::from_iter(old.iter().flat_map(left).chain([cut(moved, *range)]));
+                let mut new =
+                    Vec::from_iter(old.iter().flat_map(left).chain([narrowed(moved, *range)]));
                 new.sort_unstable_by_key(|tablet| tablet.first);
                 tablets.splice(start..end, new);
             }
             let added = tablets.len().saturating_sub(before.len());
-            if may_refuse && (added > room || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE))
+            if may_refuse && (added > spare || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE))
             {
                 return Err(Refused::Limit(format!("tablets of table {name}; {MOVE_WHOLE}")));
             }
-            room = room.saturating_sub(added);
+            spare = spare.saturating_sub(added);
             after.push((record.table.table, tablets));
         }
         Ok(after)
     }
 
     /// Commits a move with the target's takeover and bytes, or aborts it.
-    pub(super) fn end_move(
+    pub(super) fn end(
         &mut self,
         id: MoveId,
         outcome: &Result<(LogPosition, u64), String>,
-    ) -> CommandOutcome {
-        let what = self.moves.open.get(&id).map(|report| &report.what);
+        servers: &Servers,
+        tables: &mut Tables,
+    ) -> Result<Changed, Refused> {
+        let what = self.open.get(&id).map(|report| &report.what);
         let what = what.filter(|open| open.stage == MoveStage::Copying).ok_or(Refused::Unknown)?;
         let committed = outcome.clone().and_then(|(takeover, bytes)| {
-            let counts = match mutants::MOVE_WITHOUT_TAKEOVER.is_planted() {
-                true => LogPosition::ZERO,
-                false => takeover,
+            let counts = if mutants::MOVE_WITHOUT_TAKEOVER.is_planted() {
+                LogPosition::ZERO
+            } else {
+                takeover
             };
-            let tables = self.tablets_after(what, counts).map_err(|why| why.to_string())?;
-            Ok((takeover, bytes, tables))
+            let after =
+                self.tablets_after(what, counts, servers, tables).map_err(|why| why.to_string())?;
+            Ok((takeover, bytes, after))
         });
-        let masters = [what.from, what.to];
-        let was_doubted = self.moves.doubted.remove(&id);
+        // `tablets_after` had to see the doubt, and `abort` would skip a move that is in doubt.
+        self.doubted.remove(&id);
         match committed {
-            Err(why) => self.moves.abort(&why, |open| open.id == id),
-            Ok((takeover, bytes, tables)) => {
-                for (table, tablets) in tables {
-                    self.tables.set_tablets(table, tablets);
+            Err(why) => self.abort(&why, |open| open.id == id),
+            Ok((takeover, bytes, after)) => {
+                for (table, tablets) in after {
+                    tables.set_tablets(table, tablets);
                 }
-                self.moves.open.entry(id).and_modify(|report| {
+                self.open.entry(id).and_modify(|report| {
                     report.what.stage = MoveStage::Committed(takeover);
                     report.bytes = bytes;
                 });
-                self.map_changed();
+                return Ok(Changed::Map);
             }
         }
-        if was_doubted {
-            masters.into_iter().for_each(|master| self.settle_recovery(master));
-        }
-        Ok(Applied::Done)
+        Ok(Changed::Nothing)
     }
 
-    /// Puts a move that the rescue has lost in doubt, or ends the search.
-    pub(super) fn move_found(&mut self, after: MoveId, found: Option<&Move>) -> CommandOutcome {
-        if self.moves.search != Some(after) || !self.moves.open.is_empty() {
+    /// Puts the next move that a rescue has lost in doubt. `None` ends the search.
+    pub(super) fn continue_search(
+        &mut self,
+        after: MoveId,
+        found: Option<&Move>,
+        servers: &Servers,
+    ) -> Result<(), Refused> {
+        // Each move changes the map for the next, so the previous one must be closed.
+        if self.search != Some(after) || !self.open.is_empty() {
             return Err(Refused::Unknown);
         }
-        let Some(found) = found else {
-            self.moves.search = None;
-            // The log of a server that is not fenced yet may still hide a takeover (SAFETY 99).
-            let fenced = self.servers.iter().filter(|(_, server)| server.fenced);
-            for server in Vec::from_iter(fenced.map(|(id, _)| id)) {
-                self.settle_recovery(server);
-            }
-            return Ok(Applied::Done);
-        };
-        self.check_found_move(after, found)?;
-        // A plan names tablets that the move may cut.
-        let is_moved = |lost: &&Tablet| {
-            let mut ranges = found.ranges.iter().filter(|range| range.table == lost.table);
-            ranges.any(|range| range.first <= lost.last && lost.first <= range.last)
-        };
-        for master in
-            BTreeSet::from_iter(self.tables.lost().filter(is_moved).map(|lost| lost.owner))
-        {
-            self.give_up_plan(master);
+        if let Some(found) = found {
+            check_found_move(after, found, servers)?;
+            let what = Move { stage: MoveStage::Copying, ranges: merged(&found.ranges), ..*found };
+            self.open.insert(found.id, MoveReport { what, is_closed: false, bytes: 0, why: None });
+            self.doubted.insert(found.id);
         }
-        self.list_move_target(found.to);
-        let what = Move { stage: MoveStage::Copying, ranges: merged(&found.ranges), ..*found };
-        self.moves
-            .open
-            .insert(found.id, MoveReport { what, is_closed: false, bytes: 0, why: None });
-        self.moves.doubted.insert(found.id);
-        self.moves.search = Some(found.id);
-        Ok(Applied::Done)
+        self.search = found.map(|found| found.id);
+        Ok(())
     }
 
-    /// Checks that lost coordinators can have begun the move that a master reports.
-    pub(crate) fn check_found_move(&self, after: MoveId, found: &Move) -> Result<(), Refused> {
-        check_ranges(&found.ranges)?;
-        let target = self.servers.by_id(found.to);
-        let is_possible = after < found.id
-            && found.from != found.to
-            && self.servers.was_issued(found.to)
-            && target.is_none_or(|target| target.roles.master && !target.recovered);
-        if is_possible {
-            Ok(())
-        } else {
-            Err(invalid(format!("move {} cannot have happened", found.id)))
-        }
-    }
-
-    pub(super) fn close_move(&mut self, id: MoveId) -> Applied {
-        let Moves { open, closed, .. } = &mut self.moves;
+    pub(super) fn close(&mut self, id: MoveId) {
+        let Moves { open, closed, .. } = self;
         for (_, ended) in
             open.extract_if(id..=id, |_, report| report.what.stage != MoveStage::Copying)
         {
             closed.push_back(MoveReport { is_closed: true, ..ended });
         }
         closed.drain(..closed.len().saturating_sub(CLOSED_MOVES_KEPT));
-        Applied::Done
     }
 
-    pub(super) fn set_draining(&mut self, server: ServerId, drains: bool) -> CommandOutcome {
-        if drains && self.retire(server) {
-            return Ok(Applied::Done);
-        }
+    pub(super) fn set_draining(
+        &mut self,
+        server: ServerId,
+        drains: bool,
+        replicas: u8,
+        servers: &Servers,
+        probation: &BTreeSet<ServerId>,
+    ) -> Result<Changed, Refused> {
         let unknown = |_| invalid(format!("server {server} is not a living server"));
-        self.live_server(server).map_err(unknown)?;
-        if drains == self.moves.draining.contains(&server) {
-            return Ok(Applied::Done);
+        servers.live_server(server).map_err(unknown)?;
+        if drains == self.draining.contains(&server) {
+            return Ok(Changed::Nothing);
         }
         if drains {
-            self.check_enough_stay(server)?;
-            self.moves.draining.insert(server);
-            self.moves
-                .abort(&format!("server {server} is being drained"), |open| open.to == server);
+            self.check_enough_stay(server, replicas, servers, probation)?;
+            self.draining.insert(server);
+            self.abort(&format!("server {server} is being drained"), |open| open.to == server);
         } else {
-            self.moves.draining.remove(&server);
+            self.draining.remove(&server);
         }
-        self.list_changed();
-        Ok(Applied::Done)
+        Ok(Changed::List)
     }
 
     /// Checks that a master stays without `server`, and k other backups for each master that stays.
-    fn check_enough_stay(&self, server: ServerId) -> Result<(), Refused> {
-        let stays = |id| {
-            id != server && !self.moves.draining.contains(&id) && !self.probation().contains(&id)
-        };
-        let staying = self.servers.iter().filter(|(id, server)| stays(*id) && !server.is_crashed());
+    fn check_enough_stay(
+        &self,
+        server: ServerId,
+        replicas: u8,
+        servers: &Servers,
+        probation: &BTreeSet<ServerId>,
+    ) -> Result<(), Refused> {
+        let stays = |id| id != server && !self.draining.contains(&id) && !probation.contains(&id);
+        let staying = servers.iter().filter(|(id, server)| stays(*id) && !server.is_crashed());
         let roles = Vec::from_iter(staying.map(|(_, server)| server.roles));
         if !roles.iter().any(|role| role.master) {
             return Err(invalid("no other master would be left: add a server first"));
         }
         let backups = roles.iter().filter(|role| role.backup).count();
+        // A master cannot be its own backup.
         let others = backups - usize::from(roles.iter().any(|role| role.master && role.backup));
-        let replicas = self.settings().map_or(0, |settings| settings.replicas);
         if others < replicas.into() {
             return Err(invalid(format!(
                 "a master needs {replicas} other servers as backups, and {others} would be left: add \
@@ -426,23 +382,88 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn set_balancing(&mut self, wanted: Balancing) -> Applied {
-        let present = self.moves.balancing;
+    pub(super) fn set_balancing(&mut self, wanted: Balancing) -> Changed {
+        let present = self.balancing;
+        // `Once` ends in `Off`, so it would switch off balancing that is meant to stay on.
         if present != Some(wanted) && (present, wanted) != (Some(Balancing::On), Balancing::Once) {
-            self.moves.balancing = Some(wanted);
-            self.list_changed();
+            self.balancing = Some(wanted);
+            return Changed::List;
         }
-        Applied::Done
+        Changed::Nothing
     }
 
-    pub(super) fn balance_by_default(&mut self) -> Applied {
-        self.set_balancing(self.moves.balancing.unwrap_or(Balancing::On))
+    pub(super) fn balance_by_default(&mut self) -> Changed {
+        self.set_balancing(self.balancing.unwrap_or(Balancing::On))
     }
 
-    pub(super) fn balanced(&mut self) -> Applied {
-        match self.moves.balancing {
+    pub(super) fn balanced(&mut self) -> Changed {
+        match self.balancing {
             Some(Balancing::Once) => self.set_balancing(Balancing::Off),
-            _ => Applied::Done,
+            _ => Changed::Nothing,
         }
+    }
+
+    pub(super) fn check_invariants(&self, tables: &Tables) {
+        let mut masters = BTreeSet::new();
+        for open in self.open() {
+            assert!(masters.insert(open.from), "the source of {open:?} is in two moves");
+            assert!(masters.insert(open.to), "the target of {open:?} is in two moves");
+            if open.stage != MoveStage::Copying || self.doubts(open.from) {
+                continue;
+            }
+            for range in &open.ranges {
+                let record = tables.by_id(range.table).expect("the table of a copying move exists");
+                let overlaps =
+                    |part: &&Tablet| part.first <= range.last && range.first <= part.last;
+                for tablet in record.table.tablets.iter().filter(overlaps) {
+                    assert_eq!(tablet.owner, open.from, "{open:?} copies another master's tablet");
+                    assert_eq!(tablet.state, TabletState::Normal, "{open:?} copies {tablet:?}");
+                }
+            }
+        }
+    }
+}
+
+/// The checks of a move's ranges that need no state.
+pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
+    if ranges.len() > MAX_MOVED_RANGES {
+        return Err(Refused::Limit(format!("{MAX_MOVED_RANGES} ranges in a move")));
+    }
+    if ranges.is_empty() || ranges.iter().any(|range| range.first > range.last) {
+        return Err(invalid("a move needs ranges that are not empty"));
+    }
+    Ok(())
+}
+
+/// Sorts ranges, and merges those that touch. One replay gives them one takeover (SAFETY 62).
+fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
+    let mut merged = ranges.to_vec();
+    merged.sort_unstable();
+    merged.dedup_by(|next, kept| {
+        let touches = next.table == kept.table && next.first.0.saturating_sub(1) <= kept.last.0;
+        if touches {
+            kept.last = kept.last.max(next.last);
+        }
+        touches
+    });
+    merged
+}
+
+/// Checks that lost coordinators can have begun the move that a master reports.
+pub(crate) fn check_found_move(
+    after: MoveId,
+    found: &Move,
+    servers: &Servers,
+) -> Result<(), Refused> {
+    check_ranges(&found.ranges)?;
+    let target = servers.by_id(found.to);
+    let is_possible = after < found.id
+        && found.from != found.to
+        && servers.was_issued(found.to)
+        && target.is_none_or(|target| target.roles.master && !target.recovered);
+    if is_possible {
+        Ok(())
+    } else {
+        Err(invalid(format!("move {} cannot have happened", found.id)))
     }
 }

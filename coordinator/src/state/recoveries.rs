@@ -1,5 +1,16 @@
 //! Planned recoveries of crashed masters: the end of each log, and its partitions.
 //!
+//! The leader or a recovery master may crash during a recovery, so the plan is part of the replicated
+//! state. Here the tablet 0..=99 of a crashed master is split between servers 2 and 3, and 3 fails:
+//!
+//! ```text
+//!                      0..=49                   50..=99
+//! PlanRecovery         attempt 1 on server 2    attempt 2 on server 3
+//! PartitionRecovered   server 2 owns it
+//! AssignRecovery                                attempt 3 on server 4
+//! PartitionRecovered                            refused for attempt 2, accepted for attempt 3
+//! ```
+//!
 //! # Invariants
 //! 1. A log's end is decided before any replay, and all plans of a recovery have the same end
 //!    (SAFETY 18). The end changes, for tablets that are still down, only when no backup holds it
@@ -16,12 +27,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
 use ramkeep_wire::limits::{MAX_TABLETS, MAX_TABLETS_PER_TABLE};
 use ramkeep_wire::order::{LogEnd, LostTablet, TabletGrant};
-use ramkeep_wire::{AttemptId, HeldAttempt, LogPosition, ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{AttemptId, HeldAttempt, LogPosition, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::tables::{Tables, grant, takeover_of};
-use super::{SKIPPED_IDS, State, invalid};
-use crate::command::{Applied, CommandOutcome};
+use super::{Changed, SKIPPED_IDS, Servers, invalid};
 use crate::limits::MAX_PLANNED_TABLETS;
 use crate::mutants;
 
@@ -112,14 +122,12 @@ impl PlannedRecoveries {
     pub fn iter(&self) -> impl Iterator<Item = (ServerId, &RecoveryRecord)> + '_ {
         self.by_master.iter().map(|(id, record)| (*id, record))
     }
-}
 
-impl State {
     /// Skips the numbers of attempts that lost coordinators may have ordered. They may have declared
     /// any master crashed, and a recovery master knows an attempt by its number alone.
-    pub(super) fn skip_attempts(&mut self) {
-        let PlannedRecoveries { by_master, tried, .. } = &mut self.recoveries;
-        let masters = self.servers.iter();
+    pub(super) fn skip_attempts(&mut self, servers: &Servers) {
+        let PlannedRecoveries { by_master, tried, .. } = self;
+        let masters = servers.iter();
         for (id, _) in masters.filter(|(_, server)| server.roles.master && !server.recovered) {
             let attempts = match by_master.get_mut(&id) {
                 Some(record) => &mut record.attempts,
@@ -129,14 +137,16 @@ impl State {
         }
     }
 
-    pub(super) fn plan_recovery(
+    pub(super) fn plan(
         &mut self,
         master: ServerId,
         end: &LogEnd,
         parts: &[(Vec<TabletGrant>, ServerId)],
-    ) -> CommandOutcome {
-        self.check_crashed(master)?;
-        let planned = self.recoveries.by_master.get(&master);
+        servers: &Servers,
+        tables: &mut Tables,
+    ) -> Result<(), Refused> {
+        servers.check_crashed(master)?;
+        let planned = self.by_master.get(&master);
         if planned.is_some_and(|record| record.end != *end) {
             return Err(invalid("where this log ends is decided"));
         }
@@ -146,18 +156,18 @@ impl State {
             return Err(invalid(format!("{given} tablets in a plan")));
         }
         for (_, by) in parts {
-            self.check_recovery_master(*by)?;
+            check_recovery_master(*by, servers)?;
         }
-        let tried = self.recoveries.tried.get(&master).copied().unwrap_or(0);
+        let tried = self.tried.get(&master).copied().unwrap_or(0);
         let attempts = planned.map_or(tried, |record| record.attempts);
         let Some(last) =
             u32::try_from(parts.len()).ok().and_then(|parts| attempts.checked_add(parts))
         else {
             return Err(Refused::Limit("attempts of a recovery".into()));
         };
-        let cut = self.cut_lost(master, parts)?;
+        let split = split_lost(master, parts, tables)?;
         let lost = |&range: &TabletGrant| {
-            let takeover = takeover_of(cut.get(&range.table)?, &range)?;
+            let takeover = takeover_of(split.get(&range.table)?, &range)?;
             Some(LostTablet { range, takeover })
         };
         let partitions = parts.iter().zip(attempts + 1..=last);
@@ -168,10 +178,11 @@ impl State {
                 tablets: grants.iter().filter_map(lost).collect(),
             })
             .collect();
-        for (table, tablets) in cut {
-            self.tables.set_tablets(table, tablets);
+        // All checks have passed, so the state may change from here on.
+        for (table, tablets) in split {
+            tables.set_tablets(table, tablets);
         }
-        let record = self.recoveries.by_master.entry(master);
+        let record = self.by_master.entry(master);
         let record = record.or_insert_with(|| RecoveryRecord {
             end: *end,
             attempts: 0,
@@ -179,71 +190,19 @@ impl State {
         });
         record.attempts = last;
         record.partitions.extend(partitions);
-        self.recoveries.changes += 1;
-        if mutants::FREED_EARLY.is_planted() {
-            self.recovered(master);
-        }
-        self.map_changed();
-        Ok(Applied::Done)
+        self.changes += 1;
+        Ok(())
     }
 
-    /// The tables with their lost tablets cut as the plan says, if the plan's ranges tile whole
-    /// tablets of `master` that are down, and limits allow it.
-    fn cut_lost(
-        &self,
-        master: ServerId,
-        parts: &[(Vec<TabletGrant>, ServerId)],
-    ) -> Result<BTreeMap<TableId, Vec<Tablet>>, Refused> {
-        let mut by_table: BTreeMap<TableId, Vec<TabletGrant>> = BTreeMap::new();
-        for grant in parts.iter().flat_map(|(grants, _)| grants) {
-            by_table.entry(grant.table).or_default().push(*grant);
-        }
-        let mut cut = BTreeMap::new();
-        let mut added = 0;
-        for (table, mut pieces) in by_table {
-            let old = match self.tables.by_id(table) {
-                Some(record) if record.dropping.is_none() => &record.table.tablets,
-                _ => return Err(invalid(format!("{table:?} is gone"))),
-            };
-            pieces.sort_unstable();
-            let new = tile(master, old, &pieces)?;
-            if new.len() > MAX_TABLETS_PER_TABLE {
-                let limit = format!("{MAX_TABLETS_PER_TABLE} tablets of a table");
-                return Err(Refused::Limit(limit));
-            }
-            added += new.len() - old.len();
-            cut.insert(table, new);
-        }
-        if added > self.tables.room() {
-            return Err(Refused::Limit(format!("{MAX_TABLETS} tablets")));
-        }
-        Ok(cut)
-    }
-
-    pub(super) fn check_crashed(&self, master: ServerId) -> Result<(), Refused> {
-        match self.servers.by_id(master) {
-            Some(found) if found.is_crashed() => Ok(()),
-            Some(_) => Err(invalid(format!("{master:?} is not crashed"))),
-            None => Err(Refused::Unknown),
-        }
-    }
-
-    fn check_recovery_master(&self, by: ServerId) -> Result<(), Refused> {
-        if self.live_server(by)?.is_ready_master() {
-            Ok(())
-        } else {
-            Err(invalid(format!("{by:?} is no master that is ready")))
-        }
-    }
-
-    pub(super) fn assign_recovery(
+    pub(super) fn assign(
         &mut self,
         master: ServerId,
         attempt: u32,
         by: ServerId,
-    ) -> CommandOutcome {
-        self.check_recovery_master(by)?;
-        let record = self.recoveries.by_master.get_mut(&master);
+        servers: &Servers,
+    ) -> Result<Changed, Refused> {
+        check_recovery_master(by, servers)?;
+        let record = self.by_master.get_mut(&master);
         let record = record.ok_or(Refused::Unknown)?;
         let last = record.attempts.checked_add(1);
         let next = last.ok_or_else(|| Refused::Limit("attempts of a recovery".into()))?;
@@ -252,10 +211,11 @@ impl State {
             return Err(invalid(format!("attempt {attempt} was abandoned")));
         };
         part.by = by;
+        // With a new number, a late report of the abandoned attempt is refused.
         part.attempt = next;
         record.attempts = next;
-        self.recoveries.changes += 1;
-        Ok(Applied::Done)
+        self.changes += 1;
+        Ok(Changed::Nothing)
     }
 
     /// The partition that `by` has replayed, if its report is current and complete.
@@ -265,9 +225,10 @@ impl State {
         attempt: u32,
         by: ServerId,
         taken: &[(TabletGrant, LogPosition)],
+        servers: &Servers,
     ) -> Result<&Partition, Refused> {
-        self.live_server(by)?;
-        let record = self.recoveries.by_master.get(&master);
+        servers.live_server(by)?;
+        let record = self.by_master.get(&master);
         let part = record.and_then(|record| record.partition(attempt));
         let part = part.filter(|part| part.by == by);
         let late = record.filter(|_| mutants::TAKE_LATE_RECOVERED.is_planted());
@@ -283,52 +244,32 @@ impl State {
         Ok(part)
     }
 
-    pub(super) fn partition_recovered(
-        &mut self,
-        master: ServerId,
-        attempt: u32,
-        by: ServerId,
-        taken: &[(TabletGrant, LogPosition)],
-    ) -> CommandOutcome {
-        self.replayed_partition(master, attempt, by, taken)?;
-        self.give_replayed(master, by, taken);
-        Ok(Applied::Done)
+    pub(super) fn mark_partly_recovered(&mut self, master: ServerId) {
+        self.partly_recovered.insert(master);
     }
 
-    /// Gives the tablets of a replayed partition to their recovery master.
-    pub(super) fn give_replayed(
+    pub(super) fn replace_plan(
         &mut self,
         master: ServerId,
-        by: ServerId,
-        taken: &[(TabletGrant, LogPosition)],
-    ) {
-        let taken: BTreeMap<_, _> = taken.iter().copied().collect();
-        self.tables.replayed(master, by, &taken);
-        if self.version >= ProtocolVersion::V15 {
-            self.recoveries.partly_recovered.insert(master);
-        }
-        self.settle_recovery(master);
-        self.map_changed();
-    }
-
-    pub(super) fn replace_plan(&mut self, master: ServerId, end: &LogEnd) -> CommandOutcome {
-        let planned = self.recoveries.by_master.get(&master);
+        end: &LogEnd,
+        tables: &mut Tables,
+    ) -> Result<Changed, Refused> {
+        let planned = self.by_master.get(&master);
         let planned = planned.ok_or(Refused::Unknown)?;
         if planned.end != *end {
             return Err(invalid("its plan has another end"));
         }
-        self.give_up_plan(master);
-        Ok(Applied::Done)
+        Ok(self.give_up_plan(master, tables))
     }
 
     /// Whether `by` must keep the data of an attempt: the attempt is current, or it gave `by` tablets that
     /// `by` has not taken yet. An unwanted attempt never becomes wanted again, because numbers are not
     /// reused and one replay gives out a tablet only once.
     #[must_use]
-    pub fn needs_attempt(&self, by: ServerId, held: &HeldAttempt) -> bool {
-        let is_latest = self.recoveries.is_current(by, held.id);
+    pub fn needs_attempt(&self, by: ServerId, held: &HeldAttempt, tables: &Tables) -> bool {
+        let is_latest = self.is_current(by, held.id);
         let is_given = |takeover: LogPosition| {
-            let mut tablets = self.tables.unsettled_tablets();
+            let mut tablets = tables.unsettled_tablets();
             let given = tablets.any(|tablet| {
                 (tablet.owner, tablet.takeover) == (by, takeover)
                     && tablet.state == TabletState::Assigning
@@ -341,39 +282,41 @@ impl State {
     }
 
     /// Marks a partition's tablets as down, so that they are planned again.
-    pub(super) fn give_back(&mut self, master: ServerId, attempt: u32) -> CommandOutcome {
-        let record = self.recoveries.by_master.get_mut(&master);
+    pub(super) fn give_back(
+        &mut self,
+        master: ServerId,
+        attempt: u32,
+        tables: &mut Tables,
+    ) -> Result<Changed, Refused> {
+        let record = self.by_master.get_mut(&master);
         let parts = &mut record.ok_or(Refused::Unknown)?.partitions;
         let Some(at) = parts.iter().position(|part| part.attempt == attempt) else {
             return Err(invalid(format!("attempt {attempt} was abandoned")));
         };
         let part = parts.remove(at);
         let given_back: BTreeSet<_> = part.tablets.iter().map(|lost| lost.range).collect();
-        self.recoveries.changes += 1;
-        self.tables.mark_down(master, |range| given_back.contains(&range));
-        self.map_changed();
-        Ok(Applied::Done)
+        self.changes += 1;
+        tables.mark_down(master, |range| given_back.contains(&range));
+        Ok(Changed::Map)
     }
 
     /// Abandons a plan: its unreplayed tablets are down again. This counts as a change even without
     /// a plan, so that the leader searches again.
-    pub(super) fn give_up_plan(&mut self, master: ServerId) {
-        self.recoveries.partly_recovered.remove(&master);
-        self.recoveries.changes += 1;
-        if let Some(record) = self.recoveries.by_master.remove(&master) {
-            self.recoveries.tried.insert(master, record.attempts);
-            self.tables.mark_down(master, |_| true);
-            self.map_changed();
+    pub(super) fn give_up_plan(&mut self, master: ServerId, tables: &mut Tables) -> Changed {
+        self.partly_recovered.remove(&master);
+        self.changes += 1;
+        if let Some(record) = self.by_master.remove(&master) {
+            self.tried.insert(master, record.attempts);
+            tables.mark_down(master, |_| true);
+            return Changed::Map;
         }
+        Changed::Nothing
     }
 
     /// Removes the partitions that no tablet needs. Ends the recovery if no tablet waits for the
-    /// log.
-    pub(super) fn settle_recovery(&mut self, master: ServerId) {
-        if self.check_crashed(master).is_err() || self.moves.doubts(master) {
-            return;
-        }
-        let own = self.tables.lost().filter(|tablet| tablet.owner == master);
+    /// log. Returns whether none does.
+    pub(super) fn settle(&mut self, master: ServerId, tables: &Tables) -> bool {
+        let own = tables.lost().filter(|tablet| tablet.owner == master);
         let mut waits = false;
         let mut recovering = BTreeSet::new();
         for tablet in own {
@@ -382,45 +325,85 @@ impl State {
                 recovering.insert(grant(tablet));
             }
         }
-        if let Some(record) = self.recoveries.by_master.get_mut(&master) {
+        if let Some(record) = self.by_master.get_mut(&master) {
             let before = record.partitions.len();
             let needed = |lost: &LostTablet| recovering.contains(&lost.range);
             record.partitions.retain(|part| part.tablets.iter().any(needed));
             if record.partitions.len() != before {
-                self.recoveries.changes += 1;
+                self.changes += 1;
             }
         }
         if !waits {
-            self.recoveries.tried.remove(&master);
-            self.recoveries.partly_recovered.remove(&master);
-            if self.recoveries.by_master.remove(&master).is_some() {
-                self.recoveries.changes += 1;
-            }
-            self.end_adoption(master);
-            if !self.is_adopted(master) {
-                self.recovered(master);
+            self.tried.remove(&master);
+            self.partly_recovered.remove(&master);
+            if self.by_master.remove(&master).is_some() {
+                self.changes += 1;
             }
         }
+        !waits
+    }
+
+    pub(super) fn check_invariants(&self, tables: &Tables) {
+        let recovering = tables.lost().filter(|lost| lost.state == TabletState::Recovering);
+        let mut unplanned = BTreeSet::from_iter(recovering.map(|lost| (lost.owner, grant(lost))));
+        for (master, record) in self.iter() {
+            let is_awaited = tables.lost().any(|tablet| tablet.owner == master);
+            assert!(is_awaited, "no tablet waits for the recovery of {master:?}");
+            let mut attempts = BTreeSet::new();
+            let mut ranges = BTreeSet::new();
+            for part in &record.partitions {
+                assert!(part.attempt <= record.attempts, "{part:?} has an attempt of the future");
+                assert!(attempts.insert(part.attempt), "{part:?} shares its attempt");
+                let mut is_needed = false;
+                for lost in &part.tablets {
+                    assert!(ranges.insert(lost.range), "{lost:?} is in two partitions");
+                    is_needed |= unplanned.remove(&(master, lost.range));
+                }
+                assert!(is_needed, "{part:?} has no recovering tablet");
+            }
+        }
+        assert!(unplanned.is_empty(), "no partition has the recovering tablets {unplanned:?}");
     }
 }
 
-impl Tables {
-    /// Gives the replayed tablets that still exist to their recovery master.
-    fn replayed(
-        &mut self,
-        master: ServerId,
-        by: ServerId,
-        taken: &BTreeMap<TabletGrant, LogPosition>,
-    ) {
-        let tables: BTreeSet<_> = taken.keys().map(|range| range.table).collect();
-        self.edit(tables, |tablet| {
-            let waits = tablet.owner == master && tablet.state == TabletState::Recovering;
-            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
-                tablet.owner = by;
-                tablet.takeover = *position;
-                tablet.state = TabletState::Assigning;
-            }
-        });
+/// The tables with their lost tablets split as the plan says, if the plan's ranges tile whole
+/// tablets of `master` that are down, and limits allow it.
+fn split_lost(
+    master: ServerId,
+    parts: &[(Vec<TabletGrant>, ServerId)],
+    tables: &Tables,
+) -> Result<BTreeMap<TableId, Vec<Tablet>>, Refused> {
+    let mut by_table: BTreeMap<TableId, Vec<TabletGrant>> = BTreeMap::new();
+    for grant in parts.iter().flat_map(|(grants, _)| grants) {
+        by_table.entry(grant.table).or_default().push(*grant);
+    }
+    let mut split = BTreeMap::new();
+    let mut added = 0;
+    for (table, mut pieces) in by_table {
+        let old = match tables.by_id(table) {
+            Some(record) if record.dropping.is_none() => &record.table.tablets,
+            _ => return Err(invalid(format!("{table:?} is gone"))),
+        };
+        pieces.sort_unstable();
+        let new = tile(master, old, &pieces)?;
+        if new.len() > MAX_TABLETS_PER_TABLE {
+            let limit = format!("{MAX_TABLETS_PER_TABLE} tablets of a table");
+            return Err(Refused::Limit(limit));
+        }
+        added += new.len() - old.len();
+        split.insert(table, new);
+    }
+    if added > tables.room() {
+        return Err(Refused::Limit(format!("{MAX_TABLETS} tablets")));
+    }
+    Ok(split)
+}
+
+fn check_recovery_master(by: ServerId, servers: &Servers) -> Result<(), Refused> {
+    if servers.live_server(by)?.is_ready_master() {
+        Ok(())
+    } else {
+        Err(invalid(format!("{by:?} is no master that is ready")))
     }
 }
 

@@ -1,5 +1,17 @@
 //! Servers: enlistment, crashes, and the epochs and floor of each master's log.
 //!
+//! A crash is three decisions. A server that is declared crashed may still run, and its log is
+//! needed until other masters have its tablets:
+//!
+//! ```text
+//! joining ──> up ──> crashed ──────> fenced ─────────> recovered ──────> forgotten
+//!    └───────────────^ its tablets   it can neither    backups free      it leaves
+//!                      are down      read nor write    its replicas      the list
+//! ```
+//!
+//! A restart gets a new id. If server 3 restarts as server 7, then 7 *replaces* 3: it has the frames
+//! in which 3 kept other masters' replicas, but none of the tablets of 3.
+//!
 //! # Invariants
 //! 1. A nonce has one ServerId for as long as the server is listed.
 //! 2. An epoch of a segment only grows; the same epoch always has the same backups.
@@ -11,15 +23,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::access::Holder;
+use ramkeep_wire::access::{Access, Holder};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Enlist, Refused, Roles, ServerEntry, ServerState, TabletOwner};
 use ramkeep_wire::limits::{MAX_ADDRESS, MAX_EPOCH, MAX_REPLICAS, MAX_SERVERS, is_within_max_jump};
-use ramkeep_wire::{BootId, ListVersion, ProtocolVersion, ReplicationEpoch, SegmentId, ServerId};
+use ramkeep_wire::{BootId, ListVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
-use super::{SKIPPED_IDS, ShortHead, State};
-use crate::command::{Applied, CommandOutcome};
+use super::{Changed, SKIPPED_IDS, invalid};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
 };
@@ -213,74 +224,65 @@ impl Servers {
         self.last += u64::from(SKIPPED_IDS);
     }
 
-    fn issue(&mut self, server: Server) -> ServerId {
+    pub(super) fn issue(
+        &mut self,
+        request: &Enlist,
+        key: CertificateKey,
+        list: ListVersion,
+    ) -> ServerId {
         self.last += 1;
         let id = ServerId(self.last);
-        self.nonces.insert(server.nonce, id);
-        self.by_id.insert(id, server);
+        self.nonces.insert(request.nonce, id);
+        self.by_id.insert(id, Server::new(request, key, list));
         id
     }
 
-    fn forget(&mut self, server: ServerId) {
+    pub(super) fn forget(&mut self, server: ServerId) {
         if let Some(gone) = self.by_id.remove(&server) {
             self.nonces.remove(&gone.nonce);
         }
     }
-}
 
-impl State {
-    pub(super) fn enlist(
-        &mut self,
-        version: ProtocolVersion,
-        request: &Enlist,
-        key: CertificateKey,
-    ) -> CommandOutcome {
-        if let Some(known) = self.servers.by_nonce(&request.nonce) {
-            self.servers.live_server(known)?;
-            return Ok(Applied::Server(known));
+    pub(super) fn check_crashed(&self, master: ServerId) -> Result<(), Refused> {
+        match self.by_id(master) {
+            Some(found) if found.is_crashed() => Ok(()),
+            Some(_) => Err(invalid(format!("{master:?} is not crashed"))),
+            None => Err(Refused::Unknown),
         }
-        self.check_admitted_at(version)?;
+    }
+
+    /// Checks an enlistment. Returns the old servers that leave the list for it.
+    pub(super) fn admit(
+        &self,
+        request: &Enlist,
+        access: &Access,
+        owners: &BTreeSet<ServerId>,
+    ) -> Result<Vec<ServerId>, Refused> {
         check_enlist(request)?;
-        let blocked = self.access.blocked();
+        let blocked = access.blocked();
         if let Some(name) = &request.name
             && blocked.contains(&Holder::Server(name.clone()))
         {
             return Err(Refused::Invalid(format!("server {name} is blocked")));
         }
         if let Some(old) = request.replaces
-            && !self.servers.was_issued(old)
+            && !self.was_issued(old)
         {
             return Err(Refused::Invalid(format!(
                 "its directory names {old:?}, which this cluster never issued"
             )));
         }
-        let forgettable = self.forgettable();
-        self.check_room(request, &forgettable)?;
-        for gone in forgettable {
-            self.forget_server(gone);
-        }
-        if let Some(old) = request.replaces {
-            self.crash(old);
-        }
-        self.diverged.remove(&request.addresses);
-        self.list_changed();
-        let server = Server::new(request, key, self.list_version);
-        let id = self.servers.issue(server);
-        self.note_enlistment(id, request.replaces);
-        Ok(Applied::Server(id))
+        let forgettable = self.forgettable(owners);
+        self.check_list_limits(request, &forgettable)?;
+        Ok(forgettable)
     }
 
-    pub(super) fn forget_server(&mut self, server: ServerId) {
-        self.servers.forget(server);
-        self.domains.remove(&server);
-    }
-
-    fn check_room(&self, request: &Enlist, forgettable: &[ServerId]) -> Result<(), Refused> {
-        let count = self.servers.by_id.len() - forgettable.len();
+    fn check_list_limits(&self, request: &Enlist, forgettable: &[ServerId]) -> Result<(), Refused> {
+        let count = self.by_id.len() - forgettable.len();
         if count >= MAX_SERVERS {
             return Err(Refused::Limit(format!("{MAX_SERVERS} servers")));
         }
-        let kept = self.servers.iter().filter(|(id, _)| !forgettable.contains(id));
+        let kept = self.iter().filter(|(id, _)| !forgettable.contains(id));
         let bytes: usize =
             kept.map(|(_, server)| list_bytes(&server.addresses, server.name.as_ref())).sum();
         if bytes + list_bytes(&request.addresses, request.name.as_ref()) > MAX_LIST_BYTES {
@@ -290,10 +292,8 @@ impl State {
     }
 
     /// The crashed servers beyond [`CRASHED_KEPT`] that hold nothing, the oldest crash first.
-    fn forgettable(&self) -> Vec<ServerId> {
-        let owners = self.tables.owners();
+    fn forgettable(&self, owners: &BTreeSet<ServerId>) -> Vec<ServerId> {
         let mut idle: Vec<_> = self
-            .servers
             .iter()
             .filter(|(id, server)| server.recovered && !owners.contains(id))
             .map(|(id, server)| (server.crashed_in, id))
@@ -303,100 +303,60 @@ impl State {
         idle.into_iter().take(beyond).map(|(_, id)| id).collect()
     }
 
-    pub(super) fn declare_crashed(&mut self, server: ServerId) -> CommandOutcome {
-        if !self.servers.was_issued(server) {
-            return Err(Refused::Unknown);
-        }
-        self.crash(server);
-        Ok(Applied::Done)
-    }
-
-    /// Marks a server as crashed. Idempotent.
-    pub(super) fn crash(&mut self, server: ServerId) {
-        let found = self.servers.by_id(server);
-        if found.is_none_or(Server::is_crashed) {
-            return;
-        }
-        self.list_changed();
-        let version = self.list_version;
-        if let Some(dead) = self.servers.by_id.get_mut(&server) {
-            dead.state = ServerState::Crashed;
-            dead.crashed_in = Some(version);
-        }
-        self.note_crash(server);
-        self.moves.server_crashed(server);
-        if self.tables.owner_crashed(server) {
-            self.map_changed();
-        }
-    }
-
-    pub(super) fn fenced(&mut self, server: ServerId) -> CommandOutcome {
-        let Some(dead) = self.servers.by_id.get_mut(&server) else {
-            return Err(Refused::Unknown);
-        };
-        if !dead.is_crashed() {
-            return Err(Refused::Invalid(format!("{server:?} is not crashed")));
-        }
-        if !dead.fenced {
-            dead.fenced = true;
-            if self.tables.owner_fenced(server) {
-                self.map_changed();
-            }
-            self.settle_recovery(server);
-        }
-        Ok(Applied::Done)
-    }
-
-    /// Marks a fenced server as recovered: its data is no longer needed.
-    pub(super) fn recovered(&mut self, server: ServerId) {
-        if let Some(dead) = self.servers.by_id.get_mut(&server)
-            && dead.fenced
-            && !dead.recovered
-        {
-            dead.recovered = true;
-            self.degraded.forget(server);
-            self.list_changed();
-        }
-    }
-
-    /// Lets the target of a move that a rescue has lost own tablets. If its enlistment is lost too, it is
-    /// listed as crashed and without its key. So its recovery names the loss to the operator.
-    pub(super) fn list_move_target(&mut self, target: ServerId) {
-        if self.servers.by_id(target).is_some() {
-            // A crashed target stays as it is.
-            let _ = self.server_ready(target);
-            return;
-        }
+    /// Lists a server whose enlistment a rescue has lost. Its key is lost too, so its log cannot be
+    /// verified, and its recovery reports that loss to the operator.
+    pub(super) fn list_unknown(&mut self, server: ServerId, list: ListVersion) {
         let request = Enlist::server([0; 16], "unknown:0");
-        let server = Server::new(&request, CertificateKey([0; 32]), self.list_version);
-        self.servers.by_id.insert(target, server);
-        self.crash(target);
+        self.by_id.insert(server, Server::new(&request, CertificateKey([0; 32]), list));
     }
 
-    pub(super) fn server_ready(&mut self, server: ServerId) -> CommandOutcome {
-        let found = self.servers.live_server_mut(server)?;
+    pub(super) fn mark_ready(&mut self, server: ServerId) -> Result<Changed, Refused> {
+        let found = self.live_server_mut(server)?;
         if found.state == ServerState::Joining {
             found.state = ServerState::Up;
-            self.list_changed();
+            return Ok(Changed::List);
         }
-        Ok(self.end_probation(server))
+        Ok(Changed::Nothing)
     }
 
+    pub(super) fn mark_crashed(&mut self, server: ServerId, list: ListVersion) {
+        if let Some(dead) = self.by_id.get_mut(&server) {
+            dead.state = ServerState::Crashed;
+            dead.crashed_in = Some(list);
+        }
+    }
+
+    /// Returns false if the server was fenced already.
+    pub(super) fn mark_fenced(&mut self, server: ServerId) -> Result<bool, Refused> {
+        self.check_crashed(server)?;
+        let dead = self.by_id.get_mut(&server).ok_or(Refused::Unknown)?;
+        Ok(!std::mem::replace(&mut dead.fenced, true))
+    }
+
+    /// Returns false if the server is not fenced yet, or was recovered already.
+    pub(super) fn mark_recovered(&mut self, server: ServerId) -> bool {
+        let fenced = self.by_id.get_mut(&server).filter(|dead| dead.fenced);
+        fenced.is_some_and(|dead| !std::mem::replace(&mut dead.recovered, true))
+    }
+
+    /// Returns whether the epoch is new.
     pub(super) fn record_epoch(
         &mut self,
         master: ServerId,
         segment: SegmentId,
         epoch: ReplicationEpoch,
         backups: &[ServerId],
-    ) -> CommandOutcome {
-        let found = self.servers.live_server(master)?;
+        replicas: u8,
+    ) -> Result<bool, Refused> {
+        let found = self.live_server(master)?;
         if !found.roles.master {
             return Err(Refused::Invalid(format!("{master:?} is no master")));
         }
         found.check_reach(segment, epoch)?;
         if let Some(recorded) = found.epochs.get(&segment) {
+            // A retry succeeds even if one of its backups has crashed since.
             if recorded.epoch == epoch && recorded.backups == backups {
-                return Ok(Applied::Done);
+                return Ok(false);
             }
             if epoch <= recorded.epoch && !mutants::RECORD_ANY_EPOCH.is_planted() {
                 return Err(Refused::Epoch);
@@ -409,17 +369,19 @@ impl State {
         if found.floor.is_some_and(|floor| (segment, epoch) < floor) {
             return Err(Refused::Epoch);
         }
-        self.check_backups(master, backups)?;
+        self.check_backups(master, backups, replicas)?;
         let recorded = RecordedEpoch { epoch, backups: backups.to_vec() };
-        self.servers.live_server_mut(master)?.epochs.insert(segment, recorded);
-        let head = ShortHead { backups: backups.len(), since: self.list_version };
-        self.degraded.record(master, segment, head, self.replicas());
-        Ok(Applied::Done)
+        self.live_server_mut(master)?.epochs.insert(segment, recorded);
+        Ok(true)
     }
 
-    fn check_backups(&self, master: ServerId, backups: &[ServerId]) -> Result<(), Refused> {
+    fn check_backups(
+        &self,
+        master: ServerId,
+        backups: &[ServerId],
+        wanted: u8,
+    ) -> Result<(), Refused> {
         let refuse = |why: String| Err(Refused::Invalid(why));
-        let wanted = self.constants.as_ref().map_or(0, |c| c.settings.replicas);
         // Without a backup nobody could fence the master: it would read on for ever (SAFETY 9).
         if backups.len() > MAX_REPLICAS || (backups.is_empty() && wanted > 0) {
             return refuse(format!("{} backups for a segment", backups.len()));
@@ -428,7 +390,7 @@ impl State {
             if *backup == master || backups[..position].contains(backup) {
                 return refuse(format!("{backup:?} is the master itself, or named twice"));
             }
-            match self.servers.live_server(*backup) {
+            match self.live_server(*backup) {
                 Ok(found) if found.roles.backup => {}
                 Ok(_) => return refuse(format!("{backup:?} is no backup")),
                 Err(why) => return refuse(format!("backup {backup:?}: {why}")),
@@ -437,20 +399,21 @@ impl State {
         Ok(())
     }
 
+    /// Returns whether the floor has risen.
     pub(super) fn raise_floor(
         &mut self,
         master: ServerId,
         segment: SegmentId,
         epoch: ReplicationEpoch,
-    ) -> CommandOutcome {
-        let found = self.servers.live_server_mut(master)?;
+    ) -> Result<bool, Refused> {
+        let found = self.live_server_mut(master)?;
         found.check_reach(segment, epoch)?;
-        if found.floor.is_none_or(|floor| floor < (segment, epoch)) {
+        let rises = found.floor.is_none_or(|floor| floor < (segment, epoch));
+        if rises {
             found.floor = Some((segment, epoch));
             found.epochs = found.epochs.split_off(&segment);
-            self.degraded.raise_floor(master, segment);
         }
-        Ok(Applied::Done)
+        Ok(rises)
     }
 }
 

@@ -1,5 +1,18 @@
 //! Tables and their tablets.
 //!
+//! A tablet changes its state when a master confirms an order, or when its owner crashes:
+//!
+//! ```text
+//! created ──> Assigning ──taken──> Normal ──crash──> Down ──planned──> Recovering
+//!              ^     └────────────crash──────────────^  ^──given back────┘  │
+//!              └──────────────────replayed by a new owner───────────────────┘
+//! any state ──> Dropping ──all owners have confirmed──> gone
+//! ```
+//!
+//! Clients fetch only the changes of the map. If tables a, b and c last changed at versions 4, 9
+//! and 7, a client that has version 5 gets c and then b. If only c fits into the page, the page has
+//! version 7, and the client asks again from there.
+//!
 //! # Invariants
 //! 1. A table's tablets, in order, run from the first hash to the last without gap or overlap.
 //! 2. A name belongs to one table until that table is gone or renamed.
@@ -23,9 +36,10 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, MapVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::{SKIPPED_IDS, State};
-use crate::command::{Applied, CommandOutcome, Principal};
+use super::replacing::Successors;
+use super::{Changed, SKIPPED_IDS, Servers};
 use crate::limits::{MAX_MAP_BYTES, RESERVED_TABLETS, TABLE_BYTES, TABLET_BYTES};
+use crate::mutants;
 
 /// A table, and the progress of its drop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +67,7 @@ impl TableRecord {
     }
 
     /// Whether the table is being dropped, and no owner serves it any more.
-    pub(super) fn is_released(&self) -> bool {
+    fn is_released(&self) -> bool {
         self.dropping.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
@@ -98,7 +112,7 @@ pub struct Tables {
     last: u32,
     by_id: BTreeMap<TableId, TableRecord>,
     names: BTreeMap<String, TableId>,
-    pub(super) version: MapVersion,
+    version: MapVersion,
     /// The version at which a table was last removed.
     removed: MapVersion,
     /// Every table, by the version of its last change.
@@ -107,9 +121,9 @@ pub struct Tables {
     unsettled: BTreeSet<TableId>,
     /// The number of tablets by owner and state; never 0.
     counts: BTreeMap<(ServerId, TabletState), usize>,
-    /// The names that are promised, each with the table that gets it. See [`State::to_bytes`].
+    /// The names that are promised, each with the table that gets it. An image stores them apart.
     #[serde(skip)]
-    pub(super) successors: BTreeMap<String, TableId>,
+    pub(super) successors: Successors,
 }
 
 impl Tables {
@@ -134,7 +148,7 @@ impl Tables {
     #[must_use]
     pub fn is_dropping(&self, name: &str) -> bool {
         let record = self.by_name(name);
-        record.is_some_and(|record| record.dropping.is_some()) || self.successors.contains_key(name)
+        record.is_some_and(|record| record.dropping.is_some()) || self.successors.is_promised(name)
     }
 
     /// The table with this id, unless it is being dropped.
@@ -189,7 +203,7 @@ impl Tables {
     }
 
     /// Checks each table, and that the indexes agree with the tables.
-    pub(super) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self, servers: &Servers) {
         let mut counts = BTreeMap::new();
         for (id, record) in &self.by_id {
             record.check_invariants();
@@ -199,6 +213,7 @@ impl Tables {
             assert_eq!(self.names.get(&record.table.name), Some(id), "a name is not indexed");
             assert_eq!(self.by_change.get(&record.changed), Some(id), "a change is not indexed");
             for tablet in &record.table.tablets {
+                check_owner(tablet, servers);
                 *counts.entry((tablet.owner, tablet.state)).or_default() += 1;
             }
         }
@@ -207,7 +222,7 @@ impl Tables {
         assert_eq!(self.by_change.len(), self.count(), "a change has no table");
         let unsettled = self.by_id.iter().filter(|(_, record)| !record.is_normal());
         assert!(unsettled.map(|(id, _)| id).eq(&self.unsettled), "the unsettled tables are wrong");
-        for (name, successor) in &self.successors {
+        for (name, successor) in self.successors.iter() {
             assert!(self.kept(*successor).is_ok(), "the successor of table {name} is dropped");
         }
     }
@@ -215,6 +230,7 @@ impl Tables {
     /// The first page of the changes after version `known`, without hash seed and owners.
     pub(super) fn changes_since(&self, known: MapVersion) -> TabletMap {
         let mut page = TabletMap {
+            // A removed table has no record to send, so the client gets the ids of all that are left.
             existing: (self.removed > known).then(|| self.by_id.keys().copied().collect()),
             ..TabletMap::default()
         };
@@ -265,10 +281,11 @@ impl Tables {
                 _ => _ = self.counts.remove(&key),
             }
         }
-        match record.is_normal() {
-            true => self.unsettled.remove(&table),
-            false => self.unsettled.insert(table),
-        };
+        if record.is_normal() {
+            self.unsettled.remove(&table);
+        } else {
+            self.unsettled.insert(table);
+        }
         self.record_change(table);
         true
     }
@@ -316,22 +333,18 @@ impl Tables {
         });
     }
 
-    /// A fenced owner need not confirm drops. Returns whether that removed a table.
-    pub(super) fn owner_fenced(&mut self, server: ServerId) -> bool {
+    /// A fenced owner need not confirm drops.
+    pub(super) fn owner_fenced(&mut self, server: ServerId) -> Changed {
         let dropping: Vec<_> = self
             .unsettled()
             .filter(|record| record.dropping.is_some())
             .map(|record| record.table.table)
             .collect();
-        let mut gone = false;
-        for table in dropping {
-            gone |= self.confirm_drop(table, server);
-        }
-        gone
+        self.confirm_drops(server, &dropping)
     }
 
     /// Records that an owner dropped a table. Returns whether that removed the table.
-    fn confirm_drop(&mut self, table: TableId, owner: ServerId) -> bool {
+    pub(super) fn confirm_drop(&mut self, table: TableId, owner: ServerId) -> bool {
         let Some(record) = self.by_id.get_mut(&table) else {
             return false;
         };
@@ -342,14 +355,15 @@ impl Tables {
         if !waiting.is_empty() {
             return false;
         }
-        if self.successors.contains_key(&record.table.name) {
+        if self.successors.is_promised(&record.table.name) {
             return self.finish_replacing();
         }
         self.remove(table);
         true
     }
 
-    pub(super) fn remove(&mut self, table: TableId) {
+    fn remove(&mut self, table: TableId) {
+        // This takes the tablets out of the counts, and gives the removal a map version.
         self.set_tablets(table, Vec::new());
         if let Some(gone) = self.by_id.remove(&table) {
             self.names.remove(&gone.table.name);
@@ -359,7 +373,8 @@ impl Tables {
     }
 
     /// Renames tables. Each name must be free, or be released by another of these tables.
-    pub(super) fn rename(&mut self, names: &[(TableId, String)]) {
+    fn rename(&mut self, names: &[(TableId, String)]) {
+        // Release all old names before any new one is taken, or a swap would lose a name.
         let mut renamed = Vec::new();
         for (table, name) in names {
             let record = self.by_id.get_mut(table);
@@ -374,10 +389,169 @@ impl Tables {
             self.record_change(table);
         }
     }
+
+    pub(super) fn try_rename(&mut self, names: &[(TableId, String)]) -> Result<(), Refused> {
+        check_renames(names)?;
+        for (table, name) in names {
+            self.kept(*table)?;
+            // A name is free if its holder is renamed too, so that tables can swap names.
+            let stays = |holder: &TableId| names.iter().all(|(renamed, _)| renamed != holder);
+            if self.names.get(name).is_some_and(stays) {
+                return Err(Refused::Invalid(format!("table {name} exists")));
+            }
+            self.successors.check_not_successor(*table)?;
+            self.successors.check_not_promised(name)?;
+        }
+        self.rename(names);
+        Ok(())
+    }
+
+    /// Creates a table under a free name, with one tablet for each owner.
+    pub(super) fn create(&mut self, name: &str, owners: &[ServerId]) -> Result<TableId, Refused> {
+        if owners.is_empty() {
+            return Err(Refused::NoMaster);
+        }
+        if self.by_id.len() >= MAX_TABLES || self.last == u32::MAX {
+            return Err(Refused::Limit(format!("{MAX_TABLES} tables")));
+        }
+        self.last += 1;
+        let table = TableId(self.last);
+        let record = TableRecord {
+            table: MappedTable { table, name: name.into(), tablets: Vec::new() },
+            dropping: None,
+            changed: MapVersion(0),
+        };
+        self.by_id.insert(table, record);
+        self.names.insert(name.into(), table);
+        self.set_tablets(table, split_evenly(table, owners));
+        Ok(table)
+    }
+
+    /// The table of this name, or `None` if a new table may take the name.
+    pub(super) fn existing_or_free(&self, name: &str) -> Result<Option<TableId>, Refused> {
+        if let Some(record) = self.by_name(name) {
+            if record.dropping.is_some() {
+                return Err(Refused::Invalid(format!("table {name} is being dropped")));
+            }
+            return Ok(Some(record.table.table));
+        }
+        if !is_table_name(name) {
+            return Err(Refused::TableName);
+        }
+        self.successors.check_not_promised(name)?;
+        Ok(None)
+    }
+
+    /// The owners of a new table: the masters that may get tablets, those with the fewest tablets first. When
+    /// tablets are scarce, only the first of them.
+    pub(super) fn least_loaded_masters(&self, eligible: &[ServerId]) -> Vec<ServerId> {
+        let mut load: BTreeMap<ServerId, usize> = eligible.iter().map(|id| (*id, 0)).collect();
+        for some in self.counts() {
+            if let Some(count) = load.get_mut(&some.owner) {
+                *count += some.count;
+            }
+        }
+        let mut order: Vec<_> = load.into_iter().map(|(id, count)| (count, id)).collect();
+        order.sort_unstable();
+        let spare = self.room().saturating_sub(RESERVED_TABLETS);
+        order.truncate(MAX_TABLETS_PER_TABLE.min(1 + spare));
+        order.into_iter().map(|(_, id)| id).collect()
+    }
+
+    pub(super) fn taken(
+        &mut self,
+        owner: ServerId,
+        taken: &[(TabletGrant, LogPosition)],
+    ) -> Changed {
+        let taken: BTreeMap<_, _> = taken.iter().copied().collect();
+        let tables = taken.keys().map(|range| range.table).collect();
+        let changed = self.edit(tables, |tablet| {
+            let waits = tablet.owner == owner && tablet.state == TabletState::Assigning;
+            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
+                tablet.state = TabletState::Normal;
+                // A recovered tablet keeps the position at which its replay began. A later one would
+                // hide the replayed objects from the next recovery.
+                if tablet.takeover == LogPosition::ZERO {
+                    tablet.takeover = *position;
+                }
+            }
+        });
+        Changed::Map.only_if(changed)
+    }
+
+    /// Gives the replayed tablets that still exist to their recovery master.
+    pub(super) fn replayed(
+        &mut self,
+        master: ServerId,
+        by: ServerId,
+        taken: &BTreeMap<TabletGrant, LogPosition>,
+    ) {
+        let tables: BTreeSet<_> = taken.keys().map(|range| range.table).collect();
+        self.edit(tables, |tablet| {
+            let waits = tablet.owner == master && tablet.state == TabletState::Recovering;
+            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
+                tablet.owner = by;
+                tablet.takeover = *position;
+                tablet.state = TabletState::Assigning;
+            }
+        });
+    }
+
+    /// Marks a table as dropping. Returns its owners, which must confirm.
+    pub(super) fn begin_drop(&mut self, table: TableId) -> BTreeSet<ServerId> {
+        let Some(record) = self.by_id.get_mut(&table) else {
+            return BTreeSet::new();
+        };
+        let waiting: BTreeSet<_> = record.table.tablets.iter().map(|tablet| tablet.owner).collect();
+        record.dropping = Some(waiting.clone());
+        let dropping = |tablet: &mut Tablet| tablet.state = TabletState::Dropping;
+        self.edit([table].into(), dropping);
+        waiting
+    }
+
+    pub(super) fn confirm_drops(&mut self, owner: ServerId, tables: &[TableId]) -> Changed {
+        let mut gone = false;
+        for table in tables {
+            gone |= self.confirm_drop(*table, owner);
+        }
+        Changed::Map.only_if(gone)
+    }
+
+    /// The tables whose names are promised to others.
+    pub(super) fn replaced(&self) -> impl Iterator<Item = &TableRecord> {
+        self.successors.iter().filter_map(|(name, _)| self.by_name(name))
+    }
+
+    /// Removes the replaced tables and renames their successors, once all owners have confirmed the
+    /// drops. Returns whether it did.
+    pub(super) fn finish_replacing(&mut self) -> bool {
+        let is_ready = self.replaced().all(TableRecord::is_released);
+        if !is_ready && !mutants::REPLACE_BEFORE_DROP.is_planted() {
+            return false;
+        }
+        let replaced = Vec::from_iter(self.replaced().map(|old| old.table.table));
+        replaced.into_iter().for_each(|old| self.remove(old));
+        let successors = std::mem::take(&mut self.successors);
+        let names = Vec::from_iter(successors.iter().map(|(name, table)| (*table, name.clone())));
+        self.rename(&names);
+        true
+    }
+
+    pub(super) fn version(&self) -> MapVersion {
+        self.version
+    }
+
+    pub(super) fn start_versions(&mut self) {
+        self.version = MapVersion(1);
+    }
+
+    pub(super) fn raise_version(&mut self) {
+        self.version.0 += 1;
+    }
 }
 
 /// Splits the hash range evenly, with one tablet for each owner.
-fn cut(table: TableId, owners: &[ServerId]) -> Vec<Tablet> {
+fn split_evenly(table: TableId, owners: &[ServerId]) -> Vec<Tablet> {
     let pieces = owners.len() as u128;
     let bound = |piece: u128| (piece << 64) / pieces;
     let tablet = |(piece, owner): (u128, &ServerId)| Tablet {
@@ -409,144 +583,16 @@ pub(crate) fn check_renames(names: &[(TableId, String)]) -> Result<(), Refused> 
     Ok(())
 }
 
-impl State {
-    pub(super) fn create_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
-        if let Some(record) = self.tables.by_name(name) {
-            if record.dropping.is_some() {
-                return Err(Refused::Invalid(format!("table {name} is being dropped")));
-            }
-            return Ok(Applied::Table(record.table.table));
+fn check_owner(tablet: &Tablet, servers: &Servers) {
+    let owner = servers.by_id(tablet.owner).expect("the owner of a tablet is listed");
+    match tablet.state {
+        TabletState::Assigning | TabletState::Normal => {
+            assert!(owner.is_ready_master(), "the owner of {tablet:?} is not a ready master");
         }
-        if !is_table_name(name) {
-            return Err(Refused::TableName);
+        TabletState::Down | TabletState::Recovering => {
+            assert!(owner.is_crashed(), "the owner of {tablet:?} is alive");
+            assert!(!owner.recovered, "{tablet:?} waits for a log that is freed");
         }
-        self.tables.check_not_promised(name)?;
-        self.check_admin(by, None, "make tables")?;
-        let mut owners = self.least_loaded_masters();
-        self.place_together(name, &mut owners);
-        if owners.is_empty() {
-            return Err(Refused::NoMaster);
-        }
-        if self.tables.by_id.len() >= MAX_TABLES || self.tables.last == u32::MAX {
-            return Err(Refused::Limit(format!("{MAX_TABLES} tables")));
-        }
-        self.tables.last += 1;
-        let table = TableId(self.tables.last);
-        let record = TableRecord {
-            table: MappedTable { table, name: name.into(), tablets: Vec::new() },
-            dropping: None,
-            changed: MapVersion(0),
-        };
-        self.tables.by_id.insert(table, record);
-        self.tables.names.insert(name.into(), table);
-        self.tables.set_tablets(table, cut(table, &owners));
-        self.map_changed();
-        Ok(Applied::Table(table))
-    }
-
-    /// A planted fault: a build that numbers, and so places, new tables in a way of its own.
-    pub(crate) fn diverge_placement(&mut self, command: &crate::command::Command) {
-        if let crate::command::Command::CreateTable { .. } = command {
-            self.tables.skip_versions(1);
-        }
-    }
-
-    /// The owners of a new table: the masters that may get tablets, those with the fewest tablets first. When
-    /// tablets are scarce, only the first of them.
-    fn least_loaded_masters(&self) -> Vec<ServerId> {
-        let eligible_masters = self.eligible_masters().into_iter();
-        let mut load: BTreeMap<ServerId, usize> = eligible_masters.map(|id| (id, 0)).collect();
-        for some in self.tables.counts() {
-            if let Some(count) = load.get_mut(&some.owner) {
-                *count += some.count;
-            }
-        }
-        let mut order: Vec<_> = load.into_iter().map(|(id, count)| (count, id)).collect();
-        order.sort_unstable();
-        let spare = self.tables.room().saturating_sub(RESERVED_TABLETS);
-        order.truncate(MAX_TABLETS_PER_TABLE.min(1 + spare));
-        order.into_iter().map(|(_, id)| id).collect()
-    }
-
-    pub(super) fn tablets_taken(
-        &mut self,
-        owner: ServerId,
-        taken: &[(TabletGrant, LogPosition)],
-    ) -> CommandOutcome {
-        self.servers.live_server(owner)?;
-        let taken: BTreeMap<_, _> = taken.iter().copied().collect();
-        let tables = taken.keys().map(|range| range.table).collect();
-        let changed = self.tables.edit(tables, |tablet| {
-            let waits = tablet.owner == owner && tablet.state == TabletState::Assigning;
-            if let Some(position) = taken.get(&grant(tablet)).filter(|_| waits) {
-                tablet.state = TabletState::Normal;
-                if tablet.takeover == LogPosition::ZERO {
-                    tablet.takeover = *position;
-                }
-            }
-        });
-        if changed {
-            self.map_changed();
-        }
-        Ok(Applied::Done)
-    }
-
-    pub(super) fn drop_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
-        let found = self.tables.names.get(name).copied();
-        let table = found.ok_or(Refused::NoSuchTable)?;
-        self.check_admin(by, Some(table), "drop that table")?;
-        if !self.tables.is_dropping(name) {
-            self.tables.check_not_successor(table)?;
-            self.moves.drop_table(table)?;
-            self.together.remove(name);
-            self.begin_drop(table);
-            self.map_changed();
-        }
-        Ok(Applied::Table(table))
-    }
-
-    /// Marks a table as dropping until its owners confirm. The caller has ended its moves.
-    pub(super) fn begin_drop(&mut self, table: TableId) {
-        let Some(record) = self.tables.by_id.get_mut(&table) else {
-            return;
-        };
-        let waiting: BTreeSet<_> = record.table.tablets.iter().map(|tablet| tablet.owner).collect();
-        record.dropping = Some(waiting.clone());
-        let dropping = |tablet: &mut Tablet| tablet.state = TabletState::Dropping;
-        self.tables.edit([table].into(), dropping);
-        for owner in waiting {
-            if self.servers.by_id(owner).is_none_or(|server| server.fenced) {
-                self.tables.confirm_drop(table, owner);
-            }
-            self.settle_recovery(owner);
-        }
-    }
-
-    pub(super) fn rename_tables(&mut self, names: &[(TableId, String)]) -> CommandOutcome {
-        check_renames(names)?;
-        let tables = &mut self.tables;
-        for (table, name) in names {
-            tables.kept(*table)?;
-            let stays = |holder: &TableId| names.iter().all(|(renamed, _)| renamed != holder);
-            if tables.names.get(name).is_some_and(stays) {
-                return Err(Refused::Invalid(format!("table {name} exists")));
-            }
-            tables.check_not_successor(*table)?;
-            tables.check_not_promised(name)?;
-        }
-        tables.rename(names);
-        Ok(Applied::Done)
-    }
-
-    pub(super) fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId]) -> CommandOutcome {
-        self.servers.live_server(owner)?;
-        let mut gone = false;
-        for table in tables {
-            gone |= self.tables.confirm_drop(*table, owner);
-        }
-        if gone {
-            self.map_changed();
-        }
-        Ok(Applied::Done)
+        TabletState::Dropping => {}
     }
 }

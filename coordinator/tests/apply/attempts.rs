@@ -10,6 +10,10 @@ fn held(master: ServerId, attempt: u32, at: Option<u64>) -> HeldAttempt {
     HeldAttempt { id: AttemptId { master, attempt }, takeover: at.map(LogPosition) }
 }
 
+fn needs(state: &State, by: ServerId, held: &HeldAttempt) -> bool {
+    state.recoveries().needs_attempt(by, held, state.tables())
+}
+
 #[test]
 fn a_try_is_wanted_until_what_it_replayed_is_taken() {
     let (mut state, dead, [b, c], table) = crashed();
@@ -17,16 +21,16 @@ fn a_try_is_wanted_until_what_it_replayed_is_taken() {
     let high = range(table, 100, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     for at in [None, Some(500)] {
-        assert!(state.needs_attempt(b, &held(dead, 1, at)), "{at:?}");
-        assert!(!state.needs_attempt(c, &held(dead, 1, at)), "of another");
+        assert!(needs(&state, b, &held(dead, 1, at)), "{at:?}");
+        assert!(!needs(&state, c, &held(dead, 1, at)), "of another");
     }
     decide(&mut state, &recovered(dead, 1, b, &[(low, 500)]));
-    assert!(state.needs_attempt(b, &held(dead, 1, Some(500))), "it is given");
-    assert!(!state.needs_attempt(b, &held(dead, 1, Some(400))));
+    assert!(needs(&state, b, &held(dead, 1, Some(500))), "it is given");
+    assert!(!needs(&state, b, &held(dead, 1, Some(400))));
     let took = Command::TabletsTaken { owner: b, taken: vec![(low, LogPosition(900))] };
     decide(&mut state, &took);
-    assert!(!state.needs_attempt(b, &held(dead, 1, Some(500))), "it is taken");
-    assert!(state.needs_attempt(c, &held(dead, 2, None)), "the other goes on");
+    assert!(!needs(&state, b, &held(dead, 1, Some(500))), "it is taken");
+    assert!(needs(&state, c, &held(dead, 2, None)), "the other goes on");
 }
 
 #[test]
@@ -48,12 +52,12 @@ fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
             let (mut state, dead, others @ [b, _], table) = crashed();
             decide(&mut state, &plan(dead, 7, &[(&[whole(table)], b)]));
             decide(&mut state, &ended(dead, others));
-            assert!(!state.needs_attempt(b, &held(dead, 1, at)), "{why}");
+            assert!(!needs(&state, b, &held(dead, 1, at)), "{why}");
         }
         let (mut state, dead, [b, _], table) = crashed();
         decide(&mut state, &plan(dead, 7, &[(&[whole(table)], b)]));
         decide(&mut state, &drops);
-        assert!(!state.needs_attempt(b, &held(dead, 1, at)), "the table is dropped");
+        assert!(!needs(&state, b, &held(dead, 1, at)), "the table is dropped");
     }
 }
 

@@ -246,7 +246,7 @@ impl Checkups {
             journals: self.journals.hung(now).collect(),
             unreached_followers: unreached.take(MAX_REPORTED).collect(),
             excluded: excluded.take(MAX_REPORTED).collect(),
-            absent: state.absent_server(),
+            absent: state.standing().absent_server(state.servers()),
             rechecked_within_us: self.rechecked_since.map(|since| now.0.saturating_sub(since.0)),
             unproven: self.unproven(node),
         }

@@ -13,7 +13,7 @@ use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
 use crate::limits::ORDER_BACKOFF;
-use crate::state::State;
+use crate::state::{State, check_found_move};
 
 /// The leader's current round of the search.
 #[derive(Debug, Default)]
@@ -63,7 +63,8 @@ impl MoveSearch {
         found: Option<Move>,
     ) -> bool {
         let found = found.filter(|found| {
-            [found.from, found.to].contains(&master) && state.check_found_move(after, found).is_ok()
+            [found.from, found.to].contains(&master)
+                && check_found_move(after, found, state.servers()).is_ok()
         });
         let is_complete = self.after == Some(after)
             && self.answers.insert(master, found).is_none()

@@ -1,0 +1,89 @@
+//! The *image*: the whole state as bytes, which stands in for all commands up to a slot.
+//!
+//! During an upgrade, old and new builds read each other's images. So the layout of version 12 is
+//! frozen, and the state of later features follows it in parts:
+//!
+//! ```text
+//! version 12            | State |
+//! later       | version | State | part 1 | part 2 | ... | part 8 |
+//! ```
+//!
+//! Empty parts at the end are left out. A cluster whose newest feature in use is an adoption writes
+//! parts 1 to 3, and a build that knows only those three can read its image.
+//!
+//! `State` begins with an `Option`, and so with the byte 0 or 1. Any other first byte is a version,
+//! from which a build can tell that it is too old before it reads on.
+
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::postcards::{self, Malformed, encode};
+use serde::de::DeserializeOwned;
+
+use super::State;
+use crate::mutants;
+
+impl State {
+    /// Encodes the state as an image.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
+            return encode(self);
+        }
+        let parts = self.later_parts();
+        let empty = Self::default().later_parts();
+        let last_used = parts.iter().zip(&empty).rposition(|(part, empty)| part != empty);
+        let mut bytes = encode(&(self.version, self));
+        bytes.extend(parts[..last_used.map_or(0, |last| last + 1)].concat());
+        bytes
+    }
+
+    /// A new part goes at the end, here and in [`Self::from_bytes`].
+    fn later_parts(&self) -> [Vec<u8>; 8] {
+        [
+            encode(&(&self.domains, &self.moves, &self.indexes)),
+            encode(&self.tables.successors),
+            encode(&self.adoptions),
+            encode(&(&self.degraded, self.moves.search)),
+            encode(&(&self.together, &self.recoveries.partly_recovered)),
+            encode(&self.lineage),
+            encode(&self.diverged),
+            encode(&self.standing),
+        ]
+    }
+
+    /// Reads an image as a build that speaks nothing after `newest`.
+    ///
+    /// # Errors
+    /// If a newer build wrote it.
+    pub fn from_bytes(bytes: &[u8], newest: ProtocolVersion) -> Result<Self, Malformed> {
+        if newest == ProtocolVersion::V12 || matches!(bytes, [0 | 1, ..]) {
+            return postcards::decode(bytes);
+        }
+        let (version, rest) = postcards::decode_front(bytes)?;
+        if version > newest {
+            return Err(Malformed(format!("it is of cluster version {version}")));
+        }
+        let (mut state, mut rest) = postcards::decode_front::<Self>(rest)?;
+        state.version = version;
+        (state.domains, state.moves, state.indexes) = take_part(&mut rest)?;
+        state.tables.successors = take_part(&mut rest)?;
+        state.adoptions = take_part(&mut rest)?;
+        (state.degraded, state.moves.search) = take_part(&mut rest)?;
+        (state.together, state.recoveries.partly_recovered) = take_part(&mut rest)?;
+        state.lineage = take_part(&mut rest)?;
+        state.diverged = take_part(&mut rest)?;
+        state.standing = take_part(&mut rest)?;
+        // Bytes that are left over are a part that this build does not know.
+        postcards::decode::<()>(rest)?;
+        Ok(state)
+    }
+}
+
+/// Decodes the next part, which is empty if the image has ended.
+fn take_part<T: Default + DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, Malformed> {
+    if bytes.is_empty() {
+        return Ok(T::default());
+    }
+    let (part, rest) = postcards::decode_front(bytes)?;
+    *bytes = rest;
+    Ok(part)
+}
