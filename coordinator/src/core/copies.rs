@@ -34,7 +34,7 @@ impl CopyCounts {
 
     /// Takes a heartbeat. Returns whether to order a new count, because the last may be outdated.
     pub(super) fn poll(&mut self, now: Micros, state: &State, report: &Heartbeat) -> bool {
-        let replicas = state.settings().map_or(0, |all| all.replicas);
+        let replicas = state.replicas();
         if replicas == 0 || state.cluster_version() < ProtocolVersion::V14 {
             return false;
         }

@@ -37,7 +37,7 @@ impl FailureDetector {
     pub(super) fn follow(&mut self, now: Micros, state: &State) -> Vec<Heartbeat> {
         let is_stale = self.watches.is_empty() && mutants::TIMERS_NOT_AFRESH.is_planted();
         let new = || if is_stale { Liveness::long_silent() } else { Liveness::new(now) };
-        for (server, _) in state.servers().iter().filter(|(_, found)| !found.is_crashed()) {
+        for (server, _) in state.servers().live() {
             self.watches.entry(server).or_insert_with(new);
         }
         let crashed = self.watches.extract_if(.., |server, _| state.live_server(*server).is_err());

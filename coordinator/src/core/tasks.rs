@@ -354,8 +354,8 @@ fn others(state: &State, detector: &FailureDetector) -> BTreeSet<(ServerId, Orde
     for (by, adoption) in state.adoptions().filter(|(by, _)| state.live_server(*by).is_ok()) {
         all.insert((by, OrderTask::Absorb(adoption.master)));
     }
-    for (server, found) in state.servers().iter() {
-        if !found.is_crashed() && detector.known_to(server) < Some(state.list_version()) {
+    for (server, _) in state.servers().live() {
+        if detector.known_to(server) < Some(state.list_version()) {
             all.insert((server, OrderTask::Update));
         }
     }

@@ -156,10 +156,7 @@ pub(super) fn enlistment(
 
 /// Describes the live servers not ready for `wanted`. A server's version never changes.
 fn servers_behind(view: &LeaderView<'_>, wanted: ProtocolVersion) -> Vec<String> {
-    let live =
-        view.state.servers().iter().filter(|(_, server)| {
-            !server.is_crashed() && !mutants::RAISE_PAST_SERVERS.is_planted()
-        });
+    let live = view.state.servers().live().filter(|_| !mutants::RAISE_PAST_SERVERS.is_planted());
     let behind = live.filter_map(|(id, _)| {
         let speaks = view.detector.version(id);
         Some(format!("server {id} {}", obstacle(speaks, wanted)?))

@@ -80,8 +80,7 @@ impl Waiting {
 
     /// Removes all requests and returns their tokens.
     pub(super) fn give_up(&mut self) -> Vec<u64> {
-        let all = std::mem::take(&mut self.all);
-        all.into_iter().map(|waiter| waiter.token).collect()
+        self.all.drain(..).map(|waiter| waiter.token).collect()
     }
 
     /// When the first request times out.

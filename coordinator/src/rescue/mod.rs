@@ -16,7 +16,6 @@ mod survey;
 use std::collections::BTreeSet;
 
 use paxos::{Ballot, Group, GroupId, Member, Record, Snapshot};
-use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
 use self::history::Continued;
@@ -174,7 +173,6 @@ pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueE
         (0..rescues.max(1)).for_each(|_| state.skip_versions(SKIPPED_VERSIONS));
     }
     state.begin_era(history.slot.0, group.generation);
-    let live = state.servers().entries();
     Ok(Rescue {
         cluster: survey.cluster(),
         survivor_slot: survey.own.slot.0,
@@ -184,7 +182,7 @@ pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueE
         discarded,
         taken,
         holes,
-        servers: live.filter(|entry| entry.state != ServerState::Crashed).count(),
+        servers: state.servers().live().count(),
         tables,
         snapshot: Snapshot { slot: history.slot, group, state: state.to_bytes().into() },
         records: vec![Record::Promised(first), Record::Decided(history.slot)],

@@ -113,8 +113,7 @@ impl Survey {
     pub(super) fn silent(&self, history: &History) -> Vec<(ServerId, String)> {
         let has_answered =
             |id| self.witnesses.values().any(|witness| witness.report.server == Some(id));
-        let live = history.state.servers().iter().filter(|(_, server)| !server.is_crashed());
-        let silent = live.filter(|(id, _)| !has_answered(*id));
+        let silent = history.state.servers().live().filter(|(id, _)| !has_answered(*id));
         silent.map(|(id, server)| (id, server.addresses.join(","))).collect()
     }
 
@@ -122,7 +121,7 @@ impl Survey {
     #[must_use]
     pub fn expects_server_at(&self, address: &str) -> bool {
         let latest = self.histories().max_by_key(|history| history.last()).unwrap_or(&self.own);
-        let mut live = latest.state.servers().iter().filter(|(_, server)| !server.is_crashed());
+        let mut live = latest.state.servers().live();
         live.any(|(_, server)| server.addresses.iter().any(|known| known == address))
     }
 
@@ -183,12 +182,14 @@ impl Survey {
             reports.filter_map(|report| report.server.zip(report.logs.as_ref())),
         );
         let held = BTreeSet::from_iter(logs_by_backup.values().copied().flatten());
-        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
         // A master is up only after its first head has reached its backups.
-        let masters =
-            live().filter(|(_, server)| server.roles.master && server.state == ServerState::Up);
+        let masters = state
+            .servers()
+            .live()
+            .filter(|(_, server)| server.roles.master && server.state == ServerState::Up);
         masters.filter(|(master, _)| !held.contains(master)).any(|(master, _)| {
-            let backups = live().filter(|(id, server)| server.roles.backup && *id != master);
+            let backups =
+                state.servers().live().filter(|(id, server)| server.roles.backup && *id != master);
             let unasked = backups.filter(|(id, _)| !logs_by_backup.contains_key(id));
             unasked.count() < usize::from(state.min_replicas())
         })

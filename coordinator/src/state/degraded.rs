@@ -77,7 +77,7 @@ impl DegradedWrites {
         }
         self.min_replicas = Some(min_replicas);
         // A head that has shrunk for reads may take writes from here on.
-        for (master, server) in servers.iter().filter(|(_, server)| !server.is_crashed()) {
+        for (master, server) in servers.live() {
             for (segment, recorded) in &server.epochs {
                 let head = ShortHead { backups: recorded.backups.len(), since: server.enlisted_in };
                 self.record(master, *segment, head, replicas);

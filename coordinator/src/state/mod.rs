@@ -281,7 +281,7 @@ impl State {
     /// The live servers with their domains.
     #[must_use]
     pub fn domains(&self) -> Vec<(ServerId, Domain)> {
-        let live = self.servers.iter().filter(|(_, server)| !server.is_crashed());
+        let live = self.servers.live();
         live.map(|(id, server)| (id, self.domain_of(id, server))).collect()
     }
 

@@ -190,6 +190,11 @@ impl Servers {
         self.by_id.iter().map(|(id, server)| (*id, server))
     }
 
+    /// The servers that are up or joining, by id.
+    pub(crate) fn live(&self) -> impl Iterator<Item = (ServerId, &Server)> {
+        self.iter().filter(|(_, server)| !server.is_crashed())
+    }
+
     /// All servers, as entries of the server list.
     pub fn entries(&self) -> impl Iterator<Item = ServerEntry> + '_ {
         self.iter().map(|(id, server)| server.entry(id))

@@ -335,11 +335,8 @@ impl Tables {
 
     /// A fenced owner need not confirm drops.
     pub(super) fn owner_fenced(&mut self, server: ServerId) -> Changed {
-        let dropping: Vec<_> = self
-            .unsettled()
-            .filter(|record| record.dropping.is_some())
-            .map(|record| record.table.table)
-            .collect();
+        let dropping = self.unsettled().filter(|record| record.dropping.is_some());
+        let dropping = Vec::from_iter(dropping.map(|record| record.table.table));
         self.confirm_drops(server, &dropping)
     }
 

@@ -7,6 +7,8 @@ use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, PowerLoss, Re
 use ramkeep_wire::{LogPosition, ServerId};
 use serde_json::{Value, json};
 
+use crate::failures::named;
+
 /// The command that gives up all that a power failure cut off.
 pub const ACCEPT_POWER_LOSS: &str = "ramkeep recovery accept-power-loss";
 /// The last microsecond of the year 9999, the latest time that can be formatted.
@@ -80,13 +82,7 @@ pub fn absent_backups(losses: &[PowerLoss]) -> BTreeSet<ServerId> {
 
 /// Names the absent backups, and what may be lost without them. `None` if all have come back.
 pub fn absent_backups_text(losses: &[PowerLoss], status: &ClusterStatus) -> Option<String> {
-    let name = |server: ServerId| {
-        let report = status.servers.iter().find(|report| report.entry.server == server);
-        match report.and_then(|report| report.entry.addresses.first()) {
-            Some(address) => format!("server {server} ({address})"),
-            None => format!("server {server}"),
-        }
-    };
+    let name = |server| named(status, server);
     let names = Vec::from_iter(absent_backups(losses).into_iter().map(name));
     let verb = match names.len() {
         0 => return None,

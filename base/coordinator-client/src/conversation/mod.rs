@@ -94,7 +94,7 @@ impl<O: PartialEq> Conversation<O> {
 
     /// Cancels the requests of `owner`. A request that was sent may still be applied.
     pub fn cancel(&mut self, owner: &O) {
-        self.remove(|pending| matches!(&pending.requester, Requester::Owner(own) if own == owner));
+        self.remove(|pending| pending.is_of(owner));
     }
 
     /// Removes and returns the requests that match `over`, and frees their rpc ids.
@@ -114,15 +114,13 @@ impl<O: PartialEq> Conversation<O> {
 
     /// The open requests of `owner`.
     pub fn requests_of<'a>(&'a self, owner: &'a O) -> impl Iterator<Item = &'a Request> {
-        let of_owner = move |pending: &&OpenRequest<O>| matches!(&pending.requester, Requester::Owner(own) if own == owner);
-        self.requests.iter().filter(of_owner).map(|pending| &pending.request)
+        self.requests.iter().filter(|pending| pending.is_of(owner)).map(|pending| &pending.request)
     }
 
     /// Whether a request of this owner was sent and awaits its answer.
     #[must_use]
     pub fn is_sent(&self, owner: &O) -> bool {
-        let is = |pending: &OpenRequest<O>| matches!(&pending.requester, Requester::Owner(own) if own == owner);
-        self.requests.iter().any(|pending| is(pending) && pending.sent.is_some())
+        self.requests.iter().any(|pending| pending.is_of(owner) && pending.sent.is_some())
     }
 
     /// Sets how later mutations get their rpc ids. Mutations that were sent keep their ids.

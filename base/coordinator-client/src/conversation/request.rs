@@ -42,7 +42,7 @@ pub(super) struct OpenRequest<O> {
     pub(super) once: Option<(ClientLease, RpcId)>,
 }
 
-impl<O> OpenRequest<O> {
+impl<O: PartialEq> OpenRequest<O> {
     pub(super) fn new(
         now: Micros,
         requester: Requester<O>,
@@ -72,6 +72,10 @@ impl<O> OpenRequest<O> {
             };
         let is_late = self.deadline.is_some_and(|deadline| deadline <= now);
         self.sent.is_none() && self.not_before <= now && !held_back && !is_late
+    }
+
+    pub(super) fn is_of(&self, owner: &O) -> bool {
+        matches!(&self.requester, Requester::Owner(own) if own == owner)
     }
 
     pub(super) fn is_slow(&self) -> bool {

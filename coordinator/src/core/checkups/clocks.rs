@@ -119,13 +119,12 @@ impl Clocks {
 
     /// The median wall clock, if most machines are close to it.
     fn majority(&self, state: &State) -> Option<i64> {
-        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
         let mut machines = BTreeMap::<_, u64>::new();
-        for (_, server) in live() {
+        for (_, server) in state.servers().live() {
             *machines.entry(server.boot.0).or_default() += 1;
         }
         let half = MACHINE_VOTES * machines.len() as u64 / 2;
-        let mut votes = Vec::from_iter(live().filter_map(|(id, server)| {
+        let mut votes = Vec::from_iter(state.servers().live().filter_map(|(id, server)| {
             Some((self.leads.get(&id)?.wall, MACHINE_VOTES / machines[&server.boot.0]))
         }));
         votes.sort_unstable();

@@ -90,12 +90,10 @@ pub(in crate::core) struct Disks(BTreeMap<ServerId, DiskWatch>);
 impl Disks {
     pub(super) fn follow(&mut self, state: &State) {
         self.0.retain(|server, _| state.live_server(*server).is_ok());
-        for (id, server) in state.servers().iter() {
-            if !server.is_crashed() {
-                let watch = self.0.entry(id).or_default();
-                watch.is_backup = server.roles.backup;
-                watch.is_on_probation = state.probation().contains(&id);
-            }
+        for (id, server) in state.servers().live() {
+            let watch = self.0.entry(id).or_default();
+            watch.is_backup = server.roles.backup;
+            watch.is_on_probation = state.probation().contains(&id);
         }
     }
 

@@ -84,9 +84,8 @@ impl Checkups {
         if state.cluster_version() < ProtocolVersion::V16 {
             return;
         }
-        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
         self.servers.retain(|server, _| state.live_server(*server).is_ok());
-        for (server, _) in live() {
+        for (server, _) in state.servers().live() {
             if let Entry::Vacant(entry) = self.servers.entry(server) {
                 entry.insert(ServerCheckups::default());
                 // A recheck that has ended says nothing of a server that came later.
@@ -95,7 +94,7 @@ impl Checkups {
         }
         self.clocks.follow(state);
         self.disks.follow(state);
-        let newest = live().map(|(_, server)| server.enlisted_in).max();
+        let newest = state.servers().live().map(|(_, server)| server.enlisted_in).max();
         let awaited = newest.filter(|_| !state.probation().is_empty()).unwrap_or_default();
         if std::mem::replace(&mut self.awaited_list, awaited) < awaited || self.next_round.is_none()
         {

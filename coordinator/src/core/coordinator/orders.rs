@@ -115,8 +115,7 @@ impl Coordinator {
         if self.leader.overtaken.insert(server) {
             tracing::warn!(%server, %seen, %ours, "a server says that it has seen a higher ballot");
         }
-        let servers = self.state.servers().iter();
-        let live = servers.filter(|(_, server)| !server.is_crashed());
+        let live = self.state.servers().live();
         let (say, others): (Vec<_>, Vec<_>) =
             live.partition(|(id, _)| self.leader.overtaken.contains(id));
         if say.len() > others.len() {

@@ -81,7 +81,9 @@ impl Coordinator {
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
-            Request::Copies => self.answer_copies(token),
+            Request::Copies => {
+                self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)))
+            }
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),

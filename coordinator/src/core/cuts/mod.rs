@@ -49,8 +49,8 @@ impl Cuts {
     /// Forgets crashed servers, and starts watching new ones, which inherit their directory's record.
     pub(super) fn follow(&mut self, now: Micros, state: &State, addresses: &mut FailedAddresses) {
         self.links.retain(|server, _| state.live_server(*server).is_ok());
-        for (server, found) in state.servers().iter() {
-            if found.is_crashed() || self.links.contains_key(&server) {
+        for (server, found) in state.servers().live() {
+            if self.links.contains_key(&server) {
                 continue;
             }
             addresses.inherit_failures(state, server);
@@ -93,10 +93,7 @@ impl Cuts {
 
     /// The servers that are on probation or were taken out, each with the reason.
     pub(super) fn excluded(&self, state: &State) -> impl Iterator<Item = (ServerId, String)> {
-        let is_alone = |id: ServerId| {
-            let mut live = state.servers().iter().filter(|(_, server)| !server.is_crashed());
-            !live.any(|(_, server)| succeeds(state, server, id))
-        };
+        let is_alone = |id| !state.servers().live().any(|(_, server)| succeeds(state, server, id));
         let gone = Vec::from_iter(self.taken_out.iter().filter(|(id, _)| is_alone(**id)));
         let gone = gone.into_iter().map(|(id, why)| (*id, why.to_string()));
         self.verdicts().map(|(id, verdict)| (id, verdict.to_string())).chain(gone)

@@ -74,9 +74,7 @@ pub(super) struct WantedMove {
 
 impl WantedMove {
     fn new(source: &MasterFill, target: &MasterFill, bytes: u64) -> Self {
-        let from = source.server;
-        let to = target.server;
-        Self { from, to, bytes }
+        Self { from: source.server, to: target.server, bytes }
     }
 }
 

@@ -54,11 +54,7 @@ fn tablets(state: &State) -> impl Iterator<Item = &Tablet> {
 /// The command that spreads a table for good.
 pub(super) fn spread(table: &MappedTable, why: &str) -> Command {
     tracing::info!(table = table.name, why, "a table no longer lies together with others");
-    Command::SetTogether {
-        name: table.name.clone(),
-        is_together: false,
-        by: Principal { user: None, once: None },
-    }
+    Command::SetTogether { name: table.name.clone(), is_together: false, by: Principal::default() }
 }
 
 impl Gathering {

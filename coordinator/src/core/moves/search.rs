@@ -76,10 +76,7 @@ impl MoveSearch {
     }
 
     fn silent(&self, state: &State) -> impl Iterator<Item = ServerId> {
-        let live = state
-            .servers()
-            .iter()
-            .filter(|(_, server)| server.roles.master && !server.is_crashed());
+        let live = state.servers().live().filter(|(_, server)| server.roles.master);
         live.map(|(id, _)| id).filter(|id| !self.answers.contains_key(id))
     }
 }

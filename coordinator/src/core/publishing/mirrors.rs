@@ -245,9 +245,10 @@ impl Mirrors {
 fn choose(state: &State) -> impl Iterator<Item = ServerId> {
     let mut taken = BTreeMap::new();
     let mut ranked = Vec::new();
-    let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
-    let has_backups = live().any(|(_, server)| server.roles.backup);
-    for (id, server) in live().filter(|(_, server)| server.roles.backup || !has_backups) {
+    let has_backups = state.servers().live().any(|(_, server)| server.roles.backup);
+    for (id, server) in
+        state.servers().live().filter(|(_, server)| server.roles.backup || !has_backups)
+    {
         let in_domain = taken.entry(state.domain_of(id, server)).or_insert(0);
         *in_domain += 1;
         ranked.push((server.state == ServerState::Joining, *in_domain, id));
