@@ -137,10 +137,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
 
 fn access(change: &AccessChange, state: &State) -> String {
     let Scope { user, table } = &change.scope;
-    let (verb, to) = match change.granted {
-        true => ("grant", "to"),
-        false => ("revoke", "from"),
-    };
+    let (verb, to) = if change.granted { ("grant", "to") } else { ("revoke", "from") };
     let who = user.as_ref().map_or("every client".to_owned(), |user| format!("client {user}"));
     let tables = table.map_or("all tables".to_owned(), |id| table_name(id, state));
     format!("{verb} {} {to} {who} on {tables}", change.rights)

@@ -81,9 +81,12 @@ impl CopyCounts {
     /// How many backups writes reach.
     pub(super) fn redundancy(&self, state: &State) -> Redundancy {
         let counts = BTreeMap::from_iter(self.report(state));
-        let is_healed = state.servers().iter().all(|(id, server)| match server.is_ready_master() {
-            true => counts.get(&id).is_some_and(|count| count.backups >= state.replicas()),
-            false => !server.is_crashed() || server.recovered,
+        let is_healed = state.servers().iter().all(|(id, server)| {
+            if server.is_ready_master() {
+                counts.get(&id).is_some_and(|count| count.backups >= state.replicas())
+            } else {
+                !server.is_crashed() || server.recovered
+            }
         });
         let of_new_writes = state.required_backups(|_| true);
         let short = state.servers().iter().flat_map(|(id, _)| state.short_heads(id));

@@ -198,9 +198,10 @@ impl FailureDetector {
     pub(super) fn known_to_backups(&self, state: &State) -> Option<ListVersion> {
         let heard = self.watches.iter().filter_map(|(server, watch)| {
             let found = state.servers().by_id(*server)?;
-            let since = match mutants::NEWCOMERS_HAVE_HEARD_NOTHING.is_planted() {
-                true => ListVersion(0),
-                false => found.enlisted_in,
+            let since = if mutants::NEWCOMERS_HAVE_HEARD_NOTHING.is_planted() {
+                ListVersion(0)
+            } else {
+                found.enlisted_in
             };
             found.roles.backup.then_some(watch.confirmed.max(since))
         });
@@ -225,9 +226,10 @@ impl Grace {
     /// The grace while `suspected` of `all` servers are suspected. If most are, the likely cause is
     /// the leader's own network.
     fn at(&self, now: Micros, suspected: usize, all: usize) -> Duration {
-        match 2 * suspected > all {
-            true => MAX_GRACE,
-            false => (self.decayed_at.since(now) / GRACE_DECAY).max(MIN_GRACE),
+        if 2 * suspected > all {
+            MAX_GRACE
+        } else {
+            (self.decayed_at.since(now) / GRACE_DECAY).max(MIN_GRACE)
         }
     }
 }

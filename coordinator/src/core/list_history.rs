@@ -41,9 +41,10 @@ impl ListHistory {
         }
         self.follow(state);
         let is_too_old = known < self.first && !mutants::CHANGES_ACROSS_A_GAP.is_planted();
-        let since = match is_too_old || mutants::ALWAYS_WHOLE_LISTS.is_planted() {
-            true => ListVersion(0),
-            false => known,
+        let since = if is_too_old || mutants::ALWAYS_WHOLE_LISTS.is_planted() {
+            ListVersion(0)
+        } else {
+            known
         };
         let changed = self.changed.range((Excluded(since), Unbounded));
         let changed = changed.flat_map(|(_, ids)| ids);

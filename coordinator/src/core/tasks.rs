@@ -288,10 +288,7 @@ impl OrderTasks {
             OrderTask::Take | OrderTask::TakeRecovered | OrderTask::Drop => {}
         }
         let batch = self.batches.get_mut(&(server, task))?;
-        let limit = match mutants::ORDERS_ONE_BY_ONE.is_planted() {
-            true => 1,
-            false => MAX_TABLETS_PER_ORDER,
-        };
+        let limit = if mutants::ORDERS_ONE_BY_ONE.is_planted() { 1 } else { MAX_TABLETS_PER_ORDER };
         let pieces = batch.next(limit);
         if pieces.is_empty() {
             return None;

@@ -144,9 +144,10 @@ pub(super) fn enlistment(
     request: Enlist,
 ) -> Command {
     let key = CertificateKey(entropy.draw());
-    let version = match mutants::COMMAND_BEFORE_RAISE.is_planted() {
-        true => config.newest,
-        false => state.cluster_version(),
+    let version = if mutants::COMMAND_BEFORE_RAISE.is_planted() {
+        config.newest
+    } else {
+        state.cluster_version()
     };
     match version {
         ProtocolVersion::V12 => Command::Enlist { request, key },

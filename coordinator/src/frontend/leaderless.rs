@@ -90,9 +90,10 @@ impl Frontend {
                     "coordinator {id} connects from {calls}, but does not answer at {at}"
                 ));
             }
-            Some(match node.has_new_incarnation(id) {
-                true => lost_its_directory(id, at),
-                false => format!("coordinator {id} at {at} does not answer"),
+            Some(if node.has_new_incarnation(id) {
+                lost_its_directory(id, at)
+            } else {
+                format!("coordinator {id} at {at} does not answer")
             })
         });
         let away: Vec<String> = away.collect();

@@ -95,16 +95,13 @@ pub enum RescueError {
 }
 
 fn remedy(has_mirrors: bool) -> &'static str {
-    match has_mirrors {
-        true => {
-            "find a server with a current mirror, because theirs are missing or damaged: start those \
+    if has_mirrors {
+        "find a server with a current mirror, because theirs are missing or damaged: start those \
              that are stopped, and name new addresses in --ask"
-        }
-        false => {
-            "rescue from a coordinator that ran later, or from a copy of its directory. Programs that \
+    } else {
+        "rescue from a coordinator that ran later, or from a copy of its directory. Programs that \
              are still connected can read their data meanwhile. Servers keep the decisions themselves \
              only from cluster version 16 on"
-        }
     }
 }
 

@@ -202,9 +202,10 @@ impl Survey {
         let rescued =
             self.witnesses.iter().filter(|(_, witness)| witness.report.published.era == era);
         let rescued = Vec::from_iter(rescued.map(|(address, _)| address.clone()));
-        match self.witnesses.values().any(is_lost) && !rescued.is_empty() {
-            true => RescueError::Forked { rescued, ahead },
-            false => RescueError::Ahead { ahead, has_mirrors: latest.has_mirrors() },
+        if self.witnesses.values().any(is_lost) && !rescued.is_empty() {
+            RescueError::Forked { rescued, ahead }
+        } else {
+            RescueError::Ahead { ahead, has_mirrors: latest.has_mirrors() }
         }
     }
 }

@@ -92,10 +92,8 @@ impl ClientLeases {
     #[must_use]
     pub fn ended_from(&self, from: ClientId) -> EndedClients {
         let next = ClientId(self.last + 1);
-        let from = match mutants::FIRST_CLIENTS_ONLY.is_planted() {
-            true => ClientId(0),
-            false => from.min(next),
-        };
+        let from =
+            if mutants::FIRST_CLIENTS_ONLY.is_planted() { ClientId(0) } else { from.min(next) };
         let holding = self.leases.range(from..).map(|(client, _)| *client);
         EndedClients::page(from, holding, next)
     }

@@ -101,9 +101,10 @@ impl Promise {
             }
         }
         for master in possibly_adopted(status) {
-            let why = match has_lost_tablets(status, master) {
-                true => Shortfall::Adoption(master),
-                false => Shortfall::Recovery(master),
+            let why = if has_lost_tablets(status, master) {
+                Shortfall::Adoption(master)
+            } else {
+                Shortfall::Recovery(master)
             };
             promise.limit(Losses::default(), why);
         }
@@ -124,9 +125,10 @@ impl Promise {
 
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
         let most = Losses { servers: count.backups.into(), domains: count.domains.into() };
-        match most.servers < self.possible.servers {
-            true => self.limit(most, Shortfall::Replicas(master)),
-            false => self.limit(most, Shortfall::SharedDomain(master)),
+        if most.servers < self.possible.servers {
+            self.limit(most, Shortfall::Replicas(master))
+        } else {
+            self.limit(most, Shortfall::SharedDomain(master))
         }
     }
 

@@ -34,9 +34,10 @@ pub(crate) enum HttpPeer {
 
 impl Admission {
     pub(crate) fn plain(&self, remote: SocketAddr, local: SocketAddr) -> HttpPeer {
-        match self.is_open || self.identity.allows_plaintext(remote, local) {
-            true => HttpPeer::Plain,
-            false => HttpPeer::Unauthenticated,
+        if self.is_open || self.identity.allows_plaintext(remote, local) {
+            HttpPeer::Plain
+        } else {
+            HttpPeer::Unauthenticated
         }
     }
 

@@ -70,9 +70,10 @@ impl Journals {
 }
 
 fn stored(status: &paxos::MemberStatus) -> Slot {
-    match mutants::LEARNED_IS_STORED.is_planted() {
-        true => status.decided.unwrap_or_default(),
-        false => status.stored,
+    if mutants::LEARNED_IS_STORED.is_planted() {
+        status.decided.unwrap_or_default()
+    } else {
+        status.stored
     }
 }
 

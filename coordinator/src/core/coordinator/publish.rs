@@ -30,9 +30,10 @@ impl Coordinator {
             Answer::Dropped => true,
             _ => false,
         };
-        match may_be_unpublished {
-            true => self.publish(Publication::TableChanged { token, answer }),
-            false => self.reply(token, *answer),
+        if may_be_unpublished {
+            self.publish(Publication::TableChanged { token, answer })
+        } else {
+            self.reply(token, *answer)
         }
     }
 

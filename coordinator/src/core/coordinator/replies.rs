@@ -99,9 +99,10 @@ impl Coordinator {
         let own = self.config.address.as_str();
         let mut coordinators: Vec<String> = Vec::new();
         for member in &group.members {
-            let addresses = match member.id == peer(self.config.peer) {
-                true => vec![own],
-                false => node.addresses_of(member.id),
+            let addresses = if member.id == peer(self.config.peer) {
+                vec![own]
+            } else {
+                node.addresses_of(member.id)
             };
             for address in addresses {
                 if !coordinators.iter().any(|known| known == address) {
@@ -145,10 +146,7 @@ impl Coordinator {
         let key = found.key;
         let settings = constants.settings.clone();
         // Only masters hash keys and verify leases.
-        let secrets = match found.roles.master {
-            true => constants.secrets,
-            false => Secrets::default(),
-        };
+        let secrets = if found.roles.master { constants.secrets } else { Secrets::default() };
         let answer = match self.list_changes(ListVersion(0)) {
             Some(changes) => {
                 Answer::EnlistedWithDomains { server, cluster, key, secrets, settings, changes }

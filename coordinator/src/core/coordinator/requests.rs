@@ -197,9 +197,10 @@ impl Coordinator {
             let why = "the cluster version is too low for that; see `ramkeep upgrade`";
             return Err(Refused::Invalid(why.into()));
         }
-        match self.consensus.has_room() && !self.backlog.is_full() {
-            true => Ok(()),
-            false => Err(Refused::Limit("commands under way".into())),
+        if self.consensus.has_room() && !self.backlog.is_full() {
+            Ok(())
+        } else {
+            Err(Refused::Limit("commands under way".into()))
         }
     }
 
@@ -358,9 +359,10 @@ impl Coordinator {
     }
 
     fn renew(&mut self, token: u64, client: ClientId) {
-        match self.leader.leases.renew(self.now, client) {
-            true => self.reply(token, Answer::Noted),
-            false => self.refuse(token, Refused::Unknown),
+        if self.leader.leases.renew(self.now, client) {
+            self.reply(token, Answer::Noted)
+        } else {
+            self.refuse(token, Refused::Unknown)
         }
     }
 

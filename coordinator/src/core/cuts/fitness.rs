@@ -142,9 +142,10 @@ impl Connectivity<'_> {
         let reporters = incoming().filter_map(|link| link.from);
         let witnesses = reporters.filter(|from| self.members.contains_key(from)).count();
         let probers = (self.members.len() - 1).min(MAX_PROBED);
-        let enough = match mutants::ONE_WITNESS_IS_ENOUGH.is_planted() {
-            true => 1,
-            false => (probers / 2 + 1).max(MIN_WITNESSES),
+        let enough = if mutants::ONE_WITNESS_IS_ENOUGH.is_planted() {
+            1
+        } else {
+            (probers / 2 + 1).max(MIN_WITNESSES)
         };
         // If several servers wait for one, taking out that one is enough.
         let waiting = self.needed.keys().filter(|waiter| self.blocker_of(**waiter) == Some(server));

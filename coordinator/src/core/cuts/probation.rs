@@ -115,9 +115,10 @@ impl<'a> Jury<'a> {
             length = addresses.probation_of(found);
         }
         let fit_for = links.probation.map(|probation| now.since(probation.fit_since));
-        match fit_for.min(links.steady_for(now)) >= Some(length) {
-            true => ProbationVerdict::Passed,
-            false => ProbationVerdict::Recovering(length.as_secs()),
+        if fit_for.min(links.steady_for(now)) >= Some(length) {
+            ProbationVerdict::Passed
+        } else {
+            ProbationVerdict::Recovering(length.as_secs())
         }
     }
 

@@ -154,9 +154,10 @@ impl MoveWork {
         let due = watch.polls().filter(|(_, at)| end.is_none() && *at <= now);
         for (server, _) in Vec::from_iter(due) {
             watch.polls.insert(server, now + ORDER_BACKOFF.min);
-            let order = match is_doubted {
-                true => OrderCommand::Recall(id),
-                false => OrderCommand::Move(open_move.clone()),
+            let order = if is_doubted {
+                OrderCommand::Recall(id)
+            } else {
+                OrderCommand::Move(open_move.clone())
             };
             effects.push(LeaderEffect::Order(server, order));
         }

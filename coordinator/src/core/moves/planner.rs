@@ -235,9 +235,10 @@ impl Planner {
         let split = self.split;
         let may_split = split == SplitPolicy::Anywhere;
         // After a refusal or a failure, only one move is attempted.
-        let round = match may_split && self.failure.is_none() {
-            true => self.settling.round_with(shares, first),
-            false => vec![first],
+        let round = if may_split && self.failure.is_none() {
+            self.settling.round_with(shares, first)
+        } else {
+            vec![first]
         };
         self.may_split = may_split;
         self.wanted.clone_from(&round);
@@ -246,9 +247,10 @@ impl Planner {
             let bytes =
                 if split == SplitPolicy::Nowhere && drains { u64::MAX } else { wanted.bytes };
             let kept = gathering::table_ids(view.state);
-            let offer = match drains || kept.is_empty() {
-                true => OrderCommand::Offer { bytes, may_split },
-                false => OrderCommand::OfferExcept { bytes, may_split, kept },
+            let offer = if drains || kept.is_empty() {
+                OrderCommand::Offer { bytes, may_split }
+            } else {
+                OrderCommand::OfferExcept { bytes, may_split, kept }
             };
             effects.push(LeaderEffect::Order(wanted.from, offer));
         }
@@ -351,9 +353,10 @@ impl Planner {
                 SplitPolicy::BetweenTablets => SplitPolicy::Nowhere,
                 SplitPolicy::Anywhere | SplitPolicy::Nowhere => SplitPolicy::Anywhere,
             };
-            let lack = match self.is_for_load {
-                true => "is hot, but by one key or by more data than can leave it",
-                false => "has no tablet of a fitting size",
+            let lack = if self.is_for_load {
+                "is hot, but by one key or by more data than can leave it"
+            } else {
+                "has no tablet of a fitting size"
             };
             return self.plan_failed(now, from, format!("server {from} {lack}"));
         }

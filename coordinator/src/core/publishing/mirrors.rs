@@ -187,10 +187,8 @@ impl Mirrors {
                 continue;
             }
             let start = remote.received;
-            let end = match remote.is_in_flight {
-                true => start,
-                false => all.len().min(start + MAX_MIRROR_PART),
-            };
+            let end =
+                if remote.is_in_flight { start } else { all.len().min(start + MAX_MIRROR_PART) };
             remote.retries += u32::from(remote.is_in_flight);
             remote.is_in_flight = true;
             remote.last = view.now;

@@ -152,9 +152,10 @@ impl Publisher {
             // A master replaces a backup because it hangs, so that backup's mirror must not be awaited.
             let is_safe = matches!(&message, Publication::EpochRecorded { backups, .. }
                 if self.mirrors.these_have(backups, slot));
-            match is_safe || Some(slot) <= self.published {
-                true => released.push(message),
-                false => self.held.push_back((slot, message)),
+            if is_safe || Some(slot) <= self.published {
+                released.push(message)
+            } else {
+                self.held.push_back((slot, message))
             }
         }
         released

@@ -39,14 +39,13 @@ fn absent_server(evidence: &Evidence<'_>) -> Option<Finding> {
 
 pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     let processes = evidence.processes;
-    let after_crash = match is_small(status) {
-        true => Concern::ShortageByDesign,
-        false => Concern::ShortageAfterCrash,
-    };
+    let after_crash =
+        if is_small(status) { Concern::ShortageByDesign } else { Concern::ShortageAfterCrash };
     for shortage in &status.shortages {
-        let finding = match shortage.is_now {
-            true => Finding::new(Concern::Shortage, Problem, &shortage.text),
-            false => Finding::new(after_crash, Warning, &shortage.text),
+        let finding = if shortage.is_now {
+            Finding::new(Concern::Shortage, Problem, &shortage.text)
+        } else {
+            Finding::new(after_crash, Warning, &shortage.text)
         };
         found.push(finding.risk(format!("Short: {}.", shortage.text)));
     }

@@ -33,8 +33,9 @@ pub fn has_started(view: &ClusterView, server: ServerId, list: ListVersion) -> R
         && view.domains.as_ref().is_some_and(|all| {
             all.promise.survived.servers >= view.redundancy.of_new_writes.into()
         });
-    match lacking == 0 || has_all_possible {
-        true => Ok(()),
-        false => Err(format!("{lacking} segments lack a copy")),
+    if lacking == 0 || has_all_possible {
+        Ok(())
+    } else {
+        Err(format!("{lacking} segments lack a copy"))
     }
 }

@@ -77,10 +77,7 @@ impl Settling {
 
     /// Records the start of a move. A move by load should take few bytes, so it is never empty.
     pub(super) fn begin(&mut self, wanted: WantedMove, is_for_load: bool) {
-        let min_bytes = match is_for_load {
-            true => 0,
-            false => wanted.bytes.div_ceil(EMPTY_MOVE_DIVISOR),
-        };
+        let min_bytes = if is_for_load { 0 } else { wanted.bytes.div_ceil(EMPTY_MOVE_DIVISOR) };
         self.begun.push((wanted, min_bytes));
     }
 
