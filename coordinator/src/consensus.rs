@@ -4,7 +4,7 @@
 //! 1. Every peer sees a command at the same position in the same slot. Only the proposing peer gets
 //!    the command's origin.
 //! 2. Every origin comes back once: with its decided command, or as lost.
-//! 3. Requests leave room for the leader's own proposals.
+//! 3. Requests fill at most half of the Paxos queue, so that the leader's own proposals still fit.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ pub(crate) fn read(
 }
 
 impl<T> Consensus<T> {
-    /// Restores a peer from its stored snapshot and records.
+    /// Restores a peer from its stored image and records.
     ///
     /// # Errors
     /// When the stored data is inconsistent.
@@ -108,7 +108,7 @@ impl<T> Consensus<T> {
 
     /// Whether another command may be proposed on a request.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn accepts_requests(&self) -> bool {
         self.origins.len() < MAX_PROPOSALS && self.bytes < MAX_PROPOSED_BYTES
     }
 

@@ -1,4 +1,4 @@
-//! The on-disk format of the journal and the snapshot, without IO. All integers are little-endian.
+//! The on-disk format of the journal and the image, without IO. All integers are little-endian.
 //!
 //! ```text
 //! journal:   0       8      12    16            32      40    44
@@ -13,14 +13,14 @@
 //!            postcard, all that was written with one sync; indexes number the payloads. Zeros may
 //!            follow the last record: preallocated space.
 //!
-//! snapshot:  0       8      12    16            32      40    48    52
+//! image:     0       8      12    16            32      40    48    52
 //!            | magic | peer | 0   | incarnation | index | len | crc | payload ... len bytes
 //!            |  8 B  | u32  | u32 |    16 B     |  u64  | u64 | u32 |
 //!            crc: CRC-32C of bytes 0..48 and the payload, a `paxos::Snapshot` in postcard. `index`
 //!            is above those of all records before it; the journal that goes on from it has it as
 //!            `after`, and counts with it only.
 //! ```
-//! The incarnation is random, chosen when the directory is made: a journal and a snapshot of
+//! The incarnation is random, chosen when the directory is made: a journal and an image of
 //! different directories never mix, and a peer with a wiped disk is not the one that it was.
 //!
 //! # Invariants
@@ -36,15 +36,15 @@ use ramkeep_wire::PeerId;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::checksum::{crc32c, crc32c_of};
 
-use crate::limits::{MAX_RECORD, MAX_SNAPSHOT};
+use crate::limits::{MAX_IMAGE, MAX_RECORD};
 
 const JOURNAL_MAGIC: [u8; 8] = *b"RKJRNL6\n";
-const SNAPSHOT_MAGIC: [u8; 8] = *b"RKSNAP6\n";
+const IMAGE_MAGIC: [u8; 8] = *b"RKSNAP6\n";
 /// Bytes of a journal's header.
 pub const HEADER_LEN: usize = 44;
 /// Bytes of a record before its payload.
 pub const RECORD_HEADER_LEN: usize = 16;
-const SNAPSHOT_HEADER_LEN: usize = 52;
+const IMAGE_HEADER_LEN: usize = 52;
 /// No journal reaches this index. A file that claims it is refused, even with a valid checksum.
 pub const MAX_INDEX: u64 = 1 << 62;
 
@@ -57,7 +57,7 @@ pub struct JournalOwner {
     pub incarnation: [u8; 16],
 }
 
-/// Why a journal or snapshot is unusable.
+/// Why a journal or image is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
     /// The file has another format.
@@ -101,7 +101,7 @@ pub enum JournalError {
     /// The header's index is too large.
     #[error("the {what} goes on after record {index}, which no coordinator reaches")]
     Index {
-        /// Journal or snapshot.
+        /// Journal or image.
         what: &'static str,
         /// The record it names.
         index: u64,
@@ -109,7 +109,7 @@ pub enum JournalError {
     /// A size limit is exceeded.
     #[error("{what} of {len} bytes is over the limit of {limit}")]
     TooLong {
-        /// Record or snapshot.
+        /// Record or image.
         what: &'static str,
         /// Its length.
         len: u64,
@@ -134,7 +134,7 @@ pub struct Journal {
 }
 
 fn prefix(magic: [u8; 8], owner: JournalOwner, slot: u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(SNAPSHOT_HEADER_LEN);
+    let mut bytes = Vec::with_capacity(IMAGE_HEADER_LEN);
     bytes.extend_from_slice(&magic);
     bytes.extend_from_slice(&owner.peer.0.to_le_bytes());
     bytes.extend_from_slice(&0_u32.to_le_bytes());
@@ -254,10 +254,10 @@ fn read_prefix(
     }
 }
 
-/// Encodes a snapshot file with this index.
-pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u8>, JournalError> {
-    check_snapshot_len(payload.len() as u64)?;
-    let mut bytes = prefix(SNAPSHOT_MAGIC, owner, index);
+/// Encodes an image file with this index.
+pub fn image(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u8>, JournalError> {
+    check_image_len(payload.len() as u64)?;
+    let mut bytes = prefix(IMAGE_MAGIC, owner, index);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
     let crc = crc32c_of(&[&bytes, payload]);
     bytes.extend_from_slice(&crc.to_le_bytes());
@@ -265,15 +265,15 @@ pub fn snapshot(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u
     Ok(bytes)
 }
 
-/// Reads a snapshot file. Returns its owner, its index and its payload.
+/// Reads an image file. Returns its owner, its index and its payload.
 pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), JournalError> {
-    let (owner, index) = read_prefix(bytes, SNAPSHOT_MAGIC, "snapshot", SNAPSHOT_HEADER_LEN)?;
-    let (head, payload) = bytes.split_at(SNAPSHOT_HEADER_LEN);
+    let (owner, index) = read_prefix(bytes, IMAGE_MAGIC, "snapshot", IMAGE_HEADER_LEN)?;
+    let (head, payload) = bytes.split_at(IMAGE_HEADER_LEN);
     let mut reader = Reader(&head[40..]);
     let (Ok(len), Ok(crc)) = (reader.u64(), reader.u32()) else {
         return Err(JournalError::Foreign("snapshot"));
     };
-    check_snapshot_len(len)?;
+    check_image_len(len)?;
     let fits = len == payload.len() as u64 && crc32c_of(&[&head[..48], payload]) == crc;
     if !fits {
         return Err(JournalError::Checksum("snapshot"));
@@ -286,11 +286,11 @@ fn check_index(what: &'static str, index: u64) -> Result<(), JournalError> {
     if index < MAX_INDEX { Ok(()) } else { Err(JournalError::Index { what, index }) }
 }
 
-fn check_snapshot_len(len: u64) -> Result<(), JournalError> {
-    if len <= MAX_SNAPSHOT as u64 {
+fn check_image_len(len: u64) -> Result<(), JournalError> {
+    if len <= MAX_IMAGE as u64 {
         return Ok(());
     }
-    Err(JournalError::TooLong { what: "a snapshot", len, limit: MAX_SNAPSHOT })
+    Err(JournalError::TooLong { what: "a snapshot", len, limit: MAX_IMAGE })
 }
 
 #[cfg(test)]
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn golden_snapshot_never_changes() {
-        let bytes = snapshot(OWNER, 4, b"state").unwrap();
+        let bytes = image(OWNER, 4, b"state").unwrap();
         assert_eq!(hex(&bytes), include_str!("../tests/golden/snapshot.hex").trim());
         assert_eq!(read_snapshot(&bytes), Ok((OWNER, 4, &b"state"[..])));
     }
@@ -357,8 +357,8 @@ mod tests {
         assert_eq!(read(&other), Err(JournalError::Older("journal")));
         other[6] = b'9';
         assert_eq!(read(&other), Err(JournalError::Newer("journal")));
-        let snapshot = snapshot(OWNER, 4, b"state").unwrap();
-        assert_eq!(read(&snapshot), Err(JournalError::Foreign("journal")));
+        let image = image(OWNER, 4, b"state").unwrap();
+        assert_eq!(read(&image), Err(JournalError::Foreign("journal")));
         let mut bytes = file(0, &[]);
         bytes[9] ^= 1;
         assert_eq!(read(&bytes), Err(JournalError::Checksum("journal's header")));
@@ -377,7 +377,7 @@ mod tests {
             assert_eq!(read(&header(OWNER, index)), refused);
             let what = "snapshot";
             let refused = Err(JournalError::Index { what, index });
-            let bytes = snapshot(OWNER, index, b"state").unwrap();
+            let bytes = image(OWNER, index, b"state").unwrap();
             assert_eq!(read_snapshot(&bytes), refused);
         }
         let last = file(MAX_INDEX - 1, &[vec![1], vec![2]]);

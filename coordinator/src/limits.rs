@@ -43,9 +43,9 @@ pub const MAX_EXPIRED_PER_CHECK: usize = 1_024;
 pub const MAX_COMMAND: usize = MAX_PLANNED_TABLETS * TABLET_BYTES + COMMAND_BYTES;
 /// Largest payload of a journal record.
 pub const MAX_RECORD: usize = 64 << 20;
-/// Largest snapshot of the state.
-pub const MAX_SNAPSHOT: usize = 1 << 30;
-/// Journal bytes since the last snapshot, after which another is taken.
+/// Largest image of the state.
+pub const MAX_IMAGE: usize = 1 << 30;
+/// Journal bytes since the last image, after which another is taken.
 pub const SNAPSHOT_AFTER: usize = 4 << 20;
 /// Maximum number of requests that wait for owners to confirm.
 pub const MAX_WAITING: usize = 16_384;
@@ -75,7 +75,7 @@ pub const MAX_REPLACING: usize = 64;
 
 /// Maximum number of servers that keep a mirror of the journal. Each gets every decision.
 pub const MAX_MIRRORS: usize = 8;
-/// A mirror begins anew when it exceeds twice its snapshot by this many bytes.
+/// A mirror begins anew when it exceeds twice its image by this many bytes.
 pub const MIRROR_SLACK: usize = 256 << 10;
 /// How long a decision waits for a mirror. A dead server is declared crashed sooner.
 pub const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);

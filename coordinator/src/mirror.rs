@@ -1,4 +1,4 @@
-//! The bytes of a mirror: a snapshot of the state, and each decided slot after it.
+//! The bytes of a mirror: an image of the state, and each decided slot after it.
 //!
 //! ```text
 //!  record   0 length:u32   4 tag:32   36 ciphertext        the plaintext is a `MirrorRecord` in postcard
@@ -9,7 +9,7 @@
 //! never changes, and never leaves the coordinators.
 //!
 //! The tag is the keyed BLAKE3 hash of the previous tag and the plaintext. It also selects the key
-//! stream, as in SIV, so sealing needs no nonce.
+//! stream, as in SIV, so encryption needs no nonce.
 //!
 //! # Invariants
 //! 1. A reader gets a prefix of the records that one leader wrote, whatever was done to the bytes.
@@ -95,7 +95,7 @@ impl MirrorWriter {
 
     pub(crate) fn append(&mut self, record: &MirrorRecord) {
         let plaintext = postcards::encode(record);
-        let length = u32::try_from(plaintext.len()).expect("a snapshot has at most MAX_SNAPSHOT");
+        let length = u32::try_from(plaintext.len()).expect("an image has at most MAX_IMAGE");
         self.last_tag = *self.keys.tag(&self.last_tag, &plaintext).as_bytes();
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(&self.last_tag);

@@ -109,7 +109,7 @@ planted::mutants! {
     LOST_TAIL_GROWS = "lost-tail-grows",
     /// Coordinator: reports ended leases only for the clients with the lowest ids.
     FIRST_CLIENTS_ONLY = "first-clients-only",
-    /// Coordinator: an order for which there is no room is lost, and repeated when its time comes.
+    /// Coordinator: an order that finds the queue full is lost until its next retry.
     CROWDED_ORDERS_ARE_LOST = "crowded-orders-are-lost",
     /// Coordinator: a tablet that its owner can't take counts as taken with the others of its
     /// order.
@@ -128,9 +128,9 @@ planted::mutants! {
     ENLIST_OLD_SERVERS = "enlist-old-servers",
     /// Coordinator: proposes its newest commands, whatever the cluster version.
     COMMAND_BEFORE_RAISE = "command-before-raise",
-    /// Coordinator: writes snapshots in its newest format, whatever the cluster version.
+    /// Coordinator: writes images in its newest format, whatever the cluster version.
     SNAPSHOT_BEFORE_RAISE = "snapshot-before-raise",
-    /// Coordinator: snapshots, also that of a rescue, forget the cluster version.
+    /// Coordinator: images, also that of a rescue, forget the cluster version.
     SNAPSHOT_WITHOUT_VERSION = "snapshot-without-version",
     /// Coordinator: the newest build applies an old command in a way of its own.
     APPLY_BY_BUILD = "apply-by-build",

@@ -18,15 +18,15 @@ fn a_snapshot_waits_for_a_file_and_the_journal_goes_on_meanwhile() {
     let current = Some(64);
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).unwrap();
     let mut others: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
-    let refused = files.snapshot(b"state", &[]).unwrap_err();
+    let refused = files.save_image(b"state", &[]).unwrap_err();
     assert!(matches!(refused, FilesError::NotYet { .. }), "{refused}");
     files.append(b"meanwhile").unwrap();
 
     // One is enough.
     drop(others.pop());
-    files.snapshot(b"state", &[b"kept".to_vec()]).unwrap();
+    files.save_image(b"state", &[b"kept".to_vec()]).unwrap();
     drop((others, files));
     let (_, found) = open();
-    assert_eq!(found.snapshot, Some(b"state".to_vec()));
+    assert_eq!(found.image, Some(b"state".to_vec()));
     assert_eq!(found.records, [b"kept".to_vec()]);
 }

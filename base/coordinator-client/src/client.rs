@@ -68,7 +68,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
         deadline: Option<Micros>,
     ) -> Result<(), O> {
         self.conversation.ask(now, owner, request, deadline)?;
-        self.pump(now);
+        self.send_due(now);
         Ok(())
     }
 
@@ -80,7 +80,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
     /// Sets how later mutations get their rpc ids.
     pub fn set_sequencing(&mut self, now: Micros, sequencing: Sequencing) {
         self.conversation.set_sequencing(sequencing);
-        self.pump(now);
+        self.send_due(now);
     }
 
     /// The next lease that the leader rejected as unknown.
@@ -101,7 +101,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
             return false;
         };
         self.conversation.link_up(key, cluster);
-        self.pump(now);
+        self.send_due(now);
         true
     }
 
@@ -119,7 +119,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
             self.outbound.forget(&peer);
             self.conversation.link_down(now, peer, &what);
         }
-        self.pump(now);
+        self.send_due(now);
         true
     }
 
@@ -147,7 +147,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
             self.conversation.record_cluster(*cluster);
         }
         self.conversation.link_down(now, peer, &end.to_string());
-        self.pump(now);
+        self.send_due(now);
         true
     }
 
@@ -160,13 +160,13 @@ impl<O: PartialEq> CoordinatorClient<O> {
             self.conversation.link_closed(peer);
         }
         self.conversation.resend_all();
-        self.pump(now);
+        self.send_due(now);
     }
 
     /// Handles the timers that are due.
     pub fn handle_tick(&mut self, now: Micros) {
         self.conversation.handle_tick(now);
-        self.pump(now);
+        self.send_due(now);
     }
 
     /// When [`CoordinatorClient::handle_tick`] is next due.
@@ -186,7 +186,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
     }
 
     /// Closes the connections of silent coordinators. Sends the due requests, or connects first.
-    fn pump(&mut self, now: Micros) {
+    fn send_due(&mut self, now: Micros) {
         while let Some(peer) = self.conversation.pop_closing() {
             self.outbound.forget(&peer);
             self.conversation.link_closed(peer);

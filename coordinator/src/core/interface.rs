@@ -54,9 +54,9 @@ pub fn default_settings() -> Settings {
 pub struct DiskJob {
     /// The job's sequence number, which grows.
     pub seq: u64,
-    /// If set, replaces the last snapshot and all records.
+    /// If set, replaces the last image and all records.
     pub snapshot: Option<Snapshot>,
-    /// Appended to the journal. With a snapshot, they start a new journal.
+    /// Appended to the journal. With an image, they start a new journal.
     pub records: Vec<Record>,
 }
 
@@ -123,7 +123,7 @@ pub enum CoreOutput {
 /// Why a coordinator can't be restored from its journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
-    /// The snapshot or a record is unreadable although its checksum matches: a newer build wrote
+    /// The image or a record is unreadable although its checksum matches: a newer build wrote
     /// it.
     #[error("a newer version of ramkeep wrote {what} ({why}). {UPGRADE_ADVICE}")]
     Unreadable {

@@ -81,7 +81,7 @@ fn may_enlist(state: &State, proved: &PeerPrincipal, enlist: &Enlist) -> Result<
 }
 
 /// Whether this cluster issued the request's client lease, if any, to the sender.
-pub(super) fn has_sealed(state: &State, proved: &PeerPrincipal, request: &Request) -> bool {
+pub(super) fn is_lease_authentic(state: &State, proved: &PeerPrincipal, request: &Request) -> bool {
     let lease = match request {
         Request::RenewClientLease { lease } | Request::CloseClientLease { lease } => Some(*lease),
         Request::CreateTable { once, .. }
@@ -91,9 +91,9 @@ pub(super) fn has_sealed(state: &State, proved: &PeerPrincipal, request: &Reques
         _ => None,
     };
     let constants = state.constants();
-    let sealed =
+    let is_authentic =
         |lease| constants.is_some_and(|all| all.secrets.leases.has_sealed(lease, proved.user()));
-    lease.is_none_or(sealed)
+    lease.is_none_or(is_authentic)
 }
 
 fn is_named(state: &State, proved: &PeerPrincipal, server: ServerId) -> Result<(), Refused> {

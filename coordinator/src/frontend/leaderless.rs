@@ -118,7 +118,7 @@ impl Frontend {
     }
 
     /// Warns, once for each address, when a member connects from an unexpected address.
-    pub(super) fn warn_of_moves(&mut self) {
+    pub(super) fn warn_of_new_addresses(&mut self) {
         let node = self.core.node();
         for member in node.group().iter().flat_map(|group| &group.members) {
             let id = member.id;
@@ -126,7 +126,7 @@ impl Frontend {
             let Some(calls_from) = node.announced_address(id) else {
                 continue;
             };
-            let warned = self.warned_moves.insert(id, calls_from.to_owned());
+            let warned = self.warned_addresses.insert(id, calls_from.to_owned());
             if warned.as_deref() != Some(calls_from) {
                 tracing::warn!(
                     %id, calls_from, is_at,

@@ -47,7 +47,7 @@ use crate::mutants;
 use callers::Callers;
 use calls::ServerRequest;
 use maps::EncodedMap;
-use moved::MoveCheck;
+use moved::OldAddressCheck;
 use peers::PeerConnections;
 
 pub use crate::core::DiskJob;
@@ -112,9 +112,9 @@ pub struct Frontend {
     /// Since when no leader is known, and whether the reason was logged.
     leaderless: Option<(Micros, bool)>,
     /// The unexpected addresses of members that were logged already.
-    warned_moves: BTreeMap<paxos::PeerId, String>,
+    warned_addresses: BTreeMap<paxos::PeerId, String>,
     /// Set while the frontend checks whether this coordinator still runs at its old address.
-    moved: Option<MoveCheck>,
+    moved: Option<OldAddressCheck>,
     /// The group generation that was announced to all sessions.
     announced_generation: Option<u32>,
     /// The reason to end, until it is output.
@@ -127,7 +127,7 @@ impl Frontend {
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();
-        let moved = core.previous_address().map(|at| MoveCheck::from(me, at));
+        let moved = core.previous_address().map(|at| OldAddressCheck::from(me, at));
         Self {
             moved,
             last: None,
@@ -142,7 +142,7 @@ impl Frontend {
             cluster: ClusterId::default(),
             servers: ListVersion(0),
             leaderless: None,
-            warned_moves: BTreeMap::new(),
+            warned_addresses: BTreeMap::new(),
             ended: false,
         }
     }
@@ -288,7 +288,7 @@ impl Frontend {
             match moved.ended(now, connection, end) {
                 None => {}
                 Some(true) => self.last = Some(FrontendEnd::Copy(moved.address().to_owned())),
-                Some(false) => self.finish_move_check(now),
+                Some(false) => self.finish_old_address_check(now),
             }
         } else if !self.server_requests_ended(now, connection, end)
             && let Some(gone) = self.peers.handle_down(now, connection, end)
@@ -297,7 +297,7 @@ impl Frontend {
         }
     }
 
-    /// Reports that all records and snapshots up to `seq` are durable.
+    /// Reports that all records and images up to `seq` are durable.
     pub fn handle_persisted(&mut self, now: Micros, seq: u64) {
         self.core.handle_persisted(now, seq);
     }
@@ -306,13 +306,13 @@ impl Frontend {
     pub fn handle_tick(&mut self, now: Micros) {
         if let Some(moved) = &self.moved {
             if moved.until().is_some_and(|until| until <= now) {
-                self.finish_move_check(now);
+                self.finish_old_address_check(now);
             }
             return;
         }
         self.core.handle_tick(now);
         self.warn_if_leaderless(now);
-        self.warn_of_moves();
+        self.warn_of_new_addresses();
         self.expire_server_requests(now);
         self.peers.handle_tick(now);
     }
@@ -402,7 +402,7 @@ impl Frontend {
     }
 
     /// Starts to take part in the group: no original runs at the old address.
-    fn finish_move_check(&mut self, now: Micros) {
+    fn finish_old_address_check(&mut self, now: Micros) {
         if let Some(moved) = self.moved.take() {
             let was = moved.address();
             let node = self.core.node();

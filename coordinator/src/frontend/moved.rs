@@ -20,14 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The check whether this coordinator still runs at its old address.
 #[derive(Debug)]
-pub(super) struct MoveCheck {
+pub(super) struct OldAddressCheck {
     me: PeerId,
     address: String,
     outbound: OutboundTable<()>,
     until: Option<Micros>,
 }
 
-impl MoveCheck {
+impl OldAddressCheck {
     /// A check of the old `address`.
     pub(super) fn from(me: PeerId, address: String) -> Self {
         let rules = OutboundRules { backoff: TIMEOUT, max_waiting: 0 };

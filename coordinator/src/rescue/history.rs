@@ -24,17 +24,17 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Replays a mirror. `None` if it has no intact snapshot.
+    /// Replays a mirror. `None` if it has no intact image.
     pub(super) fn of_mirror(keys: &MirrorKeys, bytes: &[u8]) -> Result<Option<Self>, Unreadable> {
         let mut history: Option<Self> = None;
         for plaintext in keys.open(bytes) {
             let slot = history.as_ref().map_or(0, |history| history.slot.0);
             let unreadable = |why: postcards::Malformed| Unreadable { slot, why: why.0 };
             match (postcards::decode(&plaintext).map_err(unreadable)?, &mut history) {
-                (MirrorRecord::Snapshot(snapshot), _) => {
-                    let state = State::from_bytes(&snapshot.state, ProtocolVersion::NEWEST);
+                (MirrorRecord::Snapshot(image), _) => {
+                    let state = State::from_bytes(&image.state, ProtocolVersion::NEWEST);
                     let state = state.map_err(unreadable)?;
-                    history = Some(Self { slot: snapshot.slot, state, group: snapshot.group });
+                    history = Some(Self { slot: image.slot, state, group: image.group });
                 }
                 (MirrorRecord::Decided(slot, entry), Some(history)) => {
                     history.apply(slot, &entry)?;

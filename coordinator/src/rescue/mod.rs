@@ -140,9 +140,9 @@ pub struct Rescue {
     pub servers: usize,
     /// The tables, by name.
     pub tables: Vec<String>,
-    /// The snapshot for each coordinator of the new group.
+    /// The image for each coordinator of the new group.
     pub snapshot: Snapshot,
-    /// The journal records that go with the snapshot.
+    /// The journal records that go with the image.
     pub records: Vec<Record>,
 }
 

@@ -23,7 +23,7 @@ use crate::state::State;
 
 /// A server that has answered.
 #[derive(Debug)]
-struct Witness {
+struct ServerAnswer {
     /// Its report, without the bytes.
     report: MirrorReport,
     /// Its mirror, if it has an intact one.
@@ -46,7 +46,7 @@ pub struct Survey {
     pub(super) own: History,
     keys: MirrorKeys,
     /// The servers that have answered, by address.
-    witnesses: BTreeMap<String, Witness>,
+    answers: BTreeMap<String, ServerAnswer>,
 }
 
 impl Survey {
@@ -63,7 +63,7 @@ impl Survey {
             return Err(RescueError::NoMember);
         }
         let keys = MirrorKeys::new(own.group.id, &constants.secrets);
-        Ok(Self { journal, own, keys, witnesses: BTreeMap::new() })
+        Ok(Self { journal, own, keys, answers: BTreeMap::new() })
     }
 
     /// The cluster.
@@ -93,12 +93,12 @@ impl Survey {
     pub fn add(&mut self, address: String, mut report: MirrorReport) -> Result<(), RescueError> {
         let bytes = std::mem::take(&mut report.bytes);
         let mirror = History::of_mirror(&self.keys, &bytes).map_err(too_new)?;
-        self.witnesses.insert(address, Witness { report, mirror });
+        self.answers.insert(address, ServerAnswer { report, mirror });
         Ok(())
     }
 
     fn histories(&self) -> impl Iterator<Item = &History> {
-        self.witnesses.values().filter_map(|witness| witness.mirror.as_ref()).chain([&self.own])
+        self.answers.values().filter_map(|answer| answer.mirror.as_ref()).chain([&self.own])
     }
 
     /// Every address at which a server is known to have listened. Each mirror may add further ones.
@@ -112,7 +112,7 @@ impl Survey {
     /// The servers that are live in `history` and have not answered, with their addresses.
     pub(super) fn silent(&self, history: &History) -> Vec<(ServerId, String)> {
         let has_answered =
-            |id| self.witnesses.values().any(|witness| witness.report.server == Some(id));
+            |id| self.answers.values().any(|answer| answer.report.server == Some(id));
         let silent = history.state.servers().live().filter(|(id, _)| !has_answered(*id));
         silent.map(|(id, server)| (id, server.addresses.join(","))).collect()
     }
@@ -128,7 +128,7 @@ impl Survey {
     /// How many addresses have answered.
     #[must_use]
     pub fn answers(&self) -> usize {
-        self.witnesses.len()
+        self.answers.len()
     }
 
     /// Chooses the latest history that contradicts no server.
@@ -136,8 +136,8 @@ impl Survey {
     /// That need not be the latest of all. If an earlier rescue has missed the servers, and they have
     /// refused its group, then their mirrors are right and the survivor's later era is void.
     pub(super) fn choose(&self) -> Result<Chosen, RescueError> {
-        let mirrors = self.witnesses.iter().filter_map(|(address, witness)| {
-            let mirror = witness.mirror.as_ref();
+        let mirrors = self.answers.iter().filter_map(|(address, answer)| {
+            let mirror = answer.mirror.as_ref();
             Some((mirror.filter(|_| !mutants::RESCUE_IGNORES_MIRRORS.is_planted())?, Some(address)))
         });
         let mut bases = Vec::from_iter([(&self.journal.decided, None)].into_iter().chain(mirrors));
@@ -170,14 +170,14 @@ impl Survey {
                 || known.any(|id| !history.state.servers().was_issued(*id))
                 || (has_freed_log && report.logs.is_some())
         };
-        let ahead = self.witnesses.iter().filter(|(_, witness)| is_ahead(&witness.report));
+        let ahead = self.answers.iter().filter(|(_, answer)| is_ahead(&answer.report));
         ahead.map(|(address, _)| address.clone()).collect()
     }
 
     /// Whether the backups have freed the log of a master that `state` takes for alive. The lost
     /// coordinators have then recovered it, into a log in which a rescued group would not look.
     fn has_freed_live_log(&self, state: &State) -> bool {
-        let reports = self.witnesses.values().map(|witness| &witness.report);
+        let reports = self.answers.values().map(|answer| &answer.report);
         let logs_by_backup = BTreeMap::from_iter(
             reports.filter_map(|report| report.server.zip(report.logs.as_ref())),
         );
@@ -198,11 +198,11 @@ impl Survey {
     fn contradiction(&self, latest: &History) -> RescueError {
         let ahead = self.ahead_of(latest);
         let era = latest.last().era;
-        let is_lost = |witness: &Witness| latest.state.lineage().has_lost(witness.report.published);
-        let rescued =
-            self.witnesses.iter().filter(|(_, witness)| witness.report.published.era == era);
+        let is_lost =
+            |answer: &ServerAnswer| latest.state.lineage().has_lost(answer.report.published);
+        let rescued = self.answers.iter().filter(|(_, answer)| answer.report.published.era == era);
         let rescued = Vec::from_iter(rescued.map(|(address, _)| address.clone()));
-        if self.witnesses.values().any(is_lost) && !rescued.is_empty() {
+        if self.answers.values().any(is_lost) && !rescued.is_empty() {
             RescueError::Forked { rescued, ahead }
         } else {
             RescueError::Ahead { ahead, has_mirrors: latest.has_mirrors() }

@@ -47,10 +47,10 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
         !hub.is_closing()
     };
     while let Some(JournalJob::Persist(mut job)) = next.take().or_else(|| jobs.recv().ok()) {
-        if let Some(snapshot) = &job.snapshot {
-            let snapshot = postcards::encode(snapshot);
+        if let Some(image) = &job.snapshot {
+            let image = postcards::encode(image);
             let records = encode_each(&job.records);
-            retry_until_done(|| files.snapshot(&snapshot, &records), back_off)?;
+            retry_until_done(|| files.save_image(&image, &records), back_off)?;
         } else {
             next = gather(&mut job, jobs);
             let record = postcards::encode(&job.records);
@@ -137,12 +137,12 @@ mod tests {
             }
             true
         };
-        retry_until_done(|| files.snapshot(b"state", &[b"kept".to_vec()]), back_off).unwrap();
+        retry_until_done(|| files.save_image(b"state", &[b"kept".to_vec()]), back_off).unwrap();
         assert_eq!(retries, 3);
         files.append(b"after").unwrap();
         drop(files);
         let (_, found) = open();
-        assert_eq!(found.snapshot, Some(b"state".to_vec()));
+        assert_eq!(found.image, Some(b"state".to_vec()));
         assert_eq!(found.records, [b"kept".to_vec(), b"after".to_vec()]);
     }
 
@@ -151,7 +151,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut files, _) = Files::open(directory.path(), PeerId(1), [5; 16]).unwrap();
         std::fs::create_dir(directory.path().join("snapshot.new")).unwrap();
-        let ended = retry_until_done(|| files.snapshot(b"state", &[]), || false);
+        let ended = retry_until_done(|| files.save_image(b"state", &[]), || false);
         assert!(matches!(ended, Err(FilesError::NotYet { .. })));
     }
 }

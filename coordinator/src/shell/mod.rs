@@ -209,12 +209,12 @@ fn stored(recovered: &DirectoryContents) -> Result<Stored, RecoverError> {
         postcards::decode(bytes)
             .map_err(|why| RecoverError::Unreadable { what: what.to_owned(), why: why.to_string() })
     }
-    let snapshot = recovered.snapshot.as_ref();
-    let snapshot = snapshot.map(|bytes| read::<Snapshot>("the snapshot", bytes));
+    let image = recovered.image.as_ref();
+    let image = image.map(|bytes| read::<Snapshot>("the snapshot", bytes));
     let records = recovered.records.iter();
     let records = records.map(|bytes| read::<Vec<Record>>("a record of the journal", bytes));
     let records = records.collect::<Result<Vec<_>, _>>()?;
-    Ok(Stored { snapshot: snapshot.transpose()?, records: records.into_iter().flatten().collect() })
+    Ok(Stored { snapshot: image.transpose()?, records: records.into_iter().flatten().collect() })
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {

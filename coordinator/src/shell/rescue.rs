@@ -128,7 +128,7 @@ impl Prepared {
     /// When a directory can't be written. A failure in another directory leaves the survivor's
     /// unchanged.
     pub fn carry_out(mut self) -> Result<(), FilesError> {
-        let snapshot = postcards::encode(&self.rescue.snapshot);
+        let image = postcards::encode(&self.rescue.snapshot);
         let records = encode_each(&self.rescue.records);
         for (owner, directory) in &self.others {
             let (mut files, contents) = Files::open(directory, owner.peer, owner.incarnation)?;
@@ -137,8 +137,8 @@ impl Prepared {
                 let found = "one that was started during the rescue".into();
                 return Err(FilesError::Foreign { path: directory.clone(), found });
             }
-            files.snapshot(&snapshot, &records)?;
+            files.save_image(&image, &records)?;
         }
-        self.files.snapshot(&snapshot, &records)
+        self.files.save_image(&image, &records)
     }
 }

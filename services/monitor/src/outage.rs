@@ -63,8 +63,8 @@ pub fn expected_outage(factors: OutageFactors) -> Duration {
     );
     match factors.behind {
         Some(behind) => {
-            let tail = (HEAD_SEGMENTS + u64::from(behind)) * factors.segment_size;
-            let part = tail.min(log_bytes) as f64 / log_bytes.max(1) as f64;
+            let replayed = (HEAD_SEGMENTS + u64::from(behind)) * factors.segment_size;
+            let part = replayed.min(log_bytes) as f64 / log_bytes.max(1) as f64;
             DETECTION + TAKEOVER + whole_replay.mul_f64(part)
         }
         None => {

@@ -384,8 +384,8 @@ impl Peers {
     }
 
     fn learn(&mut self, address: &str, limit: usize) {
-        let room = self.all.len() < limit;
-        if room && !address.is_empty() && self.number(address).is_none() {
+        let is_below_limit = self.all.len() < limit;
+        if is_below_limit && !address.is_empty() && self.number(address).is_none() {
             self.add(address.to_owned());
         }
     }

@@ -36,7 +36,7 @@ pub(in crate::core) enum UnknownTime {
     )]
     Disputed { early: ServerId, late: ServerId, seconds: u64 },
     #[error("no other machine has confirmed its clock: start a server on another machine")]
-    Unwitnessed,
+    Unconfirmed,
 }
 
 /// The clocks of the live servers.
@@ -84,7 +84,7 @@ impl Clocks {
         // One that is behind gives new objects deadlines that have passed when it is corrected.
         let have_drifted = heard > 2 && heard == expected;
         let limit = if have_drifted { MAX_DRIFTED_CLOCK_SPREAD } else { MAX_COLD_CLOCK_SPREAD };
-        let doubt = self.dispute(limit).or(is_outnumbered.then_some(UnknownTime::Unwitnessed));
+        let doubt = self.dispute(limit).or(is_outnumbered.then_some(UnknownTime::Unconfirmed));
         self.unknown = doubt.filter(|_| !mutants::GUESS_THE_TIME.is_planted());
         let earliest = self.leads.values().map(|leads| leads.wall).min();
         self.agreed = earliest.filter(|_| self.unknown.is_none());
@@ -135,8 +135,8 @@ impl Clocks {
         })?;
         votes.retain(|(wall, _)| wall.abs_diff(median) <= TOLERANCE_US);
         // A server that is alone while the others restart must not confirm its own clock.
-        let has_witness = votes.len() > 1 || state.replicas() == 0;
-        (has_witness && votes.iter().map(|(_, share)| share).sum::<u64>() > half).then_some(median)
+        let is_confirmed = votes.len() > 1 || state.replicas() == 0;
+        (is_confirmed && votes.iter().map(|(_, share)| share).sum::<u64>() > half).then_some(median)
     }
 
     /// What a server should add to its monotonic clock. `None` leaves that as it is.

@@ -1,5 +1,5 @@
 //! Handles the actions of the Paxos node: starts and stops leading, applies and answers decided
-//! commands, and takes snapshots.
+//! commands, and saves images of the state.
 
 use paxos::{Action, Entry, Record, Slot, Snapshot};
 use ramkeep_wire::ProtocolVersion;
@@ -108,7 +108,7 @@ impl Coordinator {
         }
         if self.unsaved >= self.snapshot_after {
             self.unsaved = 0;
-            let state = self.snapshot().into();
+            let state = self.image().into();
             self.consensus.node_mut().save_snapshot(slot, state);
         }
         self.dirty = true;
@@ -116,7 +116,7 @@ impl Coordinator {
     }
 
     /// The state in the format of the cluster version.
-    fn snapshot(&self) -> Vec<u8> {
+    fn image(&self) -> Vec<u8> {
         if mutants::SNAPSHOT_BEFORE_RAISE.is_planted() && self.config.newest > ProtocolVersion::V12
         {
             return ramkeep_wire::postcards::encode(&(self.state.cluster_version(), &self.state));

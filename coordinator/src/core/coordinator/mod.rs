@@ -96,9 +96,9 @@ pub struct Coordinator {
     applied: Slot,
     /// The last applied slot that may have a binding command. A new leader must publish it.
     last_binding: Slot,
-    /// Bytes of commands applied since the last snapshot.
+    /// Bytes of commands applied since the last image.
     unsaved: usize,
-    /// A snapshot is taken when `unsaved` reaches this.
+    /// An image is taken when `unsaved` reaches this.
     snapshot_after: usize,
     /// The number of journal syncs.
     syncs: u64,
@@ -116,7 +116,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Restores a coordinator from its stored snapshot and records.
+    /// Restores a coordinator from its stored image and records.
     ///
     /// # Errors
     /// When the stored data is inconsistent or unreadable.
@@ -174,7 +174,7 @@ impl Coordinator {
         Ok(core)
     }
 
-    /// Takes a snapshot after `bytes` of commands, instead of
+    /// Takes an image after `bytes` of commands, instead of
     /// [`SNAPSHOT_AFTER`](crate::limits::SNAPSHOT_AFTER).
     #[must_use]
     pub fn with_snapshots_after(mut self, bytes: usize) -> Self {
@@ -260,7 +260,7 @@ impl Coordinator {
         self.outputs.pop_front()
     }
 
-    /// Reports that all records and snapshots up to `seq` are durable.
+    /// Reports that all records and images up to `seq` are durable.
     pub fn handle_persisted(&mut self, now: Micros, seq: u64) {
         self.advance_clock(now);
         self.backlog.done(seq);

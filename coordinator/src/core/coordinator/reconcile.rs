@@ -145,7 +145,7 @@ impl Coordinator {
             }
         }
         let chosen = self.leader.cuts.choose_unfit(&self.view(), &failing);
-        for (server, cause) in self.leader.cuts.evict(&self.state, chosen) {
+        for (server, cause) in self.leader.cuts.take_out(&self.state, chosen) {
             self.leader.detector.set_declaring(server, true);
             self.declare_crashed(server, Some(cause));
         }

@@ -13,7 +13,7 @@ use super::Coordinator;
 use crate::command::{Command, Principal};
 use crate::core::claims::{Enlisting, claimed};
 use crate::core::effects::Origin;
-use crate::core::request_checks::{check_request, check_sender, has_sealed};
+use crate::core::request_checks::{check_request, check_sender, is_lease_authentic};
 use crate::core::upgrade::{check_server_version, enlistment};
 use crate::core::waiting::WaitCondition;
 use crate::mutants;
@@ -44,7 +44,7 @@ impl Coordinator {
             self.redirect(token);
         } else if let Err(why) = check_sender(&self.state, from, proved, &request) {
             self.refuse(token, why);
-        } else if !has_sealed(&self.state, proved, &request) {
+        } else if !is_lease_authentic(&self.state, proved, &request) {
             self.refuse(token, Refused::Unknown);
         } else {
             self.request(token, proved, version, request);
@@ -197,7 +197,7 @@ impl Coordinator {
             let why = "the cluster version is too low for that; see `ramkeep upgrade`";
             return Err(Refused::Invalid(why.into()));
         }
-        if self.consensus.has_room() && !self.backlog.is_full() {
+        if self.consensus.accepts_requests() && !self.backlog.is_full() {
             Ok(())
         } else {
             Err(Refused::Limit("commands under way".into()))

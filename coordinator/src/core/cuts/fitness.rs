@@ -14,7 +14,7 @@ use crate::core::checkups::DiskFault;
 use crate::mutants;
 
 /// Minimum number of servers that must report another one as unreachable.
-const MIN_WITNESSES: usize = 2;
+const MIN_REPORTERS: usize = 2;
 
 /// Why a server cannot do its job. Of two servers with equally many failing links, the one with the
 /// greater variant is taken out first.
@@ -140,17 +140,17 @@ impl Connectivity<'_> {
             return Some(Unfitness::FewBackups);
         }
         let reporters = incoming().filter_map(|link| link.from);
-        let witnesses = reporters.filter(|from| self.members.contains_key(from)).count();
+        let reports = reporters.filter(|from| self.members.contains_key(from)).count();
         let probers = (self.members.len() - 1).min(MAX_PROBED);
         let enough = if mutants::ONE_WITNESS_IS_ENOUGH.is_planted() {
             1
         } else {
-            (probers / 2 + 1).max(MIN_WITNESSES)
+            (probers / 2 + 1).max(MIN_REPORTERS)
         };
         // If several servers wait for one, taking out that one is enough.
         let waiting = self.needed.keys().filter(|waiter| self.blocker_of(**waiter) == Some(server));
-        if witnesses >= enough || waiting.count() >= MIN_WITNESSES {
-            return Some(Unfitness::Unreachable(witnesses));
+        if reports >= enough || waiting.count() >= MIN_REPORTERS {
+            return Some(Unfitness::Unreachable(reports));
         }
         self.blocker_of(server).map(Unfitness::LockedKeys)
     }

@@ -141,7 +141,7 @@ impl Cuts {
     }
 
     /// Records the result of [`Cuts::choose_unfit`]. Returns the servers to declare crashed.
-    pub(super) fn evict(
+    pub(super) fn take_out(
         &mut self,
         state: &State,
         chosen: Result<BTreeMap<ServerId, Unfitness>, String>,
@@ -150,13 +150,13 @@ impl Cuts {
             tracing::warn!(%why, "a server is unfit, and cannot be taken out");
         }
         self.obstacle = chosen.as_ref().err().cloned();
-        let evicted = chosen.into_iter().flatten().map(|(server, why)| {
+        let taken_out = chosen.into_iter().flatten().map(|(server, why)| {
             tracing::warn!("taking out {}, because {why}", describe_server(state, server));
             self.taken_out.insert(server, why);
             let is_one_link = matches!(why, Unfitness::LockedKeys(_));
             (server, if is_one_link { FailureCause::Link } else { FailureCause::Cut })
         });
-        evicted.collect()
+        taken_out.collect()
     }
 
     fn steady_for(

@@ -35,7 +35,7 @@ pub(super) struct Wanted {
 struct MirrorSource {
     id: MirrorId,
     writer: MirrorWriter,
-    snapshot_bytes: usize,
+    image_bytes: usize,
     last: Slot,
 }
 
@@ -118,10 +118,10 @@ impl Mirrors {
         }
     }
 
-    /// Begins a source with a snapshot, if there is none or its decisions have outgrown it.
+    /// Begins a source with an image, if there is none or its decisions have outgrown it.
     pub(super) fn renew(&mut self, view: &LeaderView<'_>, ballot: Ballot, applied: Slot) {
         let is_good = |source: &MirrorSource| {
-            source.writer.bytes().len() <= 2 * source.snapshot_bytes + MIRROR_SLACK
+            source.writer.bytes().len() <= 2 * source.image_bytes + MIRROR_SLACK
         };
         if self.source.as_ref().is_some_and(is_good) {
             return;
@@ -135,7 +135,7 @@ impl Mirrors {
         writer.append(&MirrorRecord::Snapshot(snapshot));
         self.source = Some(MirrorSource {
             id: MirrorId { ballot, slot: applied.0 },
-            snapshot_bytes: writer.bytes().len(),
+            image_bytes: writer.bytes().len(),
             writer,
             last: applied,
         });

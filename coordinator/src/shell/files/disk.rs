@@ -12,7 +12,7 @@ use super::LOCK;
 use super::error::FilesError;
 use crate::journal::JournalError;
 
-/// Only the owner may read journal and snapshot: they hold all certificate keys.
+/// Only the owner may read journal and image: they hold all certificate keys.
 const PRIVATE: u32 = 0o600;
 /// Largest file that is read back.
 const MAX_FILE: u64 = 2 << 30;
@@ -104,7 +104,7 @@ impl InPlace {
         io_at(&self.path, written)
     }
 
-    pub(super) fn cut(&self, len: u64) -> Result<(), FilesError> {
+    pub(super) fn truncate(&self, len: u64) -> Result<(), FilesError> {
         io_at(&self.path, atomic_step(|| self.file.set_len(len)))
     }
 

@@ -65,12 +65,12 @@ pub enum FilesError {
     /// A file is missing although another file refers to it.
     #[error("{0} is missing: what it held is lost; {REMEDY}")]
     Missing(PathBuf),
-    /// The snapshot is not the one that the journal continues.
+    /// The image is not the one that the journal continues.
     #[error("{path} has index {at}, but the journal expects index {index}; {REMEDY}")]
     Other {
         /// The file.
         path: PathBuf,
-        /// The snapshot's index.
+        /// The image's index.
         at: u64,
         /// The index that the journal expects.
         index: u64,

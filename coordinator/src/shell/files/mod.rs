@@ -1,16 +1,16 @@
-//! A peer's directory: lock, journal and snapshot. Blocking; one thread owns it.
+//! A peer's directory: lock, journal and image. Blocking; one thread owns it.
 //!
 //! ```text
 //! lock          held exclusively for life, so that two processes never share a journal
-//! journal       header, records, and space for more; recreated after each snapshot
-//! snapshot      what the journal goes on from: the one with the index that its header names
-//! snapshot.new  the next one, or what is left of it: counts once a journal names it
+//! journal       header, records, and space for more; recreated after each image
+//! snapshot      the image of the state that the journal continues; the journal has its index
+//! snapshot.new  the next image, perhaps torn; it is valid only if the journal has its index
 //! ```
 //! # Invariants
 //! 1. A file is written under a temporary name, synced with its directory, and then renamed. So one
 //!    complete version of each file always exists.
-//! 2. The rename of the journal switches to the new snapshot and records together. Until then the
-//!    old snapshot and journal are valid.
+//! 2. The rename of the journal switches to the new image and records together. Until then the
+//!    old image and journal are valid.
 //! 3. `append` returns when its record is durable. At most one record is unsynced, so a machine
 //!    failure can leave a torn tail but no hole.
 //! 4. After an error nothing more is written, because the disk's contents are unknown. The
@@ -38,17 +38,17 @@ pub use error::FilesError;
 /// The name of the file whose lock a coordinator holds.
 pub const LOCK: &str = "lock";
 const JOURNAL_NEW: &str = "journal.new";
-/// The name of the snapshot in a directory.
+/// The name of the image in a directory.
 pub const SNAPSHOT: &str = "snapshot";
-const SNAPSHOT_NEW: &str = "snapshot.new";
+const IMAGE_NEW: &str = "snapshot.new";
 /// Bytes that are preallocated after the journal's last record.
 const PREALLOCATED_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
 
 /// The contents of a directory when it was opened.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DirectoryContents {
-    /// The payload of the last snapshot.
-    pub snapshot: Option<Vec<u8>>,
+    /// The payload of the last image.
+    pub image: Option<Vec<u8>>,
     /// The payloads of the records since, in order.
     pub records: Vec<Vec<u8>>,
 }
@@ -60,7 +60,7 @@ pub struct DirectoryContents {
 pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
-        return Ok(![SNAPSHOT, SNAPSHOT_NEW].iter().any(|file| directory.join(file).exists()));
+        return Ok(![SNAPSHOT, IMAGE_NEW].iter().any(|file| directory.join(file).exists()));
     };
     let read = bad(&path, journal::read(&bytes))?;
     Ok(read.after == 0 && read.records.is_empty())
@@ -84,7 +84,7 @@ pub struct Files {
     directory: Directory,
     owner: JournalOwner,
     journal: InPlace,
-    /// Index of the last record, or of the snapshot.
+    /// Index of the last record, or of the image.
     last: u64,
     /// The offset of the next record.
     end: u64,
@@ -112,8 +112,8 @@ impl Files {
         let lock = disk::lock(directory)?;
         let directory = Directory::open(directory)?;
         let Some(bytes) = disk::read(&path)? else {
-            for snapshot in [SNAPSHOT, SNAPSHOT_NEW] {
-                if directory.path.join(snapshot).exists() {
+            for image in [SNAPSHOT, IMAGE_NEW] {
+                if directory.path.join(image).exists() {
                     return Err(FilesError::Missing(path));
                 }
             }
@@ -126,9 +126,9 @@ impl Files {
         };
         let read = bad(&path, journal::read(&bytes))?;
         check_owner(&path, peer, read.owner)?;
-        let snapshot = match read.after {
+        let image = match read.after {
             0 => None,
-            index => Some(snapshot(&directory, read.owner, index)?),
+            index => Some(load_image(&directory, read.owner, index)?),
         };
         if read.torn > 0 {
             tracing::warn!(path = %path.display(), bytes = read.torn, kept = read.records.len(),
@@ -137,7 +137,7 @@ impl Files {
         let last = read.after + read.records.len() as u64;
         let files = Self::with_journal(directory, read.owner, last, read.whole, lock)?;
         let recovered = DirectoryContents {
-            snapshot,
+            image,
             records: read.records.into_iter().map(|(_, record)| record).collect(),
         };
         Ok((files, recovered))
@@ -175,7 +175,7 @@ impl Files {
     /// Truncates the journal after the last record, and preallocates space.
     fn truncate_and_preallocate(&mut self) -> Result<(), FilesError> {
         self.space = self.end;
-        self.journal.cut(self.end)?;
+        self.journal.truncate(self.end)?;
         self.preallocate(0)?;
         self.journal.sync_all()
     }
@@ -212,14 +212,14 @@ impl Files {
         Ok(())
     }
 
-    /// Stores a snapshot, and starts a new journal with the `records` that it does not cover.
-    pub fn snapshot(&mut self, payload: &[u8], records: &[Vec<u8>]) -> Result<(), FilesError> {
-        self.guarded(|files| files.try_snapshot(payload, records))
+    /// Stores an image, and starts a new journal with the `records` that it does not cover.
+    pub fn save_image(&mut self, payload: &[u8], records: &[Vec<u8>]) -> Result<(), FilesError> {
+        self.guarded(|files| files.try_save_image(payload, records))
     }
 
-    fn try_snapshot(&mut self, payload: &[u8], records: &[Vec<u8>]) -> Result<(), FilesError> {
+    fn try_save_image(&mut self, payload: &[u8], records: &[Vec<u8>]) -> Result<(), FilesError> {
         let path = self.directory.path.join(JOURNAL);
-        // No other snapshot has this index, nor has a record.
+        // No other image has this index, nor has a record.
         let index = self.last + 1;
         let mut bytes = journal::header(self.owner, index);
         for (index, record) in (index + 1..).zip(records) {
@@ -227,11 +227,11 @@ impl Files {
         }
         let end = bytes.len();
         bytes.resize(end + PREALLOCATED_BYTES, 0);
-        let snapshot = bad(&path, journal::snapshot(self.owner, index, payload))?;
-        retryable(self.directory.write_new(SNAPSHOT_NEW, &snapshot))?;
+        let image = bad(&path, journal::image(self.owner, index, payload))?;
+        retryable(self.directory.write_new(IMAGE_NEW, &image))?;
         let journal = retryable(self.directory.write_new(JOURNAL_NEW, &bytes))?;
         self.directory.rename(JOURNAL_NEW, JOURNAL)?;
-        self.directory.rename(SNAPSHOT_NEW, SNAPSHOT)?;
+        self.directory.rename(IMAGE_NEW, SNAPSHOT)?;
         self.journal = InPlace::new(path, journal);
         self.last = index + records.len() as u64;
         self.end = end as u64;
@@ -270,26 +270,30 @@ fn retryable<T>(outcome: Result<T, FilesError>) -> Result<T, FilesError> {
     })
 }
 
-/// Reads the snapshot that the journal continues. Completes its rename if that was interrupted.
-fn snapshot(directory: &Directory, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
+/// Reads the image that the journal continues. Completes its rename if that was interrupted.
+fn load_image(
+    directory: &Directory,
+    owner: JournalOwner,
+    index: u64,
+) -> Result<Vec<u8>, FilesError> {
     let path = directory.path.join(SNAPSHOT);
-    let fresh = directory.path.join(SNAPSHOT_NEW);
+    let fresh = directory.path.join(IMAGE_NEW);
     let bytes = disk::read(&fresh)?.unwrap_or_default();
     let read = journal::read_snapshot(&bytes);
     if let Ok((found, at, payload)) = read
         && (found, at) == (owner, index)
     {
-        directory.rename(SNAPSHOT_NEW, SNAPSHOT)?;
+        directory.rename(IMAGE_NEW, SNAPSHOT)?;
         return Ok(payload.to_vec());
     }
-    // The journal may name the snapshot that a newer version has not renamed yet.
-    renamed_snapshot(path, owner, index).map_err(|error| match bad(&fresh, read) {
+    // The journal may name the image that a newer version has not renamed yet.
+    renamed_image(path, owner, index).map_err(|error| match bad(&fresh, read) {
         Err(version @ FilesError::Version { .. }) => version,
         _ => error,
     })
 }
 
-fn renamed_snapshot(path: PathBuf, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
+fn renamed_image(path: PathBuf, owner: JournalOwner, index: u64) -> Result<Vec<u8>, FilesError> {
     let Some(bytes) = disk::read(&path)? else {
         return Err(FilesError::Missing(path));
     };

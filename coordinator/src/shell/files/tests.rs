@@ -119,7 +119,7 @@ fn after_an_error_nothing_more_is_written() {
     let too_long = vec![0; crate::limits::MAX_RECORD + 1];
     assert!(matches!(files.append(&too_long), Err(FilesError::Bad { .. })));
     assert!(matches!(files.append(b"more"), Err(FilesError::Failed(_))));
-    assert!(matches!(files.snapshot(b"state", &[]), Err(FilesError::Failed(_))));
+    assert!(matches!(files.save_image(b"state", &[]), Err(FilesError::Failed(_))));
     drop(files);
     assert_eq!(kept(directory.path()), records(1));
 }
@@ -131,13 +131,13 @@ fn lost_and_foreign_files_are_refused() {
     let other = Files::open(directory.path(), PeerId(2), [0; 16]);
     assert!(matches!(other, Err(FilesError::Foreign { .. })));
     let (mut files, _) = open(directory.path()).unwrap();
-    files.snapshot(b"state", &[]).unwrap();
+    files.save_image(b"state", &[]).unwrap();
     drop(files);
-    let snapshot = directory.path().join(SNAPSHOT);
-    let bytes = std::fs::read(&snapshot).unwrap();
-    std::fs::remove_file(&snapshot).unwrap();
+    let image = directory.path().join(SNAPSHOT);
+    let bytes = std::fs::read(&image).unwrap();
+    std::fs::remove_file(&image).unwrap();
     assert!(matches!(open(directory.path()), Err(FilesError::Missing(_))));
-    std::fs::write(&snapshot, bytes).unwrap();
+    std::fs::write(&image, bytes).unwrap();
     std::fs::remove_file(directory.path().join(JOURNAL)).unwrap();
     assert!(matches!(open(directory.path()), Err(FilesError::Missing(_))));
 }
@@ -153,7 +153,7 @@ fn steps() -> Vec<Step> {
     let first = || records(2);
     let long = vec![9; 3 * PREALLOCATED_BYTES];
     let retained = || vec![b"kept".to_vec(), b"too".to_vec()];
-    let step = |name, work, snapshot, records| Step { name, work, done: (snapshot, records) };
+    let step = |name, work, image, records| Step { name, work, done: (image, records) };
     vec![
         step("append", |f| f.append(&records(1)[0]), None, records(1)),
         step("append again", |f| f.append(&records(2)[1]), None, first()),
@@ -165,7 +165,7 @@ fn steps() -> Vec<Step> {
         ),
         step(
             "snapshot",
-            |f| f.snapshot(b"state", &[b"kept".to_vec(), b"too".to_vec()]),
+            |f| f.save_image(b"state", &[b"kept".to_vec(), b"too".to_vec()]),
             Some("state"),
             retained(),
         ),
@@ -177,13 +177,13 @@ fn steps() -> Vec<Step> {
         ),
         step(
             "snapshot again",
-            |f| f.snapshot(b"later state", &[]),
+            |f| f.save_image(b"later state", &[]),
             Some("later state"),
             Vec::new(),
         ),
         step(
             "snapshot at once",
-            |f| f.snapshot(b"latest state", &[b"x".to_vec()]),
+            |f| f.save_image(b"latest state", &[b"x".to_vec()]),
             Some("latest state"),
             vec![b"x".to_vec()],
         ),
@@ -203,7 +203,7 @@ type Held = (Option<String>, Vec<Vec<u8>>);
 
 fn held(recovered: DirectoryContents) -> Held {
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    (recovered.snapshot.map(text), recovered.records)
+    (recovered.image.map(text), recovered.records)
 }
 
 /// Runs `work` on copies of a directory, and kills each run one byte later than the last. Calls
@@ -250,7 +250,7 @@ fn a_kill_at_any_byte_loses_nothing_that_was_reported() {
             drop(files);
             let (mut files, more) = open(left).expect(&at);
             assert_eq!(held(more).1.last().unwrap(), b"more", "{at}");
-            files.snapshot(b"new", &[b"more".to_vec()]).expect(&at);
+            files.save_image(b"new", &[b"more".to_vec()]).expect(&at);
             drop(files);
             let new = (Some("new".to_owned()), vec![b"more".to_vec()]);
             assert_eq!(held(open(left).expect(&at).1), new, "{at}");
@@ -319,16 +319,16 @@ fn a_machine_that_fails_keeps_any_sectors_of_the_last_record_and_no_hole() {
 
 #[test]
 fn files_of_a_newer_version_are_refused_as_such_and_left_alone() {
-    for (name, renamed) in [(JOURNAL, JOURNAL), (SNAPSHOT, SNAPSHOT), (SNAPSHOT, SNAPSHOT_NEW)] {
+    for (name, renamed) in [(JOURNAL, JOURNAL), (SNAPSHOT, SNAPSHOT), (SNAPSHOT, IMAGE_NEW)] {
         let directory = tempfile::tempdir().unwrap();
         let (mut files, _) = open(directory.path()).unwrap();
-        files.snapshot(b"state", &records(2)).unwrap();
+        files.save_image(b"state", &records(2)).unwrap();
         drop(files);
         let mut bytes = std::fs::read(directory.path().join(name)).unwrap();
         bytes[6] += 1;
         std::fs::remove_file(directory.path().join(name)).unwrap();
         std::fs::write(directory.path().join(renamed), bytes).unwrap();
-        let all = || [JOURNAL, SNAPSHOT, SNAPSHOT_NEW].map(|file| directory.path().join(file));
+        let all = || [JOURNAL, SNAPSHOT, IMAGE_NEW].map(|file| directory.path().join(file));
         let contents = || all().map(|path| std::fs::read(path).ok());
         let before = contents();
         let refused = open(directory.path()).unwrap_err();
@@ -343,9 +343,9 @@ fn a_snapshot_that_the_journal_does_not_name_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     written(directory.path(), 3);
     let (mut files, _) = open(directory.path()).unwrap();
-    files.snapshot(b"state", &[]).unwrap();
+    files.save_image(b"state", &[]).unwrap();
     let old = std::fs::read(directory.path().join(SNAPSHOT)).unwrap();
-    files.snapshot(b"later", &[]).unwrap();
+    files.save_image(b"later", &[]).unwrap();
     drop(files);
     std::fs::write(directory.path().join(SNAPSHOT), old).unwrap();
     let refused = open(directory.path()).unwrap_err();
@@ -363,7 +363,7 @@ fn nobody_else_reads_the_keys_in_a_journal_or_snapshot() {
     std::fs::set_permissions(&journal, Permissions::from_mode(0o644)).unwrap();
     let (mut files, _) = open(&directory).unwrap();
     assert_eq!(mode(&journal), 0o600);
-    files.snapshot(b"state", &records(1)).unwrap();
+    files.save_image(b"state", &records(1)).unwrap();
     assert_eq!(mode(&directory), 0o700);
     for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
@@ -378,14 +378,14 @@ fn no_file_is_written_to_which_somebody_has_put_a_link() {
     std::fs::write(&notes, "mine").unwrap();
     let mode = || std::fs::metadata(&notes).unwrap().permissions().mode();
     let before = mode();
-    for name in [JOURNAL, JOURNAL_NEW, SNAPSHOT_NEW, "lock"] {
+    for name in [JOURNAL, JOURNAL_NEW, IMAGE_NEW, "lock"] {
         let directory = above.path().join(name);
         std::fs::create_dir(&directory).unwrap();
-        if name == SNAPSHOT_NEW {
+        if name == IMAGE_NEW {
             written(&directory, 1);
         }
         std::os::unix::fs::symlink(&notes, directory.join(name)).unwrap();
-        let begun = open(&directory).and_then(|(mut files, _)| files.snapshot(b"state", &[]));
+        let begun = open(&directory).and_then(|(mut files, _)| files.save_image(b"state", &[]));
         assert!(begun.is_err(), "{name}");
         assert_eq!(std::fs::read_to_string(&notes).unwrap(), "mine", "{name}");
         assert_eq!(mode(), before, "{name}");
