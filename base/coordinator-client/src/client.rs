@@ -131,7 +131,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
     ) -> Result<(), String> {
         let header = &envelope.header;
         if header.kind != Kind::CoordinatorResponse {
-            return Err(format!("{:?} instead of an answer", header.kind));
+            return Err("it sent a message that is no answer of a coordinator".to_owned());
         }
         let response = postcards::decode(envelope.payload).map_err(|error| error.to_string())?;
         self.conversation.handle_response(now, peer, header.correlation, response);

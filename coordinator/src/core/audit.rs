@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
-use ramkeep_wire::coordinator::{Answer, MAX_RENAMED, Refused, Request};
+use ramkeep_wire::coordinator::{Answer, Loss, MAX_RENAMED, Refused, Request};
 use ramkeep_wire::indexes::{SortedBy, dotted};
 
 use crate::state::State;
@@ -87,7 +87,11 @@ fn describe(request: &Request, state: &State) -> Option<String> {
             renames(names, state) + ", and drop the tables that have those names"
         }
         Request::AcceptLoss(accepted) => {
-            format!("accept what is lost of server {}'s log: {:?}", accepted.master, accepted.loss)
+            format!(
+                "accept what is lost of server {}'s log: {}",
+                accepted.master,
+                loss(&accepted.loss)
+            )
         }
         Request::ReplaceCoordinator { lost, by } => {
             format!("put coordinator {by} in the place of {lost}")
@@ -141,6 +145,13 @@ fn access(change: &AccessChange, state: &State) -> String {
     let who = user.as_ref().map_or("every client".to_owned(), |user| format!("client {user}"));
     let tables = table.map_or("all tables".to_owned(), |id| table_name(id, state));
     format!("{verb} {} {to} {who} on {tables}", change.rights)
+}
+
+fn loss(loss: &Loss) -> String {
+    let segments = loss.segments.iter().map(|segment| format!("segment {segment}"));
+    let tail = loss.tail.map(|at| format!("all after {}+{}", at.segment(), at.offset()));
+    let dead = loss.dead.iter().map(|server| format!("server {server} is dead"));
+    Vec::from_iter(segments.chain(tail).chain(dead)).join(", ")
 }
 
 fn renames(names: &[(TableId, String)], state: &State) -> String {

@@ -58,7 +58,7 @@ pub(crate) fn check_sender(
         _ => return Ok(()),
     };
     if from != Party::NONE && from != Party::server(sender) {
-        return Err(Refused::Invalid(format!("{from:?} speaks for {sender:?}")));
+        return Err(Refused::Invalid(format!("only server {sender} may send this request")));
     }
     is_named(state, proved, sender)
 }

@@ -206,7 +206,7 @@ impl Frontend {
         match envelope.header.kind {
             Kind::CoordinatorRequest => self.request(now, session, envelope),
             Kind::Group => self.handle_peer_message(now, session, envelope),
-            kind => Err(Refusal::Malformed(format!("{kind:?} is not served here"))),
+            _ => Err(Refusal::Malformed("a coordinator does not serve this message".into())),
         }
     }
 
@@ -261,7 +261,7 @@ impl Frontend {
         let party = self.callers.party(session).unwrap_or(Party::NONE);
         let itself = party == Party::coordinator(PeerId(message.from.0));
         if !itself && !mutants::HEAR_ANY_PEER.is_planted() {
-            let why = format!("{party:?} speaks for coordinator {}", message.from);
+            let why = format!("only coordinator {} may send this message", message.from);
             return Err(Refusal::Malformed(why));
         }
         let peer = PeerId(message.from.0);

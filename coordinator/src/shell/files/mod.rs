@@ -315,6 +315,6 @@ fn check_owner(path: &Path, peer: PeerId, found: JournalOwner) -> Result<(), Fil
     }
     Err(FilesError::Foreign {
         path: path.to_owned(),
-        found: format!("{:?}, this is {peer:?}", found.peer),
+        found: format!("coordinator {}, but this is {peer}", found.peer),
     })
 }
