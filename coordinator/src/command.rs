@@ -33,18 +33,12 @@ pub struct Principal {
     pub once: Option<Once>,
 }
 
-/// An input of the state machine.
+/// An input of the state machine. In the commands of a recovery, `master` is the crashed master, and
+/// `by` is the server that takes its tablets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Creates the cluster. Until then only [`Command::Lead`] has an effect.
-    Bootstrap {
-        /// The cluster's random id.
-        cluster: ClusterId,
-        /// The cluster's random secrets.
-        secrets: Secrets,
-        /// The cluster's fixed settings.
-        settings: Settings,
-    },
+    Bootstrap { cluster: ClusterId, secrets: Secrets, settings: Settings },
     /// A coordinator leads under this ballot; orders carry it.
     Lead {
         /// The ballot, which must exceed every earlier one.
@@ -52,75 +46,39 @@ pub enum Command {
     },
     /// A server joins; the one it replaces is declared crashed.
     Enlist {
-        /// The server's request.
         request: Enlist,
         /// The server's random certificate key. It is ignored if the nonce is already known.
         key: CertificateKey,
     },
     /// Declares a server crashed.
-    DeclareCrashed {
-        /// The dead server.
-        server: ServerId,
-    },
+    DeclareCrashed { server: ServerId },
     /// A crashed server can neither read nor write any more.
-    Fenced {
-        /// The crashed server.
-        server: ServerId,
-    },
+    Fenced { server: ServerId },
     /// A server's first head is open on its backups (SAFETY 22), or it is a backup only.
-    ServerReady {
-        /// The ready server.
-        server: ServerId,
-    },
+    ServerReady { server: ServerId },
     /// Creates a table, and assigns its tablets to the ready masters.
-    CreateTable {
-        /// Its name.
-        name: String,
-        /// The requesting client.
-        by: Principal,
-    },
+    CreateTable { name: String, by: Principal },
     /// An owner serves tablets that it was given.
     TabletsTaken {
-        /// The owner.
         owner: ServerId,
         /// The tablets, with its log position when it took each.
         taken: Vec<(TabletGrant, LogPosition)>,
     },
     /// Begins to drop a table.
-    DropTable {
-        /// Its name.
-        name: String,
-        /// The requesting client.
-        by: Principal,
-    },
+    DropTable { name: String, by: Principal },
     /// An owner has stopped serving a dropped table. Only old journals have this command; new ones
     /// have [`Command::TablesDropped`].
-    TableDropped {
-        /// The table.
-        table: TableId,
-        /// The owner.
-        owner: ServerId,
-    },
+    TableDropped { table: TableId, owner: ServerId },
     /// Records a head's new replication epoch and backups.
     RecordEpoch {
-        /// The master that owns the head.
         master: ServerId,
-        /// The head.
         segment: SegmentId,
         /// The new epoch, which must exceed the recorded one.
         epoch: ReplicationEpoch,
-        /// The backups.
         backups: Vec<ServerId>,
     },
     /// Raises a log's floor. Recovery ignores open replicas below it (SAFETY 13).
-    RaiseFloor {
-        /// The master that owns the log.
-        master: ServerId,
-        /// Segment of the floor.
-        segment: SegmentId,
-        /// Its replication epoch.
-        epoch: ReplicationEpoch,
-    },
+    RaiseFloor { master: ServerId, segment: SegmentId, epoch: ReplicationEpoch },
     /// Opens a client lease. Renewals are not commands: the leader tracks them in memory, and a new
     /// leader restarts all timers.
     OpenClientLease {
@@ -130,16 +88,11 @@ pub enum Command {
         user: Option<String>,
     },
     /// Expires a client lease.
-    ExpireClientLease {
-        /// The lease's holder.
-        client: ClientId,
-    },
+    ExpireClientLease { client: ClientId },
     /// Decides the end of a crashed master's log and its partitions. A master with very many
     /// tablets needs several commands, all with the same end.
     PlanRecovery {
-        /// The crashed master.
         master: ServerId,
-        /// Where its log ends.
         end: LogEnd,
         /// The partitions with their recovery masters. Their ranges tile whole tablets that are
         /// down.
@@ -147,18 +100,14 @@ pub enum Command {
     },
     /// Reassigns a partition to another recovery master, or retries it on the same one.
     AssignRecovery {
-        /// The crashed master.
         master: ServerId,
-        /// The abandoned attempt.
         attempt: u32,
         /// The next recovery master.
         by: ServerId,
     },
     /// A partition is replayed, and durable: its recovery master owns it.
     PartitionRecovered {
-        /// The crashed master.
         master: ServerId,
-        /// The attempt that succeeded.
         attempt: u32,
         /// Its recovery master.
         by: ServerId,
@@ -168,70 +117,45 @@ pub enum Command {
     /// Accepts the loss of the missing parts of a crashed master's log.
     AcceptLoss(AcceptedLoss),
     /// Abandons a plan, because no backup holds its log end any more and another end is verified.
-    GiveUpPlan {
-        /// The crashed master.
-        master: ServerId,
-        /// The end that is lost.
-        end: LogEnd,
-    },
+    GiveUpPlan { master: ServerId, end: LogEnd },
     /// Returns a partition that does not fit its recovery master. Its tablets are planned again.
-    GiveBackPartition {
-        /// The crashed master.
-        master: ServerId,
-        /// The abandoned attempt.
-        attempt: u32,
-    },
+    GiveBackPartition { master: ServerId, attempt: u32 },
     /// An owner has stopped serving these dropped tables.
     TablesDropped {
-        /// The owner.
         owner: ServerId,
         /// The tables, at most as many as one order drops.
         tables: Vec<TableId>,
     },
     /// Grants or revokes rights of clients.
-    ChangeAccess {
-        /// The grant or revocation.
-        change: AccessChange,
-        /// The requesting client.
-        by: Principal,
-    },
+    ChangeAccess { change: AccessChange, by: Principal },
     /// Blocks or unblocks certificates.
     Block {
-        /// The holder of the certificates.
         who: Holder,
         /// Whether they are blocked from now on.
         blocked: bool,
     },
     /// Sets the quota of a table.
     SetQuota {
-        /// The table.
         table: TableId,
         /// The bytes of keys and values that the table may hold; `None` removes the quota.
         bytes: Option<u64>,
     },
     /// [`Command::Bootstrap`] of a cluster that starts at a version above 12.
     BootstrapAt {
-        /// The cluster version.
         version: ProtocolVersion,
-        /// The cluster's random id.
         cluster: ClusterId,
-        /// The cluster's random secrets.
         secrets: Secrets,
-        /// The cluster's fixed settings.
         settings: Settings,
     },
     /// [`Command::Enlist`] in a cluster whose version is above 12.
     EnlistAt {
         /// The cluster version that the server was checked against. Refused if it has risen.
         version: ProtocolVersion,
-        /// The server's request.
         request: Enlist,
-        /// As in `Enlist`.
         key: CertificateKey,
     },
     /// Raises the cluster version.
     RaiseVersion {
-        /// The new version.
         version: ProtocolVersion,
         /// The server list whose servers all speak it. Refused if the list has changed.
         list: ListVersion,
@@ -239,24 +163,11 @@ pub enum Command {
     /// Renames tables atomically.
     RenameTables(Vec<(TableId, String)>),
     /// Names a server's failure domain.
-    SetDomain {
-        /// The server.
-        server: ServerId,
-        /// The domain's name.
-        name: String,
-    },
+    SetDomain { server: ServerId, name: String },
     /// Begins a move. An equal move that is copying is not begun again.
-    BeginMove {
-        /// The ranges to move.
-        ranges: Vec<TabletGrant>,
-        /// Their owner.
-        from: ServerId,
-        /// The target.
-        to: ServerId,
-    },
+    BeginMove { ranges: Vec<TabletGrant>, from: ServerId, to: ServerId },
     /// Commits or aborts a move that is copying.
     EndMove {
-        /// The move.
         id: MoveId,
         /// The target's takeover and the bytes that it has received, or the reason for an abort.
         outcome: Result<(LogPosition, u64), String>,
@@ -264,12 +175,7 @@ pub enum Command {
     /// The live masters of a move have confirmed its end.
     CloseMove(MoveId),
     /// Starts or stops draining a server.
-    SetDraining {
-        /// The server.
-        server: ServerId,
-        /// Whether it drains.
-        drains: bool,
-    },
+    SetDraining { server: ServerId, drains: bool },
     /// Sets the balancing mode for an operator. `Once` does not replace `On`.
     SetBalancing(Balancing),
     /// Turns balancing on if it was never set. The leader proposes this itself.
@@ -279,7 +185,6 @@ pub enum Command {
     /// An owner has merged neighbours. A tablet is skipped unless it is made of whole ones that the
     /// owner has served since before `at`.
     MergeTablets {
-        /// The owner.
         owner: ServerId,
         /// The merged tablets, each with the lowest takeover of its parts.
         tablets: Vec<RecoveredTablet>,
@@ -288,13 +193,10 @@ pub enum Command {
     },
     /// Creates or drops an index.
     SetIndex {
-        /// The table.
         table: TableId,
-        /// The index's name.
         name: String,
         /// The index's definition; `None` drops the index.
         sorted_by: Option<SortedBy>,
-        /// The requesting client.
         by: Principal,
     },
     /// Drops the tables that have these names, and promises the names to other tables.
@@ -302,9 +204,7 @@ pub enum Command {
     /// As [`Command::PartitionRecovered`], but the new owner's log needs segments of the crashed
     /// master. They stay until [`Command::AdoptionEnded`], or until that owner is recovered.
     PartitionAdopted {
-        /// The crashed master.
         master: ServerId,
-        /// The attempt that succeeded.
         attempt: u32,
         /// The standby that has adopted the segments.
         by: ServerId,
@@ -323,27 +223,17 @@ pub enum Command {
     AdoptionFound {
         /// The master that crashed first.
         master: ServerId,
-        /// Its standby.
         by: ServerId,
         /// The takeover of the tablets in the standby's log.
         takeover: LogPosition,
     },
     /// Sets a table's eviction policy.
-    SetEviction {
-        /// The table.
-        table: TableId,
-        /// Its policy.
-        policy: EvictionPolicy,
-    },
+    SetEviction { table: TableId, policy: EvictionPolicy },
     /// [`Command::BootstrapAt`] and [`Command::SetMinReplicas`] in one step.
     BootstrapWithMinimum {
-        /// The cluster version.
         version: ProtocolVersion,
-        /// The cluster's random id.
         cluster: ClusterId,
-        /// The cluster's random secrets.
         secrets: Secrets,
-        /// The cluster's fixed settings.
         settings: Settings,
         /// The fewest backups with which a write is acknowledged.
         min_replicas: u8,
@@ -363,7 +253,6 @@ pub enum Command {
         name: String,
         /// Whether it lies together with the others.
         is_together: bool,
-        /// Who asks.
         by: Principal,
     },
     /// A server knows a decision that a rescue has lost. The next enlistment at its address undoes this.
@@ -448,5 +337,4 @@ pub enum Applied {
     Move(MoveId),
 }
 
-/// The result of a command.
 pub type CommandOutcome = Result<Applied, Refused>;

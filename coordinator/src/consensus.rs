@@ -18,9 +18,7 @@ use crate::limits::{MAX_COMMAND, MAX_PROPOSALS, MAX_PROPOSED_BYTES};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a newer version of ramkeep decided slot {slot} ({why}). {UPGRADE_ADVICE}")]
 pub struct Unreadable {
-    /// The decision's slot.
     pub slot: u64,
-    /// The reason.
     pub why: String,
 }
 
@@ -83,7 +81,6 @@ impl<T> Consensus<T> {
         })
     }
 
-    /// The Paxos node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node

@@ -51,7 +51,6 @@ pub const MAX_INDEX: u64 = 1 << 62;
 /// The peer and directory that a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalOwner {
-    /// The peer's id.
     pub peer: PeerId,
     /// The directory's random id, chosen at its creation.
     pub incarnation: [u8; 16],
@@ -83,27 +82,18 @@ pub enum JournalError {
     /// A record is damaged although whole ones follow.
     #[error("the journal is damaged at byte {at}: a whole record follows at byte {next}")]
     Damaged {
-        /// The offset of the damage.
         at: usize,
         /// Where the next whole record is.
         next: usize,
     },
     /// A whole record has an unexpected index.
     #[error("the journal has record {found} at byte {at}, where record {expected} must be")]
-    Order {
-        /// The record's offset.
-        at: usize,
-        /// Its index.
-        found: u64,
-        /// The expected index.
-        expected: u64,
-    },
+    Order { at: usize, found: u64, expected: u64 },
     /// The header's index is too large.
     #[error("the {what} goes on after record {index}, which no coordinator reaches")]
     Index {
         /// Journal or image.
         what: &'static str,
-        /// The record it names.
         index: u64,
     },
     /// A size limit is exceeded.
@@ -111,9 +101,7 @@ pub enum JournalError {
     TooLong {
         /// Record or image.
         what: &'static str,
-        /// Its length.
         len: u64,
-        /// The limit.
         limit: usize,
     },
 }
@@ -121,7 +109,6 @@ pub enum JournalError {
 /// A journal as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Journal {
-    /// The journal's owner.
     pub owner: JournalOwner,
     /// The index before the first record.
     pub after: u64,
@@ -152,7 +139,6 @@ pub fn header(owner: JournalOwner, after: u64) -> Vec<u8> {
     bytes
 }
 
-/// Appends a record.
 pub fn append_record(out: &mut Vec<u8>, index: u64, payload: &[u8]) -> Result<(), JournalError> {
     let len = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_RECORD).ok_or(
         JournalError::TooLong { what: "a record", len: payload.len() as u64, limit: MAX_RECORD },

@@ -50,7 +50,6 @@ impl<O: PartialEq> CoordinatorClient<O> {
         }
     }
 
-    /// The state of the conversation.
     #[must_use]
     pub fn conversation(&self) -> &Conversation<O> {
         &self.conversation

@@ -11,10 +11,8 @@ use ramkeep_wire::{MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
 use super::Coordinator;
 use crate::consensus::{UPGRADE_ADVICE, Unreadable};
 
-/// A coordinator's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This peer's id.
     pub peer: PeerId,
     /// The random id of this peer's directory.
     pub incarnation: [u8; 16],
@@ -76,7 +74,6 @@ pub enum CoreOutput {
     Reply {
         /// As given to [`Coordinator::handle_request`].
         token: u64,
-        /// The answer.
         response: Response,
         /// The answer's deadline. Read the clock before sending; after the deadline, send
         /// [`Coordinator::not_leader`] instead. `None`: no deadline.
@@ -94,26 +91,10 @@ pub enum CoreOutput {
     },
     /// Send an order, which may be lost. Pass its reply to [`Coordinator::handle_order_reply`]. If
     /// the queue is full, call [`Coordinator::handle_queue_full`].
-    Order {
-        /// The receiver.
-        server: ServerId,
-        /// The receiver's addresses.
-        addresses: Vec<String>,
-        /// The order.
-        order: Order,
-    },
+    Order { server: ServerId, addresses: Vec<String>, order: Order },
     /// Send a request to a backup. Pass the answer, or its loss, to
     /// [`Coordinator::handle_backup_answer`].
-    Ask {
-        /// The backup.
-        server: ServerId,
-        /// The backup's addresses.
-        addresses: Vec<String>,
-        /// Identifies the query.
-        token: u64,
-        /// The request.
-        request: BackupRequest,
-    },
+    Ask { server: ServerId, addresses: Vec<String>, token: u64, request: BackupRequest },
     /// Another coordinator has replaced this one: the process exits.
     Removed,
     /// This build can't read a decision: the process ends.
@@ -126,12 +107,7 @@ pub enum RecoverError {
     /// The image or a record is unreadable although its checksum matches: a newer build wrote
     /// it.
     #[error("a newer version of ramkeep wrote {what} ({why}). {UPGRADE_ADVICE}")]
-    Unreadable {
-        /// The unreadable part.
-        what: String,
-        /// The reason.
-        why: String,
-    },
+    Unreadable { what: String, why: String },
     /// The stored records are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),

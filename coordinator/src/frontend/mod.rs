@@ -62,7 +62,6 @@ pub enum FrontendOutput {
     Outbound(OutboundAction),
     /// Send an answer.
     Reply {
-        /// The receiver.
         session: SessionId,
         /// A whole envelope.
         bytes: Vec<u8>,
@@ -123,7 +122,6 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// Wraps a new core.
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();

@@ -71,7 +71,6 @@ pub enum RescueError {
         remedy(*has_mirrors)
     )]
     Ahead {
-        /// Their addresses.
         ahead: Vec<String>,
         /// Whether the cluster version lets servers keep mirrors.
         has_mirrors: bool,

@@ -66,7 +66,6 @@ impl Survey {
         Ok(Self { journal, own, keys, answers: BTreeMap::new() })
     }
 
-    /// The cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.own.state.constants().map(|constants| constants.cluster).unwrap_or_default()

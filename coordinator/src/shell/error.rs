@@ -17,12 +17,7 @@ pub enum ShellError {
     Files(#[from] FilesError),
     /// No coordinator can be restored from the journal.
     #[error("{directory}: {error}")]
-    Recover {
-        /// The directory.
-        directory: PathBuf,
-        /// The cause.
-        error: RecoverError,
-    },
+    Recover { directory: PathBuf, error: RecoverError },
     /// The listen address can't be bound.
     #[error(transparent)]
     Bind(#[from] BindError),

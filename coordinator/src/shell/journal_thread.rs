@@ -25,7 +25,6 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Starts the journal thread.
 pub(super) fn start(
     files: Files,
     jobs: Receiver<JournalJob>,

@@ -51,7 +51,6 @@ pub struct ShellConfig {
     pub advertise: Address,
     /// The journal's directory, which belongs to this peer alone.
     pub directory: PathBuf,
-    /// This peer's id.
     pub peer: PeerId,
     /// The founders of the group, including this peer. For a joining peer: the current members.
     /// Empty: a group of one.
@@ -72,7 +71,6 @@ pub struct ShellConfig {
     pub min_replicas: Option<u8>,
 }
 
-/// A coordinator that is running.
 pub struct Running {
     hub: Arc<Hub>,
     pool: WorkerPool,

@@ -23,12 +23,7 @@ pub enum RescueFailure {
     Files(#[from] FilesError),
     /// The survivor's data allows no rescue.
     #[error("{directory}: {error}")]
-    Rescue {
-        /// The survivor's directory.
-        directory: PathBuf,
-        /// The reason.
-        error: RescueError,
-    },
+    Rescue { directory: PathBuf, error: RescueError },
     /// A new member's directory is not empty.
     #[error("{0} is not empty: name a directory that does not exist yet")]
     NotEmpty(PathBuf),
@@ -40,9 +35,7 @@ pub enum RescueFailure {
 /// A coordinator that the new group gets beside the survivor.
 #[derive(Clone, Debug)]
 pub struct NewMember {
-    /// The new member's id.
     pub peer: PeerId,
-    /// The new member's address.
     pub address: String,
     /// The directory that is made for it; it may be moved to its machine before it is started.
     pub directory: PathBuf,
@@ -53,7 +46,6 @@ pub struct NewMember {
 pub struct Prepared {
     /// The new group and its state.
     pub rescue: Rescue,
-    /// The survivor.
     pub survivor: PeerId,
     files: Files,
     others: Vec<(JournalOwner, PathBuf)>,

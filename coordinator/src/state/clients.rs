@@ -19,7 +19,6 @@ pub struct ClientLeases {
     held: BTreeMap<String, usize>,
 }
 
-/// The holder of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct LeaseHolder {
     nonce: [u8; 16],

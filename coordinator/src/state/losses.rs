@@ -28,7 +28,6 @@ impl Losses {
         self.0.get(&master)
     }
 
-    /// All accepted losses.
     pub fn iter(&self) -> impl Iterator<Item = AcceptedLoss> + '_ {
         self.0.iter().map(|(master, loss)| AcceptedLoss { master: *master, loss: loss.clone() })
     }

@@ -73,11 +73,8 @@ const SKIPPED_IDS: u32 = 1 << 20;
 /// The values that never change in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constants {
-    /// The cluster's id.
     pub cluster: ClusterId,
-    /// The cluster's random secrets.
     pub secrets: Secrets,
-    /// The cluster's settings.
     pub settings: Settings,
 }
 
@@ -163,7 +160,6 @@ impl State {
         self.version
     }
 
-    /// Version of the server list.
     #[must_use]
     pub fn list_version(&self) -> ListVersion {
         self.list_version
@@ -175,25 +171,21 @@ impl State {
         self.tables.version()
     }
 
-    /// The servers.
     #[must_use]
     pub fn servers(&self) -> &Servers {
         &self.servers
     }
 
-    /// The tables.
     #[must_use]
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
 
-    /// The client leases.
     #[must_use]
     pub fn clients(&self) -> &ClientLeases {
         &self.clients
     }
 
-    /// The recoveries that are planned.
     #[must_use]
     pub fn recoveries(&self) -> &PlannedRecoveries {
         &self.recoveries
@@ -211,13 +203,11 @@ impl State {
         &self.access
     }
 
-    /// The moves.
     #[must_use]
     pub fn moves(&self) -> &Moves {
         &self.moves
     }
 
-    /// The indexes of all tables.
     #[must_use]
     pub fn indexes(&self) -> &Indexes {
         &self.indexes
@@ -243,7 +233,6 @@ impl State {
         self.servers.live_server(server)
     }
 
-    /// A table by its id.
     #[must_use]
     pub fn table(&self, table: TableId) -> Option<&TableRecord> {
         self.tables.by_id(table)

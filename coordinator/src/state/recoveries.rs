@@ -49,7 +49,6 @@ pub struct Partition {
 /// A planned recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryRecord {
-    /// Where the log ends.
     pub end: LogEnd,
     /// The number of attempts so far, over all partitions.
     pub attempts: u32,

@@ -45,16 +45,12 @@ pub struct RecordedEpoch {
     pub backups: Vec<ServerId>,
 }
 
-/// A server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
     /// Recognises retries of its enlistment.
     pub nonce: [u8; 16],
-    /// Master, backup or both.
     pub roles: Roles,
-    /// The server's addresses.
     pub addresses: Vec<String>,
-    /// Joining, up or crashed.
     pub state: ServerState,
     /// The predecessor whose frames this server took over.
     pub replaces: Option<ServerId>,
@@ -120,7 +116,6 @@ impl Server {
         self.roles.master && self.state == ServerState::Up
     }
 
-    /// Whether it was declared crashed.
     #[must_use]
     pub fn is_crashed(&self) -> bool {
         self.state == ServerState::Crashed

@@ -106,7 +106,6 @@ pub(crate) fn grant(tablet: &Tablet) -> TabletGrant {
     TabletGrant { table: tablet.table, first: tablet.first, last: tablet.last }
 }
 
-/// All tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tables {
     last: u32,
@@ -132,13 +131,11 @@ impl Tables {
         self.last < TableId::END.0 - 64 * super::SKIPPED_IDS
     }
 
-    /// The table with this id.
     #[must_use]
     pub fn by_id(&self, table: TableId) -> Option<&TableRecord> {
         self.by_id.get(&table)
     }
 
-    /// The table of this name.
     #[must_use]
     pub fn by_name(&self, name: &str) -> Option<&TableRecord> {
         self.by_id.get(self.names.get(name)?)
@@ -168,7 +165,6 @@ impl Tables {
         self.counts().map(|some| some.owner).collect()
     }
 
-    /// The number of tables.
     #[must_use]
     pub fn count(&self) -> usize {
         self.by_id.len()

@@ -44,7 +44,6 @@ pub(crate) fn has_lost_tablets(status: &ClusterStatus, master: ServerId) -> bool
 /// The data of a crashed master on its way into the log of its standby.
 #[derive(Clone, Debug)]
 pub struct Adoption {
-    /// The crashed master.
     pub master: ServerId,
     /// The standby, and what it has yet to do. `None` if no server reports that it is copying.
     pub progress: Option<(ServerId, Absorbing)>,
@@ -101,7 +100,6 @@ impl Adoption {
         }
     }
 
-    /// Formats the adoption as JSON.
     pub fn json(&self) -> Value {
         let progress = self.progress.map(|(_, progress)| progress);
         json!({

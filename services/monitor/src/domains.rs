@@ -82,7 +82,6 @@ impl Domains {
         }
     }
 
-    /// Formats the domains as JSON.
     pub fn json(&self) -> Value {
         let domain = |(name, servers): (&Domain, &Vec<ServerId>)| json!({ "name": name.to_string(), "servers": Vec::from_iter(servers.iter().map(|id| id.0)) });
         json!({

@@ -20,10 +20,8 @@ const ERROR_CODES: [&str; 10] = [
     "WRONGTYPE",
 ];
 
-/// The statistics of one command.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommandStats {
-    /// Number of calls.
     pub calls: u64,
     /// Number of calls that returned an error.
     pub failed: u64,
@@ -44,7 +42,6 @@ pub struct FrontReport {
     pub duration_us: u64,
     /// Connections that are open.
     pub connections: u64,
-    /// Total number of connections opened.
     pub connections_opened: u64,
     /// Connections and logins that were refused.
     pub refused: u64,

@@ -29,7 +29,6 @@ impl WaitingIndexes {
         Self(all)
     }
 
-    /// Whether no index waits.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -36,7 +36,6 @@ pub fn accept_command(master: ServerId, loss: &Loss) -> String {
     text
 }
 
-/// Formats a recovery as JSON.
 pub fn recovery(report: &RecoveryReport) -> Value {
     let missing = report.missing.as_ref().map(|loss| {
         let mut json = loss_json(loss);

@@ -72,7 +72,6 @@ impl StandbyStatus {
         }
     }
 
-    /// Describes the state as text.
     pub fn text(&self) -> String {
         match self {
             Self::Ready(server, progress) => match progress.readiness {
@@ -91,11 +90,9 @@ impl StandbyStatus {
 /// The predicted outcome of one master's crash.
 #[derive(Clone, Debug)]
 pub struct Failover {
-    /// The master.
     pub master: ServerId,
     /// Its live bytes.
     pub live: u64,
-    /// Its standby.
     pub standby: StandbyStatus,
     /// The outage after a kill. `None` without a report, without replicas to recover from, or if it
     /// needs a server.
@@ -143,7 +140,6 @@ impl Failover {
         matches!(self.standby, StandbyStatus::Ready(..))
     }
 
-    /// Formats the failover as JSON.
     pub fn json(&self) -> Value {
         let appointed = self.standby.appointed();
         let progress = appointed.map(|(_, progress)| progress);

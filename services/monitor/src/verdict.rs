@@ -32,7 +32,6 @@ impl Level {
 /// The answer, and the sentences that explain it.
 #[derive(Debug)]
 pub struct Verdict {
-    /// The overall health level.
     pub level: Level,
     /// The answer to "is my data safe?".
     pub title: String,

@@ -16,9 +16,7 @@ use crate::domains::Domains;
 pub struct ClusterView {
     /// Servers, tablets and recoveries.
     pub status: Box<ClusterStatus>,
-    /// The leader's ballot.
     pub ballot: Ballot,
-    /// The cluster version.
     pub version: ProtocolVersion,
     /// The logs that wait for an operator after a power failure.
     pub power_losses: Vec<PowerLoss>,

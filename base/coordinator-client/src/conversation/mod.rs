@@ -106,7 +106,6 @@ impl<O: PartialEq> Conversation<O> {
         over
     }
 
-    /// The number of open requests.
     #[must_use]
     pub fn open_requests(&self) -> usize {
         self.requests.len()

@@ -18,7 +18,6 @@ pub enum Sequencing {
 /// A finished request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answered<O> {
-    /// The owner of the request.
     pub owner: O,
     /// The request as it was sent.
     pub request: Request,

@@ -161,7 +161,6 @@ pub fn is_slow(request: &Request) -> bool {
         || matches!(request, Request::Enlist(enlist) if enlist.replaces.is_some())
 }
 
-/// Whether the request is read-only.
 fn is_read_only(request: &Request) -> bool {
     matches!(
         request,

@@ -41,7 +41,6 @@ impl Direct {
         Self { mode, timeout, ..self }
     }
 
-    /// The coordinator's address.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address

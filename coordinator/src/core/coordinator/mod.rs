@@ -212,7 +212,6 @@ impl Coordinator {
         self
     }
 
-    /// This coordinator's id.
     #[must_use]
     pub fn peer_id(&self) -> PeerId {
         self.config.peer
@@ -237,7 +236,6 @@ impl Coordinator {
         &self.state
     }
 
-    /// The Paxos node.
     #[must_use]
     pub fn node(&self) -> &paxos::Node {
         self.consensus.node()

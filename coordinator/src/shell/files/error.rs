@@ -15,20 +15,10 @@ const REMEDY: &str = "where there are other coordinators remove the directory an
 pub enum FilesError {
     /// A system call failed.
     #[error("{path}: {error}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
     /// A system call failed before any valid data changed. The operation can be retried.
     #[error("{path}: {error}")]
-    NotYet {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    NotYet { path: PathBuf, error: io::Error },
     /// Another process has locked the directory.
     #[error("{0} is in use by another coordinator process")]
     Locked(PathBuf),
@@ -41,34 +31,22 @@ pub enum FilesError {
     /// Another version of the program wrote the file.
     #[error("{path}: {error}")]
     Version {
-        /// The file.
         path: PathBuf,
         /// The error from reading the file.
         error: JournalError,
     },
     /// A file is damaged.
     #[error("{path}: {error}; {REMEDY}")]
-    Bad {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        error: JournalError,
-    },
+    Bad { path: PathBuf, error: JournalError },
     /// A file belongs to another peer or another directory.
     #[error("{path} belongs to another coordinator ({found}); use its own directory")]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// The file's owner.
-        found: String,
-    },
+    Foreign { path: PathBuf, found: String },
     /// A file is missing although another file refers to it.
     #[error("{0} is missing: what it held is lost; {REMEDY}")]
     Missing(PathBuf),
     /// The image is not the one that the journal continues.
     #[error("{path} has index {at}, but the journal expects index {index}; {REMEDY}")]
     Other {
-        /// The file.
         path: PathBuf,
         /// The image's index.
         at: u64,

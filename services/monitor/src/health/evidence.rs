@@ -18,11 +18,9 @@ use crate::{ClusterView, Process};
 pub struct Evidence<'a> {
     /// The leader's status.
     pub status: Option<&'a ClusterStatus>,
-    /// The cluster version.
     pub version: Option<ProtocolVersion>,
     /// How many backups the writes reach.
     pub redundancy: Option<Redundancy>,
-    /// The failure domains.
     pub domains: Option<&'a Domains>,
     /// The moves and drains.
     pub moves: Option<&'a MovesReport>,

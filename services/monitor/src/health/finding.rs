@@ -9,9 +9,7 @@ use ramkeep_wire::ServerId;
 pub struct Finding {
     /// Its kind, which also names its [check](Concern::check).
     pub concern: Concern,
-    /// The severity.
     pub severity: Severity,
-    /// The description of the problem.
     pub text: String,
     /// The recommended action, unless the text names it or waiting is enough.
     pub remedy: Option<String>,
@@ -48,7 +46,6 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// A step of normal work, or the effect of another finding. `ramkeep doctor` omits it.

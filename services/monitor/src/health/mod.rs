@@ -73,7 +73,6 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
 /// The result of [`evaluate`].
 #[derive(Debug)]
 pub struct Health {
-    /// The findings of all checks.
     pub findings: Vec<Finding>,
 }
 
