@@ -152,6 +152,7 @@ impl<T> Consensus<T> {
         let mut decoded = Vec::with_capacity(commands.len());
         for bytes in commands {
             let command = read(slot, bytes.as_ref(), newest)?;
+            // Only the proposer has tokens, one for each command and in the same order.
             let origin = tokens.next().and_then(|token| self.take_origin(token));
             decoded.push((command, origin));
         }

@@ -17,8 +17,8 @@
 //!            | magic | peer | 0   | incarnation | index | len | crc | payload ... len bytes
 //!            |  8 B  | u32  | u32 |    16 B     |  u64  | u64 | u32 |
 //!            crc: CRC-32C of bytes 0..48 and the payload, a `paxos::Snapshot` in postcard. `index`
-//!            is above those of all records before it; the journal that goes on from it has it as
-//!            `after`, and counts with it only.
+//!            is above those of all records before it; a journal continues this image only if its
+//!            `after` equals that index.
 //! ```
 //! The incarnation is random, chosen when the directory is made: a journal and an image of
 //! different directories never mix, and a peer with a wiped disk is not the one that it was.
@@ -185,6 +185,8 @@ pub fn read(bytes: &[u8]) -> Result<Journal, JournalError> {
     }
     let tail = &bytes[journal.whole..];
     journal.torn = tail.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
+    // Only the last write can be torn. A whole record after the gap shows that a synced one is damaged,
+    // and cutting there would forget promises.
     match whole_record_in(tail, journal.torn, expected) {
         None => Ok(journal),
         Some(offset) => {

@@ -191,6 +191,7 @@ impl<O: PartialEq> CoordinatorClient<O> {
             self.conversation.link_closed(peer);
         }
         while let Some(peer) = self.conversation.ready(now) {
+            // A request that was never sent has certainly not run, so none is queued while connecting.
             if !self.outbound.is_up(&peer) {
                 let address = self.conversation.peers().address(peer).cloned();
                 let addresses: Vec<_> = address.into_iter().collect();

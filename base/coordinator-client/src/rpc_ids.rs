@@ -1,5 +1,12 @@
 //! Allocates rpc ids, and tracks the ack id up to which all calls are finished.
 //!
+//! Calls finish in any order, but a master may forget results only up to the first unfinished call:
+//!
+//! ```text
+//! rpc id   1      2      3      4      5
+//!          done   done   open   done   open     the ack id is 2, and 4 once call 3 has finished
+//! ```
+//!
 //! # Invariants
 //! 1. Each rpc id is allocated once, in increasing order from 1.
 //! 2. `ack()` is lower than every outstanding rpc id, by at most [`MAX_RPC_WINDOW`].

@@ -1,7 +1,8 @@
 //! Remembers the addresses whose servers keep failing, so that balancing does not refill them.
 //!
 //! # Invariants
-//! 1. Only silence and cuts count. A process that ends closes its port, so no restart is slowed.
+//! 1. Only silence and cuts count as failures. A closed port does not, so an ordinary restart causes
+//!    no backoff.
 //! 2. The first failure causes no backoff. From the second on, each doubles the backoff.
 //! 3. Each failure removes the records of addresses that no listed server has.
 
@@ -94,6 +95,7 @@ impl FailedAddresses {
         let listed = BTreeSet::from_iter(servers.iter().flat_map(|(_, server)| &server.addresses));
         self.records.retain(|known, _| listed.contains(known));
         let record = self.records.entry(address.to_owned()).or_default();
+        // A lost proposal declares the same server crashed again, which is no second failure.
         if std::mem::replace(&mut record.last, server) == server {
             return;
         }

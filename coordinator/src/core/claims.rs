@@ -61,6 +61,7 @@ impl DirectoryClaims {
     ) -> Result<bool, Refused> {
         let mut claimants = self.0.iter_mut().map(|claim| &mut claim.claimant);
         if let Some(known) = claimants.find(|known| known.request.nonce == claimant.request.nonce) {
+            // The claimant has retried, and accepts only the answer to its latest request.
             known.token = claimant.token;
             return Ok(false);
         }
@@ -120,6 +121,7 @@ pub(super) fn claimed(state: &State, request: &Enlist) -> Option<(ServerId, Vec<
     let found = state.live_server(original).ok()?;
     let is_retry = state.servers().by_nonce(&request.nonce).is_some();
     let mut elsewhere = found.addresses.clone();
+    // The claimant listens at its own addresses, so the original cannot run there.
     elsewhere.retain(|address| !request.addresses.contains(address));
     let nowhere = elsewhere.is_empty() || is_retry || mutants::KILL_THE_ORIGINAL.is_planted();
     (!nowhere).then_some((original, elsewhere))

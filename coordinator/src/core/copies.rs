@@ -66,6 +66,7 @@ impl CopyCounts {
         let crashes: Vec<ListVersion> =
             backups.filter_map(|(_, backup)| backup.crashed_in).collect();
         let without_crashed = |(server, count): (ServerId, CopyCount)| {
+            // The leader does not know where the replicas are, so it assumes that each crash took one.
             let lost = crashes.iter().filter(|list| **list > count.list).count();
             let lost = u8::try_from(lost).unwrap_or(u8::MAX);
             let left = CopyCount {

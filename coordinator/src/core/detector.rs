@@ -1,5 +1,17 @@
 //! Failure detection: suspects silent servers, probes them, and decides when they are dead.
 //!
+//! A false alarm costs a recovery, and a slow verdict lengthens an outage. A closed port is strong
+//! evidence, so it is judged fast. Silence may only be a busy machine, so it gets a *grace*:
+//!
+//! ```text
+//! healthy ──silent for 500 ms, a closed connection, or a report──> suspected: probed
+//!    ^────────────────────── any sign of life ─────────────────────────┤
+//! dead <── 3 probes refused and 150 ms, or 3 unanswered and the grace ─┘
+//! ```
+//!
+//! By default a hung server is dead after 500 + 300 ms. If a live process has just stalled for 400 ms,
+//! the grace is three times that, 1.2 s. It then shrinks by 1 s in 30 s.
+//!
 //! # Invariants
 //! 1. A heartbeat, a report or any reply clears a suspicion, however late it is.
 //! 2. A server is declared crashed only after it had time to answer several probes and did not.
@@ -53,6 +65,7 @@ impl FailureDetector {
     /// `last`, and its tick is `late`. Returns whether it was paused.
     pub(super) fn discount_stall(&mut self, now: Micros, last: Micros, late: Duration) -> bool {
         self.grace.stalled(now, late);
+        // Heartbeats may wait unread in the sockets, so this silence says nothing about the servers.
         let was_paused = now.since(last) >= PAUSE_THRESHOLD;
         if was_paused {
             self.watches.values_mut().for_each(|watch| watch.mark_alive(now));

@@ -1,9 +1,19 @@
-//! Proposes `Fenced` for crashed masters that can't serve any more. That is so one lease after
-//! all live backups know of the crash and refuse the master. A master without backups has its
-//! lease from the coordinator. Those grants stop when the crash is decided, so one full lease
-//! is enough there too, even for a new leader. This assumes that at least one backup of the
-//! master's head is not a zombie. Recovery fences by inventory, and does not need that
-//! assumption.
+//! Proposes `Fenced` for a crashed master once it can neither write nor read.
+//!
+//! A master that is declared crashed may still run. Its writes end when its backups refuse it, but
+//! it answers reads until its last lease ends. With a lease of 200 ms:
+//!
+//! ```text
+//! 0 ms               5 ms                           205 ms, and a margin for clock rates
+//! crash is decided   all live backups know of it    `Fenced` is proposed
+//!                    └──── the last lease runs ─────┘
+//! ```
+//!
+//! A master without backups has its lease from the coordinator. Those grants stop when the crash is
+//! decided, so one full lease is enough there too, even for a new leader.
+//!
+//! This assumes that at least one backup of the master's head is not a zombie. A recovery fences
+//! the master while it asks the backups for their replicas, and does not need that assumption.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +37,7 @@ impl Fences {
         recoveries: &Recoveries,
     ) -> Vec<ServerId> {
         let lease = view.state.master_lease();
+        // The master's clock may run slower than this one, which lengthens its lease.
         let wait = lease + lease / CLOCK_RATE_PARTS + Duration::from_micros(1);
         let known = view.detector.known_to_backups(view.state);
         let servers = view.state.servers().iter();

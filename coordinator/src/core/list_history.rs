@@ -1,5 +1,13 @@
 //! Tracks when each part of the server list last changed, so that servers get incremental updates.
 //!
+//! The history is not replicated. Say that this leader first saw list 10, server 4 crashed in list 11,
+//! and server 7 joined in list 12:
+//!
+//! ```text
+//! a server that has list   9                10                11
+//! gets                     the whole list   servers 4 and 7   server 7
+//! ```
+//!
 //! # Invariants
 //! 1. Every list that this leader sends comes from here. So a server has a version that was noted
 //!    here, or one from before the first.
@@ -89,6 +97,7 @@ impl ListHistory {
         self.forgotten.extend(gone.map(|(id, _)| (version, id)));
         let beyond = self.forgotten.len().saturating_sub(FORGOTTEN_KEPT);
         if let Some((at, _)) = self.forgotten.drain(..beyond).next_back() {
+            // A server with an older list would never hear of the removals that were dropped here.
             self.first = at;
         }
         self.changed.clear();

@@ -1,6 +1,17 @@
 //! Tasks: the orders that servers have not confirmed yet. They are derived from the replicated
 //! state, so a new leader continues the old leader's work. Only the retry schedule is local.
 //!
+//! An order, its reply and the command that records the reply can each be lost:
+//!
+//! ```text
+//! pending in the state ──> ordered ──reply──> confirmed ──command decided──> gone
+//!          ^──── no reply ────┘                   │
+//!          └───────────── command lost ───────────┘
+//! ```
+//!
+//! If 100 new tables each give server 2 a tablet, it gets one order for all that are pending. If it
+//! confirms 98, one command records those, and the next order has the other two.
+//!
 //! # Invariants
 //! 1. One order carries all tablets that a server must take, or all tables that it must drop, up to
 //!    [`MAX_TABLETS_PER_ORDER`].
@@ -182,6 +193,7 @@ impl OrderTasks {
             self.schedules.remove(&key);
         } else if let Some(schedule) = self.schedules.get_mut(&key) {
             schedule.sent = None;
+            // Only progress skips the backoff. A server that refuses all is not asked in a tight loop.
             if !fresh.is_empty() {
                 schedule.expedite(now, ORDER_BACKOFF.min);
             }
@@ -232,12 +244,14 @@ impl OrderTasks {
         if let Some(schedule) = self.schedules.get_mut(&(server, task)) {
             schedule.when = OrderTiming::WhenQueueReady;
             schedule.sent = None;
+            // The order never left, so it does not lengthen the backoff.
             schedule.attempts = schedule.attempts.saturating_sub(1);
         }
     }
 
     /// Resumes the tasks that wait for the queue to this server. Returns whether there were any.
     pub(super) fn queue_ready(&mut self, now: Micros, server: ServerId) -> bool {
+        // `Take` is the first variant, so this range begins at the server's first task.
         let own = self.schedules.range_mut((server, OrderTask::Take)..);
         let own = own.take_while(|((of, _), _)| *of == server);
         let waiting = own.filter(|(_, schedule)| schedule.when == OrderTiming::WhenQueueReady);
@@ -249,6 +263,8 @@ impl OrderTasks {
         let is_due = |when| matches!(when, OrderTiming::At(at) if at <= now);
         let due = self.schedules.iter_mut().filter(|(_, schedule)| is_due(schedule.when));
         due.map(|(key, schedule)| {
+            // The leader learns of a replay's end only by asking, so a backoff would lengthen the
+            // outage.
             let wait = match key.1 {
                 OrderTask::Recover(_) if schedule.attempts < FAST_REPLAY_POLLS => {
                     REPLAY_POLL_INTERVAL / 4
@@ -332,6 +348,7 @@ fn pending(state: &State) -> BTreeMap<(ServerId, OrderTask), BTreeSet<TabletGran
         }
         let tablets = record.table.tablets.iter();
         for tablet in tablets.filter(|tablet| tablet.state == TabletState::Assigning) {
+            // A new tablet has no takeover until its owner reports one. A replayed one has.
             let task = match tablet.takeover {
                 LogPosition::ZERO => OrderTask::Take,
                 _ => OrderTask::TakeRecovered,

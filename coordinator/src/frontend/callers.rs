@@ -175,6 +175,7 @@ impl Callers {
             facts.filter(|facts| announced != Some(facts) && !mutants::HIDE_THE_GROUP.is_planted());
         let with_group = outdated.map(|facts| (Response::with_group(payload, &facts), facts));
         let mut payload = payload;
+        // If the facts do not fit into this envelope, they go with a later answer.
         if let Some((announced, facts)) = &with_group
             && announced.len() <= MAX_PAYLOAD
         {

@@ -237,6 +237,7 @@ impl Frontend {
             let why = format!("the request is not of version {version}");
             return Err(Refusal::Malformed(why));
         }
+        // The end of this session will make the server a suspect, so the sender must be that server.
         if let Request::Heartbeat(report) = &request
             && check_sender(self.core.state(), header.from, &proved, &request).is_ok()
         {
@@ -353,9 +354,12 @@ impl Frontend {
                 let asks = || Some(FrontendOutput::Outbound(moved?.poll_output(now)?));
                 return cluster.or_else(asks);
             }
+            // Before the core's replies: a new server must be known here before it connects with its
+            // id.
             if let Some(known) = self.announce_servers() {
                 return Some(known);
             }
+            // A caller must know the cluster version before any answer that is given under it.
             let version = self.core.state().cluster_version();
             if let Some((session, bytes)) =
                 self.callers.next_version_update(self.core.ballot(), version)
@@ -432,6 +436,7 @@ impl Frontend {
             CoreOutput::Reply { token, until, .. } | CoreOutput::ReplyMap { token, until, .. }
                 if !self.is_within_deadline(now, until) =>
             {
+                // The lease has ended, so another leader may have changed what the answer says.
                 self.reply(token, self.core.not_leader())
             }
             CoreOutput::Reply { token, response, .. } => self.reply(token, response),

@@ -105,6 +105,7 @@ impl Frontend {
         };
         tracing::debug!(server = %ended.key, %end, "no connection with a server");
         self.report_lost(now, ended.key, ended.lost);
+        // This undoes the lost order that was just counted against the link.
         if matches!(end, OutboundEnd::Refused(Refusal::Busy)) {
             self.core.handle_busy(ended.key);
         }

@@ -142,6 +142,7 @@ impl SurvivorJournal {
     pub(super) fn continued(&self, base: &History) -> Result<Continued, Unreadable> {
         let mut continued = Continued { history: base.clone(), taken: 0, holes: Vec::new() };
         let last = self.accepted.last_key_value().map(|(slot, _)| slot.0);
+        // In another era, the same slot numbers stand for other decisions.
         let is_same_era = base.last().era == self.decided.last().era;
         let last = last.filter(|_| is_same_era && !mutants::RESCUE_FORGETS.is_planted());
         for slot in (base.slot.0 + 1..=last.unwrap_or(0)).map(Slot) {

@@ -1,6 +1,18 @@
 //! Builds a new group from one surviving directory and the servers' mirrors, when most coordinators are
 //! lost for good (`docs/design/rescue.md`). This module is pure; `shell::rescue` handles the files.
 //!
+//! The survivor may have been behind, while servers have acted on later decisions:
+//!
+//! ```text
+//! slot                   ... 40   41   42   43
+//! survivor's journal     ─────┤
+//! server 2's mirror      ───────────────┤          the new state ends here
+//! lost coordinators      ────────────────────┤     no server has heard of slot 43
+//! ```
+//!
+//! The rescue continues the mirror. It cannot know what slot 43 has issued, so it skips a wide range
+//! of ids, versions and ballots.
+//!
 //! # Invariants
 //! 1. The new state has every decision on which an answering server has acted, and every one whose
 //!    quorum included the survivor, unless an earlier one is lost.
@@ -192,6 +204,7 @@ fn new_group(
     generation: u32,
     highest: Ballot,
 ) -> Result<Group, RescueError> {
+    // A ballot can show a generation whose membership the survivor has never learned.
     let reached = u32::try_from(highest.round >> ROUND_BITS).unwrap_or(u32::MAX);
     let members = seats.iter().map(|seat| Member {
         id: paxos::PeerId(seat.owner.peer.0),

@@ -190,6 +190,7 @@ impl Survey {
             let backups =
                 state.servers().live().filter(|(id, server)| server.roles.backup && *id != master);
             let unasked = backups.filter(|(id, _)| !logs_by_backup.contains_key(id));
+            // The log had at least that many backups, so it cannot be on the unasked ones alone.
             unasked.count() < usize::from(state.min_replicas())
         })
     }

@@ -135,6 +135,7 @@ impl Hub {
                 break;
             };
             let late = self.address_checked.wait_for(&mut inner, due.since(clock::now()));
+            // The timer does not run yet, so this thread ends the check.
             if late.timed_out() {
                 inner.frontend.handle_tick(clock::now());
             }
@@ -175,6 +176,7 @@ impl Hub {
         batch: &mut Batch<'_>,
     ) -> Result<bool, Refusal> {
         let mut inner = self.inner.lock();
+        // Backpressure: the envelope stays unread until the caller has taken its answers.
         if unsent > batch.room() || !inner.frontend.takes(session, unsent) {
             return Ok(false);
         }
@@ -212,6 +214,7 @@ impl Hub {
         }
         self.address_checked.notify_all();
         let due = inner.next_tick();
+        // A timer that fires too early just sets itself again, so only an earlier time wakes it.
         if due.is_some_and(|due| inner.armed.is_none_or(|armed| due < armed)) {
             self.timer.wake();
         }
@@ -261,6 +264,7 @@ impl Hub {
             let mut inner = self.inner.lock();
             let now = clock::now();
             if inner.next_tick().is_some_and(|due| due <= now) {
+                // This keeps `drain_outputs` from waking the timer that is running.
                 inner.armed = Some(now);
                 inner.ticked = now;
                 inner.frontend.handle_tick(now);

@@ -104,6 +104,7 @@ fn gather(batch: &mut DiskJob, jobs: &Receiver<JournalJob>) -> Option<JournalJob
                 batch.seq = job.seq;
                 batch.records.extend(job.records);
             }
+            // An image replaces the journal, so the records before it are written first.
             other => return Some(other),
         }
     }

@@ -37,6 +37,7 @@ impl ClientLeases {
         nonce: [u8; 16],
         user: Option<&String>,
     ) -> Result<ClientId, Refused> {
+        // Before the limits, so that a retry succeeds even if its first attempt took the last lease.
         if let Some(client) = self.nonces.get(&nonce) {
             return Ok(*client);
         }

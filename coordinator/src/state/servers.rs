@@ -158,6 +158,7 @@ impl Servers {
             Some(found) if !found.is_crashed() => Ok(found),
             Some(found) if mutants::HEAR_THE_DEAD.is_planted() => Ok(found),
             Some(_) => Err(Refused::Crashed),
+            // Only crashed servers are forgotten, and such a server must learn that it has to stop.
             None if self.was_issued(server) => Err(Refused::Crashed),
             None => Err(Refused::Unknown),
         }

@@ -191,7 +191,7 @@ impl Tables {
         self.unsettled_tablets().filter(|tablet| is_lost(tablet))
     }
 
-    /// Tablets that may still be added, beside the first tablet of each new table.
+    /// How many more tablets the map may have. One is kept back for each table that may yet be created.
     #[must_use]
     pub fn room(&self) -> usize {
         let reserved = MAX_TABLES.saturating_sub(self.count());

@@ -102,6 +102,7 @@ fn possible_losses<P: Ord + Copy>(all: impl Iterator<Item = (Roles, P)>, replica
         masters.extend(roles.master.then_some(group));
         backups.extend(roles.backup.then_some(group));
     }
+    // A copy in the master's own group is lost with the master, and adds nothing.
     let own = usize::from(!masters.is_disjoint(&backups));
     replicas.min(backups.len() - own)
 }

@@ -1,5 +1,12 @@
 //! The losses that the data survives, by where its copies are.
 //!
+//! With two backups, data should survive the loss of two servers or two racks. But the worst segment
+//! decides. If one lies as below, the data survives the loss of two servers, and of only one rack:
+//!
+//! ```text
+//! rack a: master, backup     rack b: backup     rack c: no copy
+//! ```
+//!
 //! # Invariants
 //! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76). No master counts those
 //!    of adopted segments.

@@ -122,6 +122,7 @@ impl Failover {
                 _ => None,
             };
             let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
+            // The crashed master takes no share of its own recovery.
             let machines = machines.min(ids.len() - 1) as u64;
             let needs_server = status.settings.replicas > 0
                 && !(has_successor(master, status, minimum) && could_be_replayed(master, status));

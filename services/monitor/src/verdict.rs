@@ -44,6 +44,7 @@ pub struct Verdict {
 /// Summarises the cluster's health. `processes` are the live servers.
 pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     let mut health = evaluate(&Evidence::of_view(view, processes));
+    // This puts the most urgent first, and equal sentences side by side for `dedup`.
     health.findings.sort_by_key(|finding| finding.concern);
     let mut reasons = Vec::from_iter(health.findings.iter().filter_map(risk));
     reasons.dedup();

@@ -51,7 +51,7 @@ pub trait Site: 'static {
     /// The readiness probe. `Err` says why a rolling restart must not continue yet.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
 
-    /// The readiness of this process alone, which no failure of another one takes away.
+    /// The readiness of this process alone. The failure of another process does not affect it.
     fn self_readiness(&self) -> impl Future<Output = Result<(), String>> {
         self.readiness()
     }
@@ -88,6 +88,7 @@ pub fn serve<S: Site>(
 
 async fn accept<S: Site>(listener: TcpListener, host: Rc<Host<S>>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    // The permit comes first, so that waiting connections take no file descriptors.
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let Ok((stream, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -112,6 +113,7 @@ struct Host<S> {
 
 impl<S: Site> Host<S> {
     async fn handle_connection(&self, stream: TcpStream) -> io::Result<()> {
+        // HTTP and HTTPS share the port. The first byte tells them apart, and stays in the socket.
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != [FIRST_BYTE] {

@@ -18,6 +18,7 @@ impl<O: PartialEq> Conversation<O> {
         response: Response,
     ) {
         let Some(at) = self.find(peer, correlation) else {
+            // Nothing waits for this message, but the version and the members are sent only once.
             self.peers.record_version(peer, &response);
             self.peers.record_members(peer, &response);
             return self.close_removed_peers();
@@ -96,6 +97,7 @@ impl<O: PartialEq> Conversation<O> {
         if self.sequencing == Sequencing::Under(lease) {
             self.sequencing = Sequencing::AwaitsLease;
         }
+        // The one send in doubt is that which was just refused.
         if pending.sends_in_doubt <= 1 {
             return self.retry_later(now, at, "the client lease is not known");
         }

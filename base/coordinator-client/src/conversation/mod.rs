@@ -5,6 +5,14 @@
 //! [`Conversation::ready`] returns an unconnected coordinator, the caller connects to
 //! [`Peers::address`].
 //!
+//! A request without an answer may have run. So a mutation keeps its number when it is sent again:
+//!
+//! ```text
+//!   0 ms   drop table, number 7 ──> A     A decides it, and hangs
+//! 500 ms   drop table, number 7 ──> B     "C leads"
+//! 501 ms   drop table, number 7 ──> C     C has the result of number 7, and drops nothing
+//! ```
+//!
 //! # Invariants
 //! 1. Only the latest send of a request counts: answers with an older correlation are ignored.
 //! 2. An answer with a lower ballot than an accepted answer is rejected.
@@ -285,10 +293,12 @@ impl<O: PartialEq> Conversation<O> {
             if passed(pending.resend_at()) {
                 pending.sent = None;
             }
+            // A time in the past would keep `next_timeout` due while the request cannot be sent.
             if pending.not_before <= now {
                 pending.not_before = Micros(0);
             }
         }
+        // A slow request has no timeout, so a quick one must show whether the coordinator is alive.
         if passed(self.probe_at()) {
             let known = self.map;
             let pending = OpenRequest::new(now, Requester::Probe, Request::Map { known }, None);

@@ -189,6 +189,7 @@ impl Peers {
             peer.cluster = cluster;
             peer.version = ProtocolVersion::default();
         }
+        // A new process connects to several coordinators, and uses the first that is up.
         if self.is_new() && self.connecting_since().is_some() && self.get(peer).is_some() {
             self.current = peer;
         }

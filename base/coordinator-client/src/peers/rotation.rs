@@ -16,6 +16,7 @@ impl Peers {
     pub(super) fn redirect(&mut self, now: Micros, leader: Option<&str>, why: Option<&str>) {
         self.answered = true;
         let named = leader.and_then(|address| self.number(address));
+        // Followers name a dead leader until they have elected another.
         let fit = |&number: &usize| {
             let is_eligible = |peer: &KnownPeer| peer.avoided_until <= now;
             number != self.current && self.get(number).is_some_and(is_eligible)
@@ -68,6 +69,7 @@ impl Peers {
         {
             self.failures_in_round = 0;
             self.backoffs += 1;
+            // If coordinators answer, an election may end at any moment, so the pause stays short.
             let longest = if self.answered { MAX_ELECTION_BACKOFF } else { RETRY_BACKOFF.max };
             self.answered = false;
             let doubled = backoff(self.backoffs);
@@ -80,6 +82,8 @@ impl Peers {
     fn next_in_rotation(&mut self, now: Micros) -> usize {
         let count = self.all.len();
         let includes_all = self.is_rotation_silent();
+        // Go on from the cursor. From the target of a redirect, a round could skip a coordinator for
+        // ever.
         let last = self.all.iter().position(|peer| peer.number == self.rotation_cursor);
         let in_order = (1..=count).map(|step| &self.all[(last.unwrap_or(0) + step) % count]);
         let others = in_order.filter(|peer| peer.number != self.current);

@@ -157,6 +157,7 @@ impl SharedConversation {
             });
         }
         loop {
+            // Register before reading the timeout, or a change between the two would be missed.
             let timeout_changed = self.timeout_changed.notified();
             let next = self.state.lock().client.next_timeout();
             let delay = next.map_or(time, |next| next.since(clock::now()));

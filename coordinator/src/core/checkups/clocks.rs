@@ -57,6 +57,7 @@ impl Clocks {
     /// Takes a reading that was made between `sent` and `now`.
     pub(super) fn record(&mut self, server: ServerId, sent: Micros, now: Micros, of: ClockReading) {
         if now.since(sent) <= MAX_CLOCK_ROUND_TRIP {
+            // The middle of the round trip is wrong by at most half of it.
             let lead = |reading: u64| reading.wrapping_sub(sent.0.midpoint(now.0)).cast_signed();
             let monotonic = lead(of.now.0);
             let estimate = monotonic.wrapping_add(of.origin_us);
@@ -119,6 +120,7 @@ impl Clocks {
 
     /// The median wall clock, if most machines are close to it.
     fn majority(&self, state: &State) -> Option<i64> {
+        // Servers on one machine read one clock, so they share one vote.
         let mut machines = BTreeMap::<_, u64>::new();
         for (_, server) in state.servers().live() {
             *machines.entry(server.boot.0).or_default() += 1;

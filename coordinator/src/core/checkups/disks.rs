@@ -1,9 +1,10 @@
 //! Watches the disks of the backups, and decides which of them the cluster is better off without.
 //!
 //! # Invariants
-//! 1. A disk makes its server unfit only if masters cannot avoid it, and can write without it.
-//! 2. A full disk does so only if all others have room, and are clearly larger. So disks that fill
-//!    together cost no copy (SAFETY 130).
+//! 1. A server is taken out for its disk only if masters have no other backup to put in its place,
+//!    and the remaining backups still reach the minimum for a write.
+//! 2. If the disk is only full, all sound disks must also be clearly larger. Disks of one size fill
+//!    together, and taking out the first would only lose a copy (SAFETY 130).
 
 use std::collections::BTreeMap;
 
@@ -170,6 +171,8 @@ impl Disks {
         let is_master = |id| state.live_server(id).is_ok_and(|server| server.roles.master);
         // No master is its own backup.
         let usable = sound.len() - usize::from(sound.iter().any(|(id, _)| is_master(**id)));
+        // With k usable backups, masters avoid the bad disk by themselves. With fewer than the minimum,
+        // they could not write without it either.
         if !(state.min_replicas().into()..state.replicas().into()).contains(&usable) {
             return BTreeMap::new();
         }

@@ -47,6 +47,8 @@ impl Journals {
             self.sync_slot = self.latest.0;
         }
         let since = |(peer, stored): (PeerId, Slot)| {
+            // A member that has stored the slot that it lacked is making progress, so its time starts
+            // again, even if it lacks a newer slot.
             let known = self.behind.get(&peer).filter(|(slot, _)| stored < *slot);
             (peer, known.copied().unwrap_or((self.latest.0, now)))
         };

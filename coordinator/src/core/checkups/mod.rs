@@ -2,7 +2,7 @@
 //!
 //! The leader asks each server for its vitals once a second. While something waits for an answer, such
 //! as a server on probation, the rounds begin 5 ms apart and slow down from there. These extra rounds
-//! go only to the servers that owe something.
+//! go only to the servers whose list, links, disk or clock are not confirmed yet.
 
 mod clocks;
 mod disks;
@@ -122,7 +122,7 @@ impl Checkups {
         hurries
     }
 
-    /// Makes every server and coordinator show anew that it works, unless they are at it.
+    /// Makes every server and coordinator show anew that it works, unless such a recheck is running.
     pub(super) fn recheck(&mut self, now: Micros) {
         if self.next_round.is_some() && self.recheck_since.is_none() {
             self.recheck_since = Some(now);

@@ -54,6 +54,8 @@ impl Coordinator {
                 self.state = read.map_err(|why| Unreadable { slot, why: why.0 })?;
                 self.replacements.reconfigured(snapshot.slot);
                 self.applied = snapshot.slot;
+                // An image does not say which of its commands were binding, so assume that the last
+                // was.
                 self.last_binding = snapshot.slot;
                 self.unsaved = 0;
             }
@@ -91,10 +93,13 @@ impl Coordinator {
                         self.state.diverge_placement(&command);
                     }
                     let outcome = self.state.apply(&command);
+                    // Bind before the outcome is handled, so that its answer waits for this slot.
                     if command.is_binding() {
                         self.last_binding = slot;
                         self.bind();
                     }
+                    // This command is far smaller than its record. Counting only its own bytes would
+                    // let the journal of an idle cluster grow large.
                     if matches!(command, Command::CheckJournals) {
                         self.unsaved += EMPTY_DECISION_BYTES;
                     }
@@ -138,6 +143,7 @@ impl Coordinator {
             }
             _ => false,
         };
+        // The command may be another leader's, or one that a restart replays from the journal.
         if !begins || self.consensus.leads() != Some(ballot) {
             return;
         }
@@ -160,6 +166,7 @@ impl Coordinator {
         if let Some(ballot) = self.leader.ballot {
             tracing::info!(%ballot, "stopped leading");
         }
+        // First, because the reset would drop the answers that the publisher holds.
         self.redirect_all();
         self.reset_leader_state();
     }
@@ -196,6 +203,7 @@ impl Coordinator {
                 self.dirty = true;
             }
             Origin::Fence(server) => self.leader.fences.forget(*server),
+            // The timer was removed for the proposal. Without a new one, the lease would never end.
             Origin::Expire(client) => self.leader.leases.expire_at(*client, self.now),
             Origin::Move(id) => self.leader.moves.decided(self.now, *id),
             Origin::Own | Origin::PlannedMove => {}

@@ -162,6 +162,7 @@ impl Coordinator {
             audit: Audit::default(),
             dirty: false,
         };
+        // This replays the journal, so a decision of a newer build fails the start.
         core.reconcile();
         for output in &core.outputs {
             if let CoreOutput::Stop(Unreadable { slot, why }) = output {
@@ -270,6 +271,7 @@ impl Coordinator {
     /// Handles a message from another coordinator.
     pub fn handle_message(&mut self, now: Micros, message: paxos::Envelope) {
         self.advance_clock(now);
+        // Paxos tolerates lost messages. Taking them would queue disk writes without a limit.
         if self.backlog.is_full() {
             tracing::debug!("the disk is far behind: a message is lost");
         } else {
@@ -329,6 +331,7 @@ impl Coordinator {
     /// Advances the time. Time in which this process was paused or had no CPU does not count as
     /// silence of the servers.
     fn advance_clock(&mut self, now: Micros) {
+        // Sleeping until the timer is due is no stall. Only the time beyond that counts.
         let promised = self.next_timeout().map_or(now, |due| due.max(self.now));
         let late = now.since(promised);
         self.dirty |= self.leader.detector.discount_stall(now, self.now, late);

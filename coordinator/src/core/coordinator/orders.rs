@@ -75,6 +75,7 @@ impl Coordinator {
             if refused {
                 watch.refused(now);
                 self.dirty = true;
+                // Nothing listens at the original's address, so the claimant is its restart.
                 for claimant in self.claims.take(|original| original == server) {
                     self.admit(claimant);
                 }
@@ -291,6 +292,7 @@ impl Coordinator {
         let pieces = taken.keys().copied().collect();
         let fresh = self.leader.tasks.confirmed(self.now, owner, task, &pieces);
         self.dirty = true;
+        // Orders are repeated, and so are replies. Each tablet is proposed only once.
         taken.retain(|tablet, _| fresh.contains(tablet));
         if !taken.is_empty() {
             let taken = taken.into_iter().collect();

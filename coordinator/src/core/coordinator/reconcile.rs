@@ -31,6 +31,7 @@ impl Coordinator {
         let Self { now, ref state, ref mut leader, .. } = *self;
         let changes = state.recoveries().changes();
         let versions = Some((state.list_version(), state.map_version(), changes));
+        // Every heartbeat ends here, so the servers are scanned only when the state has changed.
         if leader.followed != versions {
             leader.followed = versions;
             let crashed = leader.detector.follow(now, state);
@@ -38,6 +39,7 @@ impl Coordinator {
             leader.copies.follow(state);
             leader.checkups.follow(now, state);
             leader.cuts.follow(now, state, &mut leader.addresses);
+            // After the detector, which knows the servers that lack the list.
             leader.tasks.follow(now, state, &leader.detector);
             leader.standbys.follow(state);
             self.recoveries.follow(now, state, crashed);
@@ -51,9 +53,11 @@ impl Coordinator {
 
     fn run_due_work(&mut self) {
         self.dirty = true;
+        // A creation that has waited for a name may go on to wait for a table that is served already.
         while std::mem::take(&mut self.dirty) {
             self.answer_waiting();
         }
+        // Before the check, which would suspect a server whose answer this leader still holds.
         self.excuse_enlisting();
         self.check_liveness();
         self.run_checkups();
@@ -70,6 +74,7 @@ impl Coordinator {
         self.feed_mirrors();
         self.send_orders();
         self.advance_moves();
+        // Each step above may have set a timer.
         self.leader.next_check = self.next_check();
         if !self.leader.detector.holds_crashes(self.now) {
             let node = self.consensus.node_mut();
@@ -169,6 +174,7 @@ impl Coordinator {
     }
 
     fn fence(&mut self) {
+        // The view borrows all of `self`, so a feature is moved out while it changes.
         let mut fences = std::mem::take(&mut self.leader.fences);
         let due = fences.take_due(&self.view(), &self.recoveries);
         self.leader.fences = fences;
@@ -191,6 +197,7 @@ impl Coordinator {
         let mut search = std::mem::take(&mut self.leader.move_search);
         let view = self.view();
         let mut effects = Vec::new();
+        // The planner must hear of closed moves first, or it would plan with sizes from before them.
         for closed in moves.advance(&view, &mut effects) {
             planner.move_closed(&view, closed);
         }

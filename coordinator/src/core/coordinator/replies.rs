@@ -80,6 +80,7 @@ impl Coordinator {
     pub fn not_leader(&self) -> Response {
         let node = self.consensus.node();
         let members = node.group().into_iter().flat_map(|group| &group.members);
+        // This peer may lead in Paxos and still be unable to answer. It must not redirect to itself.
         let leader = node.leader().filter(|id| *id != peer(self.config.peer));
         let leader = leader.and_then(|id| self.address_of(id));
         let coordinators = members.filter_map(|member| self.address_of(member.id));

@@ -32,10 +32,12 @@ impl Coordinator {
         request: Request,
     ) {
         self.advance_clock(now);
+        // Before the checks, so that refused requests are logged too.
         if self.leads() {
             self.audit.begin(token, proved, &request, &self.state);
         }
         let role = proved.role(from);
+        // The counters are this peer's own, so a follower answers too.
         if request == Request::Counters {
             self.reply_decided(token, Answer::Counters(self.counters()));
         } else if !request.may_come_from(role) {
@@ -148,6 +150,7 @@ impl Coordinator {
             Request::OpenClientLease { nonce } => Command::OpenClientLease { nonce, user },
             Request::CloseClientLease { lease } => {
                 let client = lease.client;
+                // From here on a renewal fails, although the end is not decided yet.
                 self.leader.leases.close(client);
                 Command::ExpireClientLease { client }
             }
@@ -193,6 +196,7 @@ impl Coordinator {
 
     fn may_propose(&self, request: &Request) -> Result<(), Refused> {
         check_request(request)?;
+        // Until the version is raised, a coordinator may run a build that cannot read the command.
         if request.since() > self.state.cluster_version() {
             let why = "the cluster version is too low for that; see `ramkeep upgrade`";
             return Err(Refused::Invalid(why.into()));
@@ -253,6 +257,7 @@ impl Coordinator {
             if self.leader.copies.poll(now, &self.state, &report) {
                 self.order(server, OrderCommand::CountCopies);
             }
+            // The detector stores the report below, so ask before that.
             let is_first = self.leader.detector.heartbeat(server).is_none();
             self.dirty |= self.leader.checkups.record_heartbeat(now, &report, is_first);
             if self.leader.checkups.disks.has_fault(server) {
@@ -437,6 +442,7 @@ impl Coordinator {
     }
 
     fn accept_loss(&mut self, token: u64, accepted: AcceptedLoss) {
+        // A retry succeeds, even if the recovery has ended since and misses nothing any more.
         if self.state.losses().of(accepted.master) == Some(&accepted.loss) {
             return self.reply(token, Answer::Noted);
         }

@@ -63,9 +63,11 @@ impl Connectivity<'_> {
     pub(super) fn choose(mut self) -> Result<BTreeMap<ServerId, Unfitness>, CutObstacle> {
         let mut chosen = BTreeMap::new();
         while let Some((why, server)) = self.worst() {
+            // Data survives the loss of k servers, and no more.
             if chosen.len() == self.replicas {
                 return Err(CutObstacle::TooMany);
             }
+            // The links of this server stop counting, which may make the others fit.
             self.members.remove(&server);
             chosen.insert(server, why);
         }

@@ -1,5 +1,16 @@
 //! Takes out servers whose heartbeats arrive, but whose links or disks keep them from doing their job.
 //!
+//! A *cut* is a partial network partition, which the failure detector cannot see. Say that a firewall
+//! closes the port of server 3. Its heartbeats still leave, but no master can replicate to it:
+//!
+//! ```text
+//! server 1 ──x──> server 3 <──x── server 2     1 and 2 report that 3 is silent
+//!                    └── heartbeats ──> leader
+//! ```
+//!
+//! `watch.rs` collects the reports, `fitness.rs` blames server 3, and the leader declares it crashed.
+//! When it restarts, `probation.rs` keeps it out of service until its links work.
+//!
 //! # Invariants
 //! 1. A link fails only while the heartbeats of its servers come without a gap. So no pause, restart
 //!    or lack of CPU counts, whether of a server or of this leader.
@@ -171,6 +182,7 @@ impl Cuts {
     fn failing_links(&self, now: Micros, detector: &FailureDetector) -> Vec<FailingLink> {
         let steady_for = |server| self.steady_for(now, detector, server);
         let link = |from: Option<ServerId>, to: ServerId, silent: Duration| {
+            // While either end was paused, its silence says nothing about the link.
             let steady = steady_for(to)?.min(steady_for(from.unwrap_or(to))?);
             let for_us = u64::try_from(silent.min(steady).as_micros()).ok()?;
             Some(FailingLink { from, to, for_us })
@@ -249,6 +261,7 @@ impl Cuts {
         } else if view.detector.holds_crashes(view.now) {
             return Err("the cluster is stopping".to_owned());
         }
+        // A crash on top of the chosen servers could exceed the k losses that the data survives.
         let is_late = |id: &&ServerId| self.steady_for(view.now, view.detector, **id).is_none();
         if let Some(late) = cluster.members.keys().find(is_late) {
             return Err(format!("server {late} may have crashed"));

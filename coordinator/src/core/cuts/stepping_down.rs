@@ -59,5 +59,6 @@ fn has_quorum_of_others(node: &paxos::Node) -> bool {
     let members = node.members();
     let alive =
         members.iter().filter(|member| member.silent.is_some_and(|time| time < CHECKUP_INTERVAL));
+    // The count includes this leader, whose journal cannot vote.
     alive.count() > members.len() / 2 + 1
 }

@@ -89,6 +89,7 @@ impl LinkWatch {
     ) {
         self.needed = needed;
         let mut before = std::mem::take(&mut self.silent_peers);
+        // The link may have worked in the gap between the reports, so its time starts again.
         if now >= self.report_expires {
             before.clear();
         }
@@ -114,6 +115,7 @@ impl LinkWatch {
     ) -> impl Iterator<Item = (ServerId, Duration)> {
         let is_fresh = now < self.report_expires;
         let named = self.silent_peers.iter().filter(move |_| is_fresh);
+        // A server names a peer only after that peer has been silent for a while.
         named.map(move |(peer, since)| (*peer, now.since(*since) + PEER_SILENT_AFTER))
     }
 

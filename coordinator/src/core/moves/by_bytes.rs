@@ -1,5 +1,16 @@
 //! Chooses the next moves that empty draining masters, or even out the masters by bytes.
 //!
+//! Masters differ in memory, so equal bytes would fill the small ones first. With 400 MiB of data:
+//!
+//! ```text
+//! master   capacity   live   share   slack
+//! 1         400 MiB    200     100       5     100 too much
+//! 2         400 MiB    100     100       5     even
+//! 3         800 MiB    100     200      10     100 too little
+//! ```
+//!
+//! The next move takes 100 MiB from the master with the largest excess to that with the largest deficit.
+//!
 //! # Invariants
 //! 1. A master's *share* is the same part of its capacity for all that stay. That leaves the most room
 //!    for a recovery.
@@ -208,6 +219,7 @@ impl<'a> Shares<'a> {
     fn drain_to(&self, source: &MasterFill, target: &MasterFill) -> WantedMove {
         let deficit = self.deficit(target);
         let more = self.usual_slack(target) / 2;
+        // A small remainder is not worth a move of its own.
         let takes_all = source.stats.live <= deficit + more;
         let bytes = if takes_all { u64::MAX } else { deficit.max(more) };
         WantedMove::new(source, target, bytes)
@@ -239,7 +251,8 @@ impl<'a> Shares<'a> {
 
     /// The move that brings two masters nearer to their shares.
     fn level(&self, source: &MasterFill, target: &MasterFill) -> Result<WantedMove, String> {
-        // Among many masters each is close to its share. A few go beyond it, instead of all moving.
+        // A new master lacks much, while each of many others has only a tiny excess. Giving at least
+// half the slack fills it with a few moves, instead of one move from every master.
         let gives = self.excess(source).max(self.slack(source) / 2).min(source.stats.live);
         let mut bytes = gives.min(self.deficit(target).max(self.slack(target) / 2));
         if source.stats.room < source.capacity() / NEARLY_FULL_DIVISOR {

@@ -1,5 +1,9 @@
 //! Chooses the next move that relieves a master with far more operations than the others.
 //!
+//! Say that three masters serve 60,000, 20,000 and 10,000 operations a second. The first is at twice
+//! the mean of 30,000. The third can take 20,000 before it reaches the mean, so the first is asked
+//! for ranges with a third of its operations.
+//!
 //! # Invariants
 //! 1. Such a move leaves the masters even by bytes, so no move by bytes undoes it.
 //! 2. It takes neither master across the mean load, so no range goes back.
@@ -83,6 +87,7 @@ impl Traffic {
         let rate = |master: &MasterFill| self.rate_of(master.server);
         let rated: Option<Vec<_>> =
             shares.staying().map(|master| Some((rate(master)?, master))).collect();
+        // Without the rates of all masters the mean would be wrong.
         let rated = rated?;
         let all: u128 = rated.iter().map(|(rate, _)| u128::from(*rate)).sum();
         let mean = all.checked_div(rated.len() as u128)? as u64;

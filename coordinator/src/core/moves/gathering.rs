@@ -128,6 +128,7 @@ impl Gathering {
         fills: &[MasterFill],
     ) -> Option<Command> {
         let bytes_on = |master: &MasterFill| self.bytes(|server, _| server == master.server);
+        // The master that has most of these bytes is the home, so the fewest must move.
         let rank = |master: &&MasterFill| {
             (bytes_on(master), self.weights.contains_key(&master.server), master.stats.room)
         };

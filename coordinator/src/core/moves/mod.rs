@@ -1,6 +1,15 @@
 //! The leader's work for moves: polls their masters, and proposes their ends
 //! (`docs/design/moves.md`). `planner.rs` begins those that drain and balance.
 //!
+//! The masters copy the data between themselves. This is the leader's part of a move from 1 to 2:
+//!
+//! ```text
+//! stage       orders go to      it waits for                      and then proposes
+//! Copying     1 and 2           `Moved` from 2, or `CannotMove`   EndMove
+//! Committed   1 first, then 2   `Done` from both                  CloseMove
+//! Aborted     2 first, then 1   `Done` from both                  CloseMove
+//! ```
+//!
 //! # Invariants
 //! 1. A rescue finds every move of a live master. From cluster version 15 on, it asks them
 //!    (`search.rs`). Below that, masters learn of a move only after every coordinator has.
@@ -129,6 +138,7 @@ impl MoveWork {
             MoveWatch::new(now, open_move, is_new.then(|| view.node.decided()))
         });
         watch.polls.retain(|server, _| view.state.live_server(*server).is_ok());
+        // Once the loser has confirmed the end or has crashed, the other master may hear of it.
         watch.loser.take_if(|loser| !watch.polls.contains_key(loser));
         let lagging = watch
             .announces
@@ -184,6 +194,7 @@ impl MoveWork {
         effects: &mut Vec<LeaderEffect>,
     ) -> bool {
         let id = order.id;
+        // A late reply to an order of an earlier stage must not count for this one.
         let watch = self.watches.get_mut(&order.id);
         let Some(watch) = watch.filter(|watch| watch.stage == order.stage && !watch.is_proposing)
         else {
@@ -208,6 +219,7 @@ impl MoveWork {
                 end(Command::EndMove { id, outcome });
             }
             OrderReply::CannotMove(why) if is_copying => {
+                // The reason goes into a command, whose size is limited.
                 let why = String::from_iter(why.chars().take(MAX_MOVE_REASON));
                 end(abort(id, format!("server {server}: {why}")));
             }

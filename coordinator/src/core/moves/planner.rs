@@ -135,6 +135,7 @@ impl Planner {
             None => self.failure = None,
         }
         self.next_check = view.now + view.state.heartbeat_interval() * PLAN_HEARTBEATS;
+        // Rates and sizes from before the move describe other owners.
         self.traffic = Traffic::default();
         self.live.clear();
     }
@@ -178,6 +179,7 @@ impl Planner {
             self.gathering.refresh(view.state, effects);
         }
         let fills = self.fills(view);
+        // Followers of a busy leader always lack the newest slot, so ask for that of the last check.
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
         self.list = view.state.list_version();

@@ -44,6 +44,7 @@ impl MoveSearch {
         self.retry_at = view.now + ORDER_BACKOFF.min;
         let silent = Vec::from_iter(self.silent(view.state));
         if silent.is_empty() {
+            // A later move may pass on the ranges of an earlier one, so the earliest comes first.
             let found = self.answers.values().flatten().min_by_key(|found| found.id).cloned();
             effects.push(LeaderEffect::Propose(Command::MoveFound { after, found }, Origin::Own));
         }

@@ -216,9 +216,11 @@ impl Mirrors {
             return;
         };
         let before = (remote.received, remote.saved);
+        // An offset in an earlier source means nothing in this one.
         if part.id == source.id {
             remote.received = progress.received.min(source.writer.bytes().len() as u64) as usize;
         }
+        // A rescue reuses the numbers of lost slots, so a slot of another era proves nothing.
         if progress.saved.era == part.lineage.era {
             remote.saved = remote.saved.max(Slot(progress.saved.slot));
         }

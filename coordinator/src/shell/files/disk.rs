@@ -36,6 +36,7 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), FilesError> {
         .take_while(|path| !path.as_os_str().is_empty() && !path.is_dir())
         .collect();
     io_at(directory, take_directory(directory))?;
+    // A new directory survives a power failure only once its parent is synced.
     for made in missing {
         let parent = made.canonicalize().ok();
         if let Some(parent) = parent.as_deref().and_then(Path::parent) {
@@ -68,6 +69,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, FilesError> {
     // This fails for a reader that does not own the file, which is harmless.
     let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
     let mut bytes = Vec::new();
+    // The extra byte tells a file at the limit from one beyond it.
     io_at(path, file.take(MAX_FILE + 1).read_to_end(&mut bytes))?;
     if bytes.len() as u64 <= MAX_FILE {
         return Ok(Some(bytes));

@@ -112,6 +112,7 @@ impl Files {
         let lock = disk::lock(directory)?;
         let directory = Directory::open(directory)?;
         let Some(bytes) = disk::read(&path)? else {
+            // An image without a journal means that promises are lost. This is no new directory.
             for image in [SNAPSHOT, IMAGE_NEW] {
                 if directory.path.join(image).exists() {
                     return Err(FilesError::Missing(path));
@@ -175,6 +176,7 @@ impl Files {
     /// Truncates the journal after the last record, and preallocates space.
     fn truncate_and_preallocate(&mut self) -> Result<(), FilesError> {
         self.space = self.end;
+        // The rest of a torn record must not stay behind a shorter one that overwrites it.
         self.journal.truncate(self.end)?;
         self.preallocate(0)?;
         self.journal.sync_all()
@@ -204,6 +206,7 @@ impl Files {
         self.buffer.clear();
         let appended = journal::append_record(&mut self.buffer, index, payload);
         bad(&path, appended)?;
+        // A full disk fails here, before any byte of the record is written.
         retryable(self.preallocate(self.buffer.len()))?;
         self.journal.write(&self.buffer, self.end)?;
         self.journal.sync()?;
@@ -230,6 +233,8 @@ impl Files {
         let image = bad(&path, journal::image(self.owner, index, payload))?;
         retryable(self.directory.write_new(IMAGE_NEW, &image))?;
         let journal = retryable(self.directory.write_new(JOURNAL_NEW, &bytes))?;
+        // This rename is the commit. After a crash, `load_image` makes up for the next one. In the
+        // other order, the old journal would be left without its image.
         self.directory.rename(JOURNAL_NEW, JOURNAL)?;
         self.directory.rename(IMAGE_NEW, SNAPSHOT)?;
         self.journal = InPlace::new(path, journal);

@@ -28,7 +28,7 @@ fn is_small(status: &ClusterStatus) -> bool {
     masters < 2 || lacks_backups
 }
 
-/// A crashed server without which a small cluster is not as it was built.
+/// Finds the crashed server whose absence has made the cluster too small to lose another.
 fn absent_server(evidence: &Evidence<'_>) -> Option<Finding> {
     // A caller that names the number of servers knows better.
     let id = evidence.checkups?.absent.filter(|_| evidence.expected.servers.is_none())?;

@@ -48,6 +48,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
                 .filter(|process| process.version.is_none() && !process.refuses);
             let is_absent =
                 absent.any(|process| process.role == "coordinator" && process.id == u64::from(id));
+            // A process that does not answer has a finding of its own.
             let severity = if is_absent { Detail } else { Problem };
             let text = format!("coordinator {id} does not follow the leader");
             found.push(

@@ -27,6 +27,7 @@ impl Machine {
         let report = process.report.as_ref()?.machine.clone()?;
         Some(Self {
             process: process.to_string(),
+            // The clock was read between the two local times, so the later gives the lower bound.
             ahead: [asked[1], asked[0]]
                 .map(|here| report.now_us.wrapping_sub(here.0).cast_signed()),
             report,

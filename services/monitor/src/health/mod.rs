@@ -97,8 +97,8 @@ impl Health {
         self.findings.iter().filter(|finding| finding.concern.prevents_whole())
     }
 
-    /// The findings by which this cluster was never built to ride out the loss of a machine. It is whole
-    /// without that, or nobody could restart or upgrade it.
+    /// The findings that show that this cluster is too small to survive the loss of a machine. It still
+/// counts as whole, because a rolling restart or upgrade would otherwise wait for ever.
     pub fn caveats(&self) -> impl Iterator<Item = &Finding> {
         use Concern::{ShortageByDesign, SingleCoordinator, SingleCopy, SingleDomain};
         [SingleCopy, SingleDomain, SingleCoordinator, ShortageByDesign]

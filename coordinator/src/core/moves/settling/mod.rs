@@ -57,6 +57,7 @@ impl Settling {
         }
         self.follow_data(&usual);
         let next = self.shares(fills, segment_size).next_move(true);
+        // If a master that has just given is to take, a move has overshot.
         let is_reversal = |next: WantedMove| self.is_reversal(next);
         if next.ok().flatten().is_some_and(is_reversal) || self.empty_moves >= MAX_EMPTY_MOVES {
             self.set_widenings(self.widenings + 1);
