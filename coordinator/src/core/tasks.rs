@@ -263,7 +263,7 @@ impl OrderTasks {
         let is_due = |when| matches!(when, OrderTiming::At(at) if at <= now);
         let due = self.schedules.iter_mut().filter(|(_, schedule)| is_due(schedule.when));
         due.map(|(key, schedule)| {
-            // The leader learns of a replay's end only by asking, so a backoff would lengthen the
+            // The leader learns of a replay's end by polling, so a backoff would lengthen the
             // outage.
             let wait = match key.1 {
                 OrderTask::Recover(_) if schedule.attempts < FAST_REPLAY_POLLS => {

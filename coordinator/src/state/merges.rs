@@ -36,8 +36,7 @@ pub(super) fn merge(
             && parts.iter().map(|part| part.takeover).min() == Some(takeover)
         {
             let mut tablets = all.clone();
-            let last = range.last;
-            let joined = Tablet { last, takeover, ..*first };
+            let joined = Tablet { last: range.last, takeover, ..*first };
             tablets.splice(start..end, [joined]);
             tables.set_tablets(range.table, tablets);
         }

@@ -57,7 +57,7 @@ pub(super) fn promise_names(
     check_renames(names)?;
     let mut promised = Vec::new();
     let mut replaced = Vec::new();
-    // A later name may be refused, and then no move may have been aborted.
+    // A later name may be refused, and a refused command must abort no move.
     let mut moves_after = moves.clone();
     for (table, name) in names {
         let record = tables.kept(*table)?;

@@ -1,7 +1,7 @@
 //! The tables that lie together on one master, so that their transactions take one phase.
 //!
 //! # Invariants
-//! 1. The property belongs to a name. So it can precede its table, and passes to a table that replaces it.
+//! 1. The mark belongs to a name. So it can be set before the table exists, and a replacement keeps it.
 //! 2. It counts only while balancing is on, because nothing else spreads a table that grows.
 
 use std::collections::BTreeSet;

@@ -241,9 +241,9 @@ impl Coordinator {
         let known = report.list;
         let ended = report.clients.map(|from| self.state.clients().ended_from(from));
         let attempts = report.tries.iter().take(MAX_HELD_ATTEMPTS);
-        let over = attempts.filter(|held| {
-            !self.state.recoveries().needs_attempt(server, held, self.state.tables())
-        });
+        let recoveries = self.state.recoveries();
+        let over =
+            attempts.filter(|held| !recoveries.needs_attempt(server, held, self.state.tables()));
         let over = over.copied().collect();
         self.list_confirmed(server, report.list);
         let damaged = report.damaged.iter();

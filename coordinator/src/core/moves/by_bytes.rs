@@ -252,7 +252,7 @@ impl<'a> Shares<'a> {
     /// The move that brings two masters nearer to their shares.
     fn level(&self, source: &MasterFill, target: &MasterFill) -> Result<WantedMove, String> {
         // A new master lacks much, while each of many others has only a tiny excess. Giving at least
-// half the slack fills it with a few moves, instead of one move from every master.
+        // half the slack fills it with a few moves, instead of one move from every master.
         let gives = self.excess(source).max(self.slack(source) / 2).min(source.stats.live);
         let mut bytes = gives.min(self.deficit(target).max(self.slack(target) / 2));
         if source.stats.room < source.capacity() / NEARLY_FULL_DIVISOR {

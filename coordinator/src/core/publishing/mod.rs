@@ -198,9 +198,7 @@ impl Publisher {
     pub(super) fn enlisting(&self) -> impl Iterator<Item = ServerId> {
         self.held.iter().filter_map(|(_, message)| match message {
             Publication::Enlisted { server, .. } => Some(*server),
-            Publication::Order(..)
-            | Publication::EpochRecorded { .. }
-            | Publication::TableChanged { .. } => None,
+            _ => None,
         })
     }
 

@@ -17,15 +17,9 @@ impl World {
     pub fn ask_from(&mut self, peer: u32, from: Party, request: Request) -> u64 {
         self.tokens += 1;
         let token = self.tokens;
+        let version = ramkeep_wire::ProtocolVersion::NEWEST;
         self.input(peer, |core, now| {
-            core.handle_request(
-                now,
-                from,
-                &PeerPrincipal::Trusted,
-                ramkeep_wire::ProtocolVersion::NEWEST,
-                token,
-                request,
-            );
+            core.handle_request(now, from, &PeerPrincipal::Trusted, version, token, request);
         });
         token
     }

@@ -15,9 +15,9 @@ mod servers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use paxos::limits::Timing;
-use paxos::{Record, Snapshot, Stored};
+use paxos::{Record, Stored};
 use ramkeep_coordinator::core::default_settings;
-use ramkeep_coordinator::{Config, Coordinator, State};
+use ramkeep_coordinator::{Config, Coordinator, DiskJob, State};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::Response;
 use ramkeep_wire::order::{LogEnd, Order};
@@ -35,12 +35,6 @@ pub const SETTLED: u64 = 1_500;
 /// The id of a lone coordinator.
 pub const ALONE: u32 = 1;
 
-/// A disk write.
-enum Write {
-    Records(Vec<Record>),
-    Snapshot(Snapshot, Vec<Record>),
-}
-
 /// An answer with its deadline.
 pub type Given = (Response, Option<Micros>);
 
@@ -55,7 +49,7 @@ pub struct Machine {
     pub founds: bool,
     /// Whether writes are held back instead of persisted.
     pub hold_disk: bool,
-    held: VecDeque<(u64, Write)>,
+    held: VecDeque<DiskJob>,
     /// Syncs of the journal that were asked for.
     pub persists: usize,
     pub answers: BTreeMap<u64, Given>,
@@ -71,6 +65,7 @@ enum Mail {
     Question(ServerId, u64, BackupRequest),
 }
 
+#[derive(Default)]
 pub struct World {
     pub machines: BTreeMap<u32, Machine>,
     pub now: Micros,
@@ -126,23 +121,7 @@ impl World {
     }
 
     fn of(count: u32) -> Self {
-        let mut world = Self {
-            machines: BTreeMap::new(),
-            now: Micros(5_000_000),
-            wire: VecDeque::new(),
-            cut: BTreeSet::new(),
-            lives: 0,
-            tokens: 0,
-            answered: BTreeSet::new(),
-            beat: Micros(0),
-            alive: BTreeSet::new(),
-            loses_checkups: false,
-            servers: BTreeMap::new(),
-            killed: BTreeSet::new(),
-            mail: None,
-            ends: BTreeMap::new(),
-            loses_ends: false,
-        };
+        let mut world = Self { now: Micros(5_000_000), ..Self::default() };
         for peer in 1..=count {
             world.add(peer, peers(count));
         }

@@ -69,13 +69,9 @@ impl World {
         let machine = self.machines.get_mut(&peer).unwrap();
         let core = machine.core.as_ref().expect("it runs");
         match output {
-            CoreOutput::Persist(DiskJob { seq, snapshot, records }) => {
-                machine.persists += usize::from(snapshot.is_none());
-                let write = match snapshot {
-                    Some(snapshot) => Write::Snapshot(snapshot, records),
-                    None => Write::Records(records),
-                };
-                machine.held.push_back((seq, write));
+            CoreOutput::Persist(job) => {
+                machine.persists += usize::from(job.snapshot.is_none());
+                machine.held.push_back(job);
             }
             CoreOutput::Send { addresses, message } => {
                 assert!(!alone, "{message:?} of one that is alone");
@@ -115,14 +111,12 @@ impl World {
     fn write(&mut self, peer: u32) -> bool {
         let now = self.now;
         let machine = self.machine(peer);
-        let Some((seq, write)) = machine.held.pop_front() else {
+        let Some(DiskJob { seq, snapshot, records }) = machine.held.pop_front() else {
             return false;
         };
-        match write {
-            Write::Records(records) => machine.disk.records.extend(records),
-            Write::Snapshot(snapshot, records) => {
-                machine.disk = Stored { snapshot: Some(snapshot), records };
-            }
+        match snapshot {
+            None => machine.disk.records.extend(records),
+            Some(_) => machine.disk = Stored { snapshot, records },
         }
         if let Some(core) = &mut machine.core {
             core.handle_persisted(now, seq);
@@ -139,12 +133,7 @@ impl World {
     /// Bytes of entries that wait for the disk.
     pub fn unwritten(&self, peer: u32) -> usize {
         let held = self.machines[&peer].held.iter();
-        held.map(|(_, write)| match write {
-            Write::Records(records) | Write::Snapshot(_, records) => {
-                records.iter().map(Record::size).sum::<usize>()
-            }
-        })
-        .sum()
+        held.flat_map(|job| &job.records).map(Record::size).sum()
     }
 
     /// Time passes: ticks when they are due, messages, and the reports of servers.

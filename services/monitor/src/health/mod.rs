@@ -98,7 +98,7 @@ impl Health {
     }
 
     /// The findings that show that this cluster is too small to survive the loss of a machine. It still
-/// counts as whole, because a rolling restart or upgrade would otherwise wait for ever.
+    /// counts as whole, because a rolling restart or upgrade would otherwise wait for ever.
     pub fn caveats(&self) -> impl Iterator<Item = &Finding> {
         use Concern::{ShortageByDesign, SingleCoordinator, SingleCopy, SingleDomain};
         [SingleCopy, SingleDomain, SingleCoordinator, ShortageByDesign]
