@@ -133,9 +133,9 @@ impl Promise {
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
         let most = Losses { servers: count.backups.into(), domains: count.domains.into() };
         if most.servers < self.possible.servers {
-            self.limit(most, Shortfall::Replicas(master))
+            self.limit(most, Shortfall::Replicas(master));
         } else {
-            self.limit(most, Shortfall::SharedDomain(master))
+            self.limit(most, Shortfall::SharedDomain(master));
         }
     }
 

@@ -31,9 +31,9 @@ impl Coordinator {
             _ => false,
         };
         if may_be_unpublished {
-            self.publish(Publication::TableChanged { token, answer })
+            self.publish(Publication::TableChanged { token, answer });
         } else {
-            self.reply(token, *answer)
+            self.reply(token, *answer);
         }
     }
 

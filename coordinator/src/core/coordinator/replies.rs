@@ -221,6 +221,10 @@ impl Coordinator {
         }
     }
 
+    pub(super) fn answer_copies(&mut self, token: u64) {
+        self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)));
+    }
+
     /// How many backups writes reach.
     #[must_use]
     pub fn redundancy(&self) -> Redundancy {

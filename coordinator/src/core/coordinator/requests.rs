@@ -83,9 +83,7 @@ impl Coordinator {
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
-            Request::Copies => {
-                self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)))
-            }
+            Request::Copies => self.answer_copies(token),
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
@@ -365,9 +363,9 @@ impl Coordinator {
 
     fn renew(&mut self, token: u64, client: ClientId) {
         if self.leader.leases.renew(self.now, client) {
-            self.reply(token, Answer::Noted)
+            self.reply(token, Answer::Noted);
         } else {
-            self.refuse(token, Refused::Unknown)
+            self.refuse(token, Refused::Unknown);
         }
     }
 

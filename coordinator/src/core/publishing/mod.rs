@@ -153,9 +153,9 @@ impl Publisher {
             let is_safe = matches!(&message, Publication::EpochRecorded { backups, .. }
                 if self.mirrors.these_have(backups, slot));
             if is_safe || Some(slot) <= self.published {
-                released.push(message)
+                released.push(message);
             } else {
-                self.held.push_back((slot, message))
+                self.held.push_back((slot, message));
             }
         }
         released
