@@ -242,7 +242,7 @@ impl State {
         let mut changed = Changed::Nothing;
         match *command {
             Command::RaiseVersion { version, list } => {
-                changed = self.raise_version(version, list)?
+                changed = self.raise_version(version, list)?;
             }
             Command::ServerReady { server } => self.server_ready(server)?,
             Command::DeclareCrashed { server } if servers.was_issued(server) => self.crash(server),
