@@ -7,10 +7,10 @@ use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
+use crate::moves::{offer, offer_adopted, offer_hot, weigh};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
 use crate::replication::count_copies;
-use crate::store::moves::{offer, offer_adopted, offer_hot, weigh};
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
 
 impl Master {

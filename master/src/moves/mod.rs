@@ -5,7 +5,9 @@
 //! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
 //! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
 
+mod offers;
 mod pace;
+mod parts;
 mod pulling;
 mod source;
 mod target;
@@ -20,8 +22,10 @@ use ramkeep_wire::{ClusterId, LogPosition, MoveId, ServerId};
 
 use crate::mutants;
 use crate::store::Store;
-pub(crate) use source::Source;
-pub(crate) use target::Target;
+use source::Source;
+use target::Target;
+
+pub(crate) use offers::{offer, offer_adopted, offer_hot, weigh};
 
 /// The target's retry delay when the source has no part or the log accepts no entries. It also
 /// polls the durable position this often.

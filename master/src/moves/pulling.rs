@@ -11,8 +11,8 @@ use std::time::Duration;
 use ramkeep_wire::moves::{MAX_PULLS, Pull, PullReply, PullWindow};
 use ramkeep_wire::{Micros, MoveId, TransferWindow};
 
+use super::parts::PART_BYTES;
 use super::{MAX_PULLED, POLL_INTERVAL};
-use crate::store::PART_BYTES;
 
 /// The smallest part that the target asks for.
 const MIN_PART: usize = 4 << 10;

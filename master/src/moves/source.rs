@@ -16,9 +16,11 @@ use ramkeep_wire::order::{OrderReply, TabletGrant};
 use ramkeep_wire::{LogPosition, Micros, postcards};
 
 use super::MAX_PULLED;
+use super::offers::estimate;
+use super::parts::{PART_BYTES, put_entry, read_outflow};
 use crate::mutants;
-use crate::store::moves::{estimate, read_outflow};
-use crate::store::{Handover, MAX_BACKLOG, PART_BYTES, Store, put_entry};
+use crate::state::{Handover, MAX_BACKLOG};
+use crate::store::Store;
 
 /// After this time without a decision, a frozen source asks for an abort.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -151,7 +153,8 @@ impl Source {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = request_sync(store);
             if pull.takes_departures {
-                self.departures = store.take_frozen_departures(ranges);
+                self.departures =
+                    store.writer().departures_mut().take_frozen(ranges, &store.tablets());
             }
         }
         // Full parts keep the freeze short.

@@ -20,7 +20,8 @@ use super::POLL_INTERVAL;
 use super::pace::MovePace;
 use super::pulling::{PulledPart, Puller};
 use crate::mutants;
-use crate::store::{FinishedReplay, Replay, ReplayError, ReplayStep, Store, take_one_by_one};
+use crate::state::ReplayError;
+use crate::store::{FinishedReplay, Replay, ReplayStep, Store, take_one_by_one};
 
 /// A move fails if one step takes this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -49,13 +49,12 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
+use crate::state::first_overlap;
 use crate::store::Follower;
-use crate::store::tablets::first_overlap;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
 use gather::{BackupRequestId, Gather, ReplayJob};
 use ramkeep_wire::standby::AdoptedLog;
 pub use replayer::{Replayer, ReplayerOutcome, ReplayerStatus};
-pub(crate) use windows::ReplayLead;
 
 /// Maximum concurrent recoveries on one master.
 pub const MAX_RECOVERIES: usize = 8;

@@ -29,10 +29,10 @@ use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
 use super::AttemptInputs;
 use super::gather::{FetchedReplica, ReplayJob};
-use super::windows::ReplayLead;
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
 use crate::store::Follower;
+use crate::store::ReplayLead;
 use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
 
 /// The result of a replayer's job.

@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::standby::{FollowProgress, FollowReply, StandbyState};
 use ramkeep_wire::{Backoff, Micros, SegmentId, ServerId};
 
-use crate::store::CleanerSteps;
+use crate::log::CleanerSteps;
 
 /// Interval between listings while the log changes, or the standby is behind.
 const MIN_LIST_INTERVAL: Duration = Duration::from_millis(20);

@@ -2,9 +2,9 @@
 //! in `store/standby/`.
 
 mod appointing;
-mod following;
+mod followed;
 mod repair;
 
 pub(crate) use appointing::{Appointer, LogOutline};
-pub(crate) use following::Following;
+pub(crate) use followed::Following;
 pub(crate) use repair::{FetchedRepair, Repair};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, part_lengths};
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
-use crate::store::DamagedSegment;
+use crate::state::DamagedSegment;
 
 /// The bytes of one request.
 const PART: u32 = 248 << 10;

@@ -5,9 +5,9 @@ use ramkeep_wire::KeyHash;
 use ramkeep_wire::data::Items;
 use ramkeep_wire::entry::Object;
 
-use super::Store;
-use super::answer::Visibility;
-use super::tablets::Owned;
+use crate::log::Visibility;
+use crate::state::Owned;
+use crate::store::engine::Store;
 
 /// The result of a read, and when a client may see it.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 
 use ramkeep_wire::SegmentId;
 
-use crate::store::Store;
+use crate::store::engine::Store;
 
 /// Bytes that one step copies.
 pub(super) const STEP: usize = 64 << 10;

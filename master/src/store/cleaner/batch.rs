@@ -11,10 +11,10 @@ use ramkeep_wire::entry::{self, Entry, NewEntry, OPTIONAL_LEN, Object, object_in
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId};
 
 use crate::index::Reference;
+use crate::log::{CleanableSegment, OpenSegment};
 use crate::mutants;
-use crate::store::log::{CleanableSegment, OpenSegment};
-use crate::store::tablets::Tablets;
-use crate::store::{Store, Writer, expiry};
+use crate::state::{Tablets, due_time_of_entry, without_expiry_if};
+use crate::store::engine::{Store, Writer};
 
 /// Entries relocated under one hold of the writer's lock.
 pub(super) const ENTRIES: usize = 64;
@@ -203,7 +203,7 @@ impl LiveEntry {
         survivor: &mut OpenSegment,
     ) {
         let len = entry.encoded_len();
-        let copy = expiry::without_expiry_if(mutants::CLEANER_FORGETS_EXPIRY, *entry);
+        let copy = without_expiry_if(mutants::CLEANER_FORGETS_EXPIRY, *entry);
         let copy = writer.append_to_survivor(survivor, copy, len);
         let slot = survivor.slot();
         // Bytes that act as a tombstone stay live while the dead object is in the log.
@@ -226,7 +226,7 @@ impl LiveEntry {
         writer.log().relocated(survivor);
         let lasting = self.len - usize::from(replaces.is_some()) * OPTIONAL_LEN;
         writer.object_relocated(self.hash, Reference::new(source.slot, self.at), copy, lasting);
-        if let Some(due) = expiry::due_time_of_entry(entry) {
+        if let Some(due) = due_time_of_entry(entry) {
             writer.deadlines_mut().record_copy(survivor.id, copy, due);
         }
     }

@@ -15,21 +15,17 @@
 
 mod aside;
 mod batch;
-mod following;
 mod shrinking;
-mod write_rate;
 
 use ramkeep_wire::{SegmentId, entry};
 
-use super::log::{CleanableSegment, FrameBudget, Log, OpenSegment};
-use super::room::Account;
-use super::{Store, Writer};
+use crate::log::{CleanableSegment, FrameBudget, OpenSegment};
 use crate::mutants;
+use crate::state::{ASSIST_PER_BYTE, free_target};
+use crate::store::engine::{Store, Writer};
 use aside::SnapshotCopy;
 use batch::{RelocationBatch, RelocationProgress};
 use shrinking::LogFingerprint;
-
-pub(super) use following::CleanerPace;
 
 /// Number of emptied sources after which their survivor is sealed early. A larger log allows 1 /
 /// [`WAITING_DIVISOR`] of its segments.
@@ -40,19 +36,6 @@ const MAX_WAITING_SOURCES: usize = 16;
 /// Maximum number of survivors that wait for replication. Each uses memory and frames before its
 /// sources are freed.
 const MAX_UNREPLICATED: usize = 4;
-
-/// The cleaner keeps `1 / FREE_DIVISOR` of the reclaimable segments free, at most `MAX_FREE`. In a
-/// full log it keeps twice that part, up to `STEADY_FREE`: with fewer, writers wait whenever a
-/// survivor is on its way to the backups.
-const FREE_DIVISOR: usize = 8;
-const MAX_FREE: usize = 16;
-const STEADY_FREE: usize = 4;
-
-/// Bytes that a writer cleans per byte written when no segment is free. At 94 % utilization this
-/// frees as much as was written.
-const ASSIST_PER_BYTE: u64 = 16;
-/// Maximum bytes that a writer cleans at a time: about half a millisecond of work.
-pub(super) const MAX_ASSIST_BYTES: u64 = 256 << 10;
 
 /// Bytes of a source that one step verifies. A whole segment takes milliseconds.
 const VERIFIED_BYTES: usize = 32 << 10;
@@ -72,11 +55,11 @@ pub enum Cleaned {
 
 /// The target of a cleaner step.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct CleanerGoal {
+pub(crate) struct CleanerGoal {
     /// Number of segments to keep free for clients. `None` derives it from the log.
-    pub(super) free: Option<usize>,
+    pub(crate) free: Option<usize>,
     /// Whether to remove dead and sparse segments too.
-    pub(super) shrinks: bool,
+    pub(crate) shrinks: bool,
 }
 
 /// The cleaner's next action between two sources.
@@ -90,7 +73,7 @@ enum CleanerChoice {
 
 /// The cleaner's state: its current source and survivor.
 #[derive(Debug, Default)]
-pub(super) struct Cleaner {
+pub(crate) struct Cleaner {
     source: Option<CleanableSegment>,
     /// While the source is being verified: the offset of its next entry.
     verifying: Option<usize>,
@@ -112,7 +95,7 @@ pub(super) struct Cleaner {
 
 impl Cleaner {
     /// Cleans about `debt` bytes on behalf of a writer.
-    pub(super) fn assist(&mut self, store: &Store, debt: u64) -> Cleaned {
+    pub(crate) fn assist(&mut self, store: &Store, debt: u64) -> Cleaned {
         // Check for work only rarely, because the check takes the writer's lock.
         if let Some(deferred_debt) = &mut self.deferred_debt {
             *deferred_debt += debt;
@@ -136,16 +119,7 @@ impl Cleaner {
         }
     }
 
-    /// Keeps a backup's copy of a corrupt segment, unless another repair is in progress.
-    pub(super) fn repair(&mut self, segment: SegmentId, contents: Vec<u8>) {
-        self.copy.get_or_insert((segment, contents));
-    }
-
-    pub(super) fn allow_packing(&mut self) -> bool {
-        !std::mem::replace(&mut self.may_pack, true)
-    }
-
-    pub(super) fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
+    pub(crate) fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         let cleaned = match self.source {
             _ if self.aside.step(store) => Cleaned::Worked,
             None if self.copy.is_some() => self.begin_repairing(store),
@@ -334,16 +308,35 @@ fn is_dead(writer: &Writer, source: &CleanableSegment) -> bool {
     writer.live_bytes(source.slot) == forgotten
 }
 
-/// The target number of free segments. It is small, because an older segment has less to
-/// relocate. If backups have few frames, half of the dead space is freed for other masters.
-fn free_target(log: &Log, account: &Account, segments: usize) -> usize {
-    let live = account.live / log.segment_size() as u64;
-    let dead = segments.saturating_sub(live as usize);
-    match log.frames.are_scarce() {
-        true => (dead / 2).max(1),
-        false => {
-            let steady = STEADY_FREE.min(2 * dead / FREE_DIVISOR);
-            (dead / FREE_DIVISOR).max(steady).clamp(1, MAX_FREE)
-        }
+impl Store {
+    /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
+    /// target that suits the log.
+    pub fn clean(&self, free: Option<usize>) -> Cleaned {
+        self.cleaner.lock().step(self, CleanerGoal { free, shrinks: false })
+    }
+
+    /// Like [`Self::clean`] with the default target, but also frees segments that are cheap to
+    /// clean.
+    pub fn clean_and_shrink(&self) -> Cleaned {
+        self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
+    }
+
+    /// Lets a writer clean `debt` bytes (see [`Writer::cleaning_debt`]). Returns at once if another
+    /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
+    /// too.
+    pub fn help(&self, debt: u64) -> Cleaned {
+        self.cleaner.try_lock().map_or(Cleaned::Worked, |mut cleaner| cleaner.assist(self, debt))
+    }
+
+    /// Lets the cleaner pack one more segment. So the caller sets the pace of packing. Returns whether
+    /// the last permission was used.
+    pub fn allow_packing(&self) -> bool {
+        !std::mem::replace(&mut self.cleaner.lock().may_pack, true)
+    }
+
+    /// Supplies the verified contents of a corrupt segment. The cleaner relocates from this copy.
+    pub fn repair(&self, segment: SegmentId, contents: Vec<u8>) {
+        // A repair that is in progress keeps its copy.
+        self.cleaner.lock().copy.get_or_insert((segment, contents));
     }
 }

@@ -9,7 +9,9 @@
 use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Cleaned, Cleaner, CleanerChoice, MAX_WAITING_SOURCES, is_dead};
-use crate::store::Writer;
+use crate::log::OpenSegment;
+use crate::state::{WHILE_PAUSED, WHILE_WRITING, surplus_segments};
+use crate::store::engine::Writer;
 
 /// Maximum utilization of a sparse segment, in sixteenths.
 const SPARSE_SIXTEENTHS: u64 = 7;
@@ -72,6 +74,48 @@ impl Cleaner {
                 self.searched = Some(outline);
                 CleanerChoice::Idle(Cleaned::Idle)
             }
+        }
+    }
+
+    /// Chooses the next action, if any, that keeps the log near its live data. While clients write,
+    /// at most `limit` sources wait for a survivor.
+    pub(super) fn choose_for_size_limit(
+        &mut self,
+        writer: &Writer,
+        limit: usize,
+    ) -> Option<CleanerChoice> {
+        let live = writer.pace().is_elastic.then(|| writer.live_log_bytes())?;
+        if surplus_segments(writer.log(), live, WHILE_WRITING) > 0 {
+            return self.choose_best(writer, limit);
+        }
+        if writer.pace().write_rate.is_writing() {
+            return None;
+        }
+        if surplus_segments(writer.log(), live, WHILE_PAUSED) == 0 {
+            return (writer.log().held_sources() > 0).then_some(CleanerChoice::Seal);
+        }
+        match self.choose_best(writer, MAX_WAITING_SOURCES)? {
+            CleanerChoice::Clean(source)
+                if !is_dead(writer, &source) && !std::mem::take(&mut self.may_pack) =>
+            {
+                Some(CleanerChoice::Idle(Cleaned::Idle))
+            }
+            choice => Some(choice),
+        }
+    }
+
+    fn choose_best(&self, writer: &Writer, limit: usize) -> Option<CleanerChoice> {
+        let log = writer.log();
+        let held = log.held_sources();
+        let left = self.survivor.as_ref().map_or(0, OpenSegment::left);
+        // A survivor's unused end counts as dead, so a nearly full one waits for more sources.
+        let limit = if left < log.segment_size() / 2 { 2 * limit } else { limit };
+        if held >= limit || log.survivor_blocks(limit) {
+            return Some(CleanerChoice::Seal);
+        }
+        match log.choose_source(left, |slot| writer.live_bytes(slot)) {
+            Some(source) => Some(CleanerChoice::Clean(source)),
+            None => (held > 0).then_some(CleanerChoice::Seal),
         }
     }
 }

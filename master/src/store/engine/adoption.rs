@@ -1,24 +1,27 @@
 //! Connects an adoption (`standby/`) with the log, the account, the quotas and the tablets.
 
 use bytes::Bytes;
+use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::entry::{DigestItem, NewEntry, Object, Tombstone};
+use ramkeep_wire::segment::UnverifiedSegment;
 use ramkeep_wire::standby::{Absorbing, DataSize};
-use ramkeep_wire::{KeyHash, LogPosition, Micros, SegmentId, SegmentKind, ServerId};
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, SegmentKind, ServerId};
 
+use super::{Store, Writer};
 use crate::index::Reference;
+use crate::log::Appended;
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::log::Appended;
-use crate::store::replay::ReplayId;
-use crate::store::standby::{
-    AdoptedVictim, Adoption, DAMAGED, DamagedSegment, EndedAdoption, Remainder, StandbyStep,
+use crate::state::{
+    AdoptedVictim, Adoption, DAMAGED, DamagedSegment, EndedAdoption, MemoryNeed, Owned, RefusedOp,
+    Remainder, ReplayId, work,
 };
-use crate::store::tablets::Owned;
-use crate::store::{Store, Writer, standby, work};
+
+/// Adopted data is copied only if `1 / HEADROOM_DIVISOR` of the memory stays free for clients.
+const HEADROOM_DIVISOR: u64 = 32;
 
 impl Writer {
     /// Adopts `segments` for a replay, except the tables that were dropped since it began.
-    pub(in crate::store) fn begin_adoption(
+    pub(crate) fn begin_adoption(
         &mut self,
         store: &Store,
         replay: ReplayId,
@@ -33,7 +36,7 @@ impl Writer {
 
     /// Appends a digest without the adopted segments. Returns the adoption, so that it is freed
     /// outside the lock. `None` if the log has no space for that digest yet.
-    pub(in crate::store) fn end_adoption(&mut self, store: &Store) -> Option<Box<Adoption>> {
+    pub(crate) fn end_adoption(&mut self, store: &Store) -> Option<Box<Adoption>> {
         let end = self.log.disown(self.cleaner_segment_limit())?;
         let (reservation, adoption) = self.adoptions.end(&mut self.quotas, &mut self.account, end);
         if let Some(reservation) = reservation {
@@ -44,7 +47,7 @@ impl Writer {
     }
 
     /// Subtracts an object that was copied into the log from the estimate of the remaining data.
-    pub(in crate::store) fn count_copy(&mut self, object: &Object<'_>, hash: KeyHash) {
+    pub(crate) fn count_copy(&mut self, object: &Object<'_>, hash: KeyHash) {
         self.adoptions.count_copy(&mut self.quotas, object, hash);
     }
 
@@ -68,7 +71,7 @@ impl Writer {
 
     /// Appends a tombstone of the crashed master that is not in the adopted segments, and may kill
     /// an object there.
-    pub(in crate::store) fn keep_tombstone(
+    pub(crate) fn keep_tombstone(
         &mut self,
         owned: Owned<'_>,
         dead: &Tombstone<'_>,
@@ -104,7 +107,7 @@ impl Store {
         let all = Remainder::whole(size);
         let writer = self.writer();
         let may_adopt = writer.adoptions.may_adopt(&writer.log, segments);
-        may_adopt.then(|| standby::excess_with_indexes(&writer, &all) == 0)
+        may_adopt.then(|| excess_with_indexes(&writer, &all) == 0)
     }
 
     /// The free memory that the indexes of this master's followers may use.
@@ -120,11 +123,6 @@ impl Store {
     /// Lets the copying of adopted objects begin at once.
     pub(crate) fn hasten_absorbing(&self) {
         self.writer().adoptions.end_grace();
-    }
-
-    /// Does one step of copying adopted objects, and ends the adoption after the last.
-    pub fn absorb(&self, now: Micros) -> StandbyStep {
-        standby::absorb(&mut self.absorber.lock(), self, now)
     }
 
     /// The crashed master whose segments are adopted, and the progress of absorbing them.
@@ -166,11 +164,51 @@ impl Store {
     /// Replaces the damaged replica of an adopted segment. Returns false if `contents` do not match
     /// its certificate. Verification takes milliseconds, and holds no lock.
     pub fn repair_adopted(&self, segment: SegmentId, kind: SegmentKind, contents: Bytes) -> bool {
-        standby::repair(self, segment, kind, contents)
+        let writer = self.writer();
+        let cluster = writer.log().config().cluster;
+        let Some(adoption) = &writer.adoptions().active else {
+            return true;
+        };
+        let Some((slot, held)) =
+            adoption.replicas.slots.iter().find(|(_, held)| held.id == segment)
+        else {
+            return true;
+        };
+        let Adoption { master, key, replay, .. } = **adoption;
+        let length = held.replica.contents.len() as u32;
+        let claim = Claim::closed(cluster, master, segment, kind, length);
+        let unverified = UnverifiedSegment::new(claim, held.replica.certificate, &contents);
+        drop(writer);
+        if unverified.verify(&key).is_err() {
+            return false;
+        }
+        // The lock was released, so a later adoption may have another segment in that slot.
+        let mut writer = self.writer();
+        if let Some(adoption) =
+            writer.adoptions_mut().active.as_mut().filter(|adoption| adoption.replay == replay)
+            && let Some(held) = adoption.replicas.slots.at_mut(slot)
+        {
+            held.replica.contents = contents;
+            adoption.damaged.remove(&segment);
+        }
+        true
     }
 
     /// Flips a bit of an adopted replica. Returns false if there is no such byte.
     pub fn flip_adopted(&self, segment: SegmentId, offset: usize) -> bool {
         self.writer().adoptions.flip(segment, offset).is_some()
     }
+}
+
+/// The bytes by which adopted data of this size exceeds the free memory.
+pub(crate) fn excess_of(writer: &Writer, need: &MemoryNeed) -> u64 {
+    (need.total() + writer.account().budget() / HEADROOM_DIVISOR)
+        .saturating_sub(writer.room_for_data(0))
+}
+
+/// Like [`excess_of`], but without evicting sorted indexes.
+pub(crate) fn excess_with_indexes(writer: &Writer, remainder: &Remainder) -> u64 {
+    let mut need = remainder.need();
+    need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes().bytes();
+    excess_of(writer, &need)
 }

@@ -11,25 +11,23 @@
 use std::time::Duration;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{EvictionTask, Item, RejectRules, Status};
+use ramkeep_wire::data::{EvictionTask, Item, Status};
 use ramkeep_wire::entry::{Completion, NewEntry};
-use ramkeep_wire::transaction::{Decision, Lock, Participant, RecordKind, Vote, Votes};
+use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
 
+use super::{Store, Writer};
 use crate::mutants;
-use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::calls::{CallAdmission, CallingClient, Fresh};
-use crate::store::entries::LocatedObject;
-use crate::store::ops::{Mutation, ObjectContent};
-use crate::store::room::WriteId;
-use crate::store::tablets::Owned;
-use crate::store::{Store, WallClock, Writer, transactions};
+use crate::state::{
+    CallAdmission, CallingClient, Fresh, LocatedObject, MutationAnswer, Owned, RefusedOp,
+    WallClock, WriteId,
+};
 
 impl Writer {
     /// Runs a mutation. A repeated call gets its saved result instead, which counts as a read
     /// (SAFETY 1). If `gate` is set, new calls are refused with that status.
     #[inline]
-    pub(in crate::store) fn call(
+    pub(crate) fn call(
         &mut self,
         owned: Owned<'_>,
         caller: CallingClient,
@@ -101,34 +99,8 @@ impl Writer {
             && quotas.evict_elsewhere(table, write)
     }
 
-    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking or expiry.
-    #[inline]
-    pub fn write(
-        &mut self,
-        guard: &Guard,
-        owned: Owned<'_>,
-        value: &[u8],
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        let content = ObjectContent { value, ..ObjectContent::default() };
-        let written = Mutation::untracked(self, guard, owned, rules).write(content);
-        written.unwrap_or_else(MutationAnswer::from)
-    }
-
-    /// Removes a key's object, unless `rules` refuse. Runs without exactly-once tracking or expiry.
-    #[inline]
-    pub fn remove(
-        &mut self,
-        guard: &Guard,
-        owned: Owned<'_>,
-        rules: RejectRules,
-    ) -> MutationAnswer {
-        let removed = Mutation::untracked(self, guard, owned, rules).remove();
-        removed.unwrap_or_else(MutationAnswer::from)
-    }
-
     /// Prepares for an object that is restored at `version`: logs a safe version above it.
-    pub(in crate::store) fn begin_restore(
+    pub(crate) fn begin_restore(
         &mut self,
         table: TableId,
         version: Version,
@@ -142,10 +114,7 @@ impl Writer {
     }
 
     /// Logs and saves the result of a call that ran on another master, if it may still be retried.
-    pub(in crate::store) fn replay_completion(
-        &mut self,
-        completion: &Completion,
-    ) -> Result<(), RefusedOp> {
+    pub(crate) fn replay_completion(&mut self, completion: &Completion) -> Result<(), RefusedOp> {
         match !mutants::COMPLETIONS_NOT_REPLAYED.is_planted()
             && self.completions.apply_ack(completion)
         {
@@ -177,7 +146,7 @@ impl Writer {
     }
 
     /// Handles a front's request for the orphans of a table.
-    pub(in crate::store) fn orphans_for(
+    pub(crate) fn orphans_for(
         &mut self,
         table: TableId,
         task: EvictionTask,
@@ -261,7 +230,7 @@ impl Store {
     }
 
     /// Looks up a participant's lock or commit record.
-    pub(in crate::store) fn record<'g>(
+    pub(crate) fn record<'g>(
         &'g self,
         guard: &'g Guard,
         participant: &Participant,
@@ -269,11 +238,5 @@ impl Store {
     ) -> Option<LocatedObject<'g>> {
         let key = participant.key(kind);
         self.entries(guard).find(self.index(), Owned::of_record(participant, &key))
-    }
-
-    /// Applies a decision. Returns false if that is not possible now.
-    pub fn decide(&self, participant: &Participant, decision: Decision) -> bool {
-        let guard = self.pin();
-        transactions::decide(&mut self.writer(), self, &guard, participant, decision).is_ok()
     }
 }

@@ -9,13 +9,12 @@ use ramkeep_memory::{Guard, Slot};
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::report::IndexReport;
-use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId, WallTime};
+use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId};
 
+use super::{Store, Writer};
 use crate::index::Reference;
+use crate::log::{CleanableSegment, OpenSegment};
 use crate::mutants;
-use crate::store::cleaner::{Cleaned, CleanerGoal};
-use crate::store::log::{CleanableSegment, OpenSegment};
-use crate::store::{ExpiryStep, Store, Writer, eviction, expiry, indexes};
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;
@@ -61,39 +60,9 @@ impl Store {
         self.writer().pace.make_elastic();
     }
 
-    /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
-    /// target that suits the log.
-    pub fn clean(&self, free: Option<usize>) -> Cleaned {
-        self.cleaner.lock().step(self, CleanerGoal { free, shrinks: false })
-    }
-
-    /// Like [`Self::clean`] with the default target, but also frees segments that are cheap to
-    /// clean.
-    pub fn clean_and_shrink(&self) -> Cleaned {
-        self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
-    }
-
-    /// Lets a writer clean `debt` bytes (see [`Writer::cleaning_debt`]). Returns at once if another
-    /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
-    /// too.
-    pub fn help(&self, debt: u64) -> Cleaned {
-        self.cleaner.try_lock().map_or(Cleaned::Worked, |mut cleaner| cleaner.assist(self, debt))
-    }
-
-    /// Lets the cleaner pack one more segment. So the caller sets the pace of packing. Returns whether
-    /// the last permission was used.
-    pub fn allow_packing(&self) -> bool {
-        self.cleaner.lock().allow_packing()
-    }
-
     /// Marks a segment's memory as corrupt, so that the cleaner does not relocate from it.
     pub fn mark_corrupt(&self, segment: SegmentId) {
         self.writer().log.mark_corrupt(segment);
-    }
-
-    /// Supplies the verified contents of a corrupt segment. The cleaner relocates from this copy.
-    pub fn repair(&self, segment: SegmentId, contents: Vec<u8>) {
-        self.cleaner.lock().repair(segment, contents);
     }
 
     /// Sweeps unowned objects from at most `buckets` buckets, within one work budget. Returns true
@@ -112,39 +81,9 @@ impl Store {
         has_more
     }
 
-    /// When the next object may become overdue.
-    #[must_use]
-    pub fn next_expiry(&self) -> WallTime {
-        self.writer().deadlines.next_due()
-    }
-
-    /// Removes some overdue objects. Does nothing before the earliest deadline.
-    pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
-        let mut writer = self.writer();
-        let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
-        if !may_append || !(writer.deadlines.is_due(now) || writer.deadlines.is_urgent) {
-            return ExpiryStep::default();
-        }
-        let step = expiry::remove_some(&mut writer, self, now);
-        MutexGuard::unlock_fair(writer);
-        step
-    }
-
     /// Makes eviction keep space for the crash of one of `masters` masters. With 1 it keeps none.
     pub fn keep_room_for_recovery(&self, masters: usize) {
         self.writer().evictor.set_masters(masters);
-    }
-
-    /// Evicts some keys, if a table with a policy or the memory is too full.
-    pub fn evict(&self, now: WallTime) -> ExpiryStep {
-        if self.access().evicting_tables().next().is_none() {
-            return ExpiryStep::default();
-        }
-        let mut writer = self.writer();
-        let budget = writer.slice_budget();
-        let step = eviction::evict(&mut writer, self, &self.pin(), budget, now);
-        MutexGuard::unlock_fair(writer);
-        step
     }
 
     /// Ends the waits that are old, one wait of each connection, and the parked reads. The server
@@ -170,25 +109,6 @@ impl Store {
             self.builds.store(true, Ordering::Release);
         }
         self.builds.load(Ordering::Acquire)
-    }
-
-    /// Does one step of building or freeing an index. Returns whether it made progress.
-    pub fn build_indexes(&self) -> bool {
-        if !self.builds.load(Ordering::Acquire) {
-            return false;
-        }
-        let guard = self.pin();
-        let mut writer = self.writer();
-        let has_worked = if writer.indexes.free_unused() {
-            true
-        } else if let Some((table, spot)) = writer.indexes.unbuilt() {
-            indexes::continue_build(&mut writer, self, &guard, table, spot).is_ok()
-        } else {
-            self.builds.store(false, Ordering::Release);
-            false
-        };
-        MutexGuard::unlock_fair(writer);
-        has_worked
     }
 
     /// The status report of this master's sorted indexes.
@@ -226,13 +146,13 @@ impl Writer {
     }
 
     /// Records that all live entries of the current source are relocated.
-    pub(in crate::store) fn emptied(&mut self, source: &CleanableSegment) {
+    pub(crate) fn emptied(&mut self, source: &CleanableSegment) {
         self.log.emptied();
         self.account.cleaning.emptied += u64::from(source.length);
     }
 
     /// Drops cleaned segments from the digest, and frees them once that is durable.
-    pub(in crate::store) fn drop_cleaned(&mut self) {
+    pub(crate) fn drop_cleaned(&mut self) {
         let segments = self.cleaner_segment_limit();
         self.log.free_omitted();
         self.log.commit(segments);
@@ -241,7 +161,7 @@ impl Writer {
 
     /// Appends an entry of `len` bytes to a survivor. Returns its location.
     #[inline]
-    pub(in crate::store) fn append_to_survivor(
+    pub(crate) fn append_to_survivor(
         &mut self,
         survivor: &mut OpenSegment,
         entry: NewEntry<'_>,
@@ -255,7 +175,7 @@ impl Writer {
 
     /// Points the index to the `copy` of an object of `len` bytes, if it still has the `original`.
     #[inline]
-    pub(in crate::store) fn object_relocated(
+    pub(crate) fn object_relocated(
         &mut self,
         hash: KeyHash,
         original: Reference,
@@ -273,12 +193,7 @@ impl Writer {
         }
     }
 
-    pub(in crate::store) fn completion_relocated(
-        &mut self,
-        client: ClientId,
-        rpc: RpcId,
-        to: Slot,
-    ) {
+    pub(crate) fn completion_relocated(&mut self, client: ClientId, rpc: RpcId, to: Slot) {
         self.completions.relocated(client, rpc, to);
     }
 

@@ -7,13 +7,16 @@
 
 mod adoption;
 mod calls;
-mod cut;
+mod copying;
+mod limits;
 mod maintenance;
 mod objects;
 mod ownership;
 mod replays;
-mod room;
+mod snapshot;
+mod sorted_memory;
 mod surveys;
+mod sweep;
 
 use std::io;
 use std::sync::Arc;
@@ -36,35 +39,27 @@ use ramkeep_wire::{
     ServerId, TableId,
 };
 
-use super::calls::Completions;
-use super::cleaner::{Cleaner, CleanerPace};
-use super::departures::Departures;
-use super::durability::Durability;
-use super::entries::Entries;
-use super::eviction::{AccessTimes, Evictor};
-use super::expiry::Deadlines;
-use super::indexes::SortedIndexes;
-use super::log::{Log, LogConfig, LogError, segment_limit};
-use super::moves::OutgoingMoves;
-use super::orphans::Orphans;
-use super::removals::Removals;
-use super::replay::Replays;
-use super::room::{Account, MIN_SEGMENTS, Quotas};
-use super::session::{OperationCounts, Samples};
-use super::small_tables::SmallTables;
-use super::standby::{Absorber, Adoptions};
-use super::sweep::Sweep;
-use super::tablets::Tablets;
-use super::transactions::{LockFilter, Transactions};
-use super::waits::ParkedWaits;
-use super::work::{SLICE_WORK, WorkBudget};
 use crate::index::{Index, IndexWriter};
 use crate::locks::spin_then_lock;
+use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS, segment_limit};
 use crate::mutants;
-use cut::CutFlags;
+use crate::state::{
+    AccessTimes, Account, Adoptions, CleanerPace, Completions, Deadlines, Departures, Entries,
+    Evictor, LockFilter, OperationCounts, Orphans, OutgoingMoves, ParkedWaits, Quotas, Removals,
+    Replays, SLICE_WORK, Samples, SmallTables, SortedIndexes, Tablets, Transactions, WorkBudget,
+};
+use crate::store::absorber::Absorber;
+use crate::store::cleaner::Cleaner;
+use snapshot::CutFlags;
+use sweep::Sweep;
 
-pub(super) use objects::{CurrentObject, PendingObject};
+pub(crate) use adoption::{excess_of, excess_with_indexes};
+pub(crate) use copying::{
+    claim_spots, copy_adopted, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
+};
+pub(crate) use objects::{CurrentObject, PendingObject};
 pub(crate) use ownership::take_one_by_one;
+pub(crate) use sorted_memory::{admit_value, evict_index, make_room};
 
 /// The index's buckets may take `1 / INDEX_SHARE` of the memory.
 const INDEX_SHARE: u64 = 2;
@@ -138,15 +133,15 @@ pub struct Store {
     locks: Arc<LockFilter>,
     uses: Arc<AccessTimes>,
     /// Whether a sorted index may have to be built or freed.
-    builds: AtomicBool,
+    pub(super) builds: AtomicBool,
     /// Whether a quota may need a survey.
     is_survey_due: Arc<AtomicBool>,
     counts: CachePadded<OperationCounts>,
     samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
-    cleaner: Mutex<Cleaner>,
+    pub(super) cleaner: Mutex<Cleaner>,
     /// Locked before the writer.
-    absorber: Mutex<Option<Absorber>>,
+    pub(super) absorber: Mutex<Option<Absorber>>,
     /// Padded, so that locking does not invalidate the cache lines of readers.
     writer: CachePadded<Mutex<Writer>>,
 }
@@ -287,7 +282,7 @@ impl Store {
     }
 
     /// The current access rules.
-    pub(super) fn access(&self) -> arc_swap::Guard<Arc<Access>> {
+    pub(crate) fn access(&self) -> arc_swap::Guard<Arc<Access>> {
         self.access.load()
     }
 
@@ -431,7 +426,7 @@ impl Store {
     }
 
     #[inline]
-    pub(super) fn entries<'g>(&'g self, guard: &'g Guard) -> Entries<'g> {
+    pub(crate) fn entries<'g>(&'g self, guard: &'g Guard) -> Entries<'g> {
         Entries::new(&self.hasher, &self.memory, guard)
     }
 
@@ -441,7 +436,7 @@ impl Store {
     }
 
     #[inline]
-    pub(super) fn index(&self) -> &Index {
+    pub(crate) fn index(&self) -> &Index {
         &self.index
     }
 
@@ -460,7 +455,7 @@ impl Store {
         &self.counts
     }
 
-    pub(super) fn samples(&self) -> &Mutex<Samples> {
+    pub(crate) fn samples(&self) -> &Mutex<Samples> {
         &self.samples
     }
 
@@ -483,7 +478,7 @@ impl Writer {
         &mut self.log
     }
 
-    pub(super) fn index(&self) -> &IndexWriter {
+    pub(crate) fn index(&self) -> &IndexWriter {
         &self.index
     }
 
@@ -491,7 +486,7 @@ impl Writer {
         &self.account
     }
 
-    pub(super) fn quotas(&self) -> &Quotas {
+    pub(crate) fn quotas(&self) -> &Quotas {
         &self.quotas
     }
 
@@ -507,7 +502,7 @@ impl Writer {
         &self.removals
     }
 
-    pub(super) fn replays(&self) -> &Replays {
+    pub(crate) fn replays(&self) -> &Replays {
         &self.replays
     }
 
@@ -539,7 +534,7 @@ impl Writer {
         &mut self.transactions
     }
 
-    pub(super) fn adoptions(&self) -> &Adoptions {
+    pub(crate) fn adoptions(&self) -> &Adoptions {
         &self.adoptions
     }
 
@@ -551,7 +546,7 @@ impl Writer {
         &mut self.deadlines
     }
 
-    pub(super) fn departures_mut(&mut self) -> &mut Departures {
+    pub(crate) fn departures_mut(&mut self) -> &mut Departures {
         &mut self.departures
     }
 
@@ -564,11 +559,11 @@ impl Writer {
     }
 
     #[inline]
-    pub(super) fn entries<'g>(&'g self, guard: &'g Guard) -> Entries<'g> {
+    pub(crate) fn entries<'g>(&'g self, guard: &'g Guard) -> Entries<'g> {
         Entries::new(&self.hasher, self.log.memory(), guard)
     }
 
-    pub(super) fn hasher(&self) -> KeyHasher {
+    pub(crate) fn hasher(&self) -> KeyHasher {
         self.hasher
     }
 
@@ -581,7 +576,7 @@ impl Writer {
 
     /// Counts work other than appending to the log, which the account counts.
     #[inline]
-    pub(super) fn charge(&mut self, work: u64) {
+    pub(crate) fn charge(&mut self, work: u64) {
         self.charged += work;
     }
 
@@ -592,7 +587,7 @@ impl Writer {
     }
 
     /// The smaller budget of work that no request waits for.
-    pub(super) fn slice_budget(&self) -> WorkBudget {
+    pub(crate) fn slice_budget(&self) -> WorkBudget {
         WorkBudget(self.work() + SLICE_WORK)
     }
 

@@ -29,31 +29,27 @@ use ramkeep_wire::limits::MAX_WORK;
 use ramkeep_wire::redis_keys::{MARK, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version, WallTime};
 
+use super::Writer;
+use super::copying::copy_if_adopted;
 use crate::index::{IndexWriter, Reference};
+use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
 use crate::mutants;
-use crate::store::answer::{RefusedOp, Visibility};
-use crate::store::calls::Fresh;
-use crate::store::departures::cause_of_expiry;
-use crate::store::durability::Durable;
-use crate::store::entries::{Entries, LocatedObject};
-use crate::store::log::{AppendError, Appended, MAX_GROUP_ENTRIES};
-use crate::store::orphans::PartsOwner;
-use crate::store::room::{self, CountedObject};
-use crate::store::tablets::Owned;
-use crate::store::work::CountedHashes;
-use crate::store::{WallClock, Writer, expiry, standby};
+use crate::state::{
+    CountedHashes, CountedObject, Entries, Fresh, LocatedObject, Owned, PartsOwner, RefusedOp,
+    WallClock, cause_of_expiry, charged_len, due_time_of_entry,
+};
 
 /// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
 const COMMIT_DIVISOR: usize = 4;
 
 /// An object that is about to be appended.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct PendingObject<'a> {
-    pub(in crate::store) entry: NewEntry<'a>,
-    pub(in crate::store) value_len: usize,
-    pub(in crate::store) expiry: Option<WallTime>,
+pub(crate) struct PendingObject<'a> {
+    pub(crate) entry: NewEntry<'a>,
+    pub(crate) value_len: usize,
+    pub(crate) expiry: Option<WallTime>,
     /// Whether the caller has secured the memory, so that the check for free space is skipped.
-    pub(in crate::store) is_reserved: bool,
+    pub(crate) is_reserved: bool,
 }
 
 impl<'a> PendingObject<'a> {
@@ -66,20 +62,20 @@ impl<'a> PendingObject<'a> {
 
 /// The existing object of a key that is being mutated.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct CurrentObject {
+pub(crate) struct CurrentObject {
     table: TableId,
-    pub(in crate::store) reference: Reference,
-    pub(in crate::store) version: Version,
+    pub(crate) reference: Reference,
+    pub(crate) version: Version,
     /// Bytes of its entry without the field `replaces`.
-    pub(in crate::store) len: usize,
-    pub(in crate::store) value_len: usize,
-    pub(in crate::store) expiry: Option<WallTime>,
+    pub(crate) len: usize,
+    pub(crate) value_len: usize,
+    pub(crate) expiry: Option<WallTime>,
     is_part: bool,
     /// Whether its value may be the root of a Redis collection.
     may_have_parts: bool,
     /// The segment of the previous version, if this entry acts as that version's tombstone.
     replaces: Option<SegmentId>,
-    pub(in crate::store) end: u32,
+    pub(crate) end: u32,
 }
 
 impl CurrentObject {
@@ -119,24 +115,20 @@ enum KeyChange<'a> {
 
 impl Writer {
     #[inline]
-    pub(in crate::store) fn current(
-        &self,
-        guard: &Guard,
-        owned: Owned<'_>,
-    ) -> Option<CurrentObject> {
+    pub(crate) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<CurrentObject> {
         self.entries(guard).find(self.index.index(), owned).map(|found| CurrentObject::of(&found))
     }
 
     /// The object of a key, after copying it if it is adopted, and removing it if it is overdue.
     #[inline]
-    pub(in crate::store) fn live_object(
+    pub(crate) fn live_object(
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<Option<CurrentObject>, RefusedOp> {
         if self.adoptions.is_active() {
-            standby::claim(self, guard, owned, false)?;
+            copy_if_adopted(self, guard, owned, false)?;
         }
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
@@ -165,7 +157,7 @@ impl Writer {
     /// Appends an object with its completion, and updates the index.
     /// Adds a tombstone for `current`, unless the object's entry acts as one.
     #[inline]
-    pub(in crate::store) fn append_object(
+    pub(crate) fn append_object(
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
@@ -178,7 +170,7 @@ impl Writer {
         let value_len = new.value_len;
         let replaces = object.object().is_some_and(|object| object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
-        let frees = current.map_or(0, |old| room::charged_len(key_len, old.len));
+        let frees = current.map_or(0, |old| charged_len(key_len, old.len));
         // The object is last in its group, so the whole group is durable when the object is.
         let mut group = [object; MAX_GROUP_ENTRIES];
         let mut first = group.len() - 1;
@@ -190,7 +182,7 @@ impl Writer {
             first -= 1;
             group[first] = completion;
         }
-        let takes = u64::from(!new.is_reserved) * room::charged_len(key_len, len);
+        let takes = u64::from(!new.is_reserved) * charged_len(key_len, len);
         // Only the append can refuse. It comes first, so that a refusal leaves nothing to undo.
         let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
@@ -216,7 +208,7 @@ impl Writer {
         }
         self.account.added(key_len, value_len, len);
         let is_part = current.map_or_else(|| is_part(owned.key()), |old| old.is_part);
-        if let Some(due) = expiry::due_time_of_entry(&object) {
+        if let Some(due) = due_time_of_entry(&object) {
             self.deadlines.record(appended.end.segment(), reference, due);
         }
         let new =
@@ -323,7 +315,7 @@ impl Writer {
     }
 
     /// Whether an entry matches its checksum.
-    pub(in crate::store) fn has_valid_checksum(&mut self, guard: &Guard, at: Reference) -> bool {
+    pub(crate) fn has_valid_checksum(&mut self, guard: &Guard, at: Reference) -> bool {
         let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
         let len = bytes.and_then(|bytes| entry::verify(bytes).ok());
         self.charge(len.unwrap_or(0) as u64);
@@ -332,11 +324,7 @@ impl Writer {
 
     /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
     /// nor get a new checksum. An entry that can't be repaired is used as it is.
-    pub(in crate::store) fn verify(
-        &mut self,
-        guard: &Guard,
-        at: Reference,
-    ) -> Result<(), RefusedOp> {
+    pub(crate) fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
         if !self.has_valid_checksum(guard, at) && self.mark_corrupt(at) {
             return Err(RefusedOp(Status::RetryLater));
         }
@@ -344,7 +332,7 @@ impl Writer {
     }
 
     /// Requests the repair of an entry's segment. Returns whether a repair can be expected.
-    pub(in crate::store) fn mark_corrupt(&mut self, at: Reference) -> bool {
+    pub(crate) fn mark_corrupt(&mut self, at: Reference) -> bool {
         self.log.mark_corrupt(self.log.segment_of(at))
     }
 
@@ -359,7 +347,7 @@ impl Writer {
     /// Appends the tombstone of an object with the completion of the call, and takes the object out
     /// of the index.
     #[inline]
-    pub(in crate::store) fn remove_object(
+    pub(crate) fn remove_object(
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
@@ -376,7 +364,7 @@ impl Writer {
     }
 
     /// Removes an object, and counts it as evicted.
-    pub(in crate::store) fn evict_object(
+    pub(crate) fn evict_object(
         &mut self,
         owned: Owned<'_>,
         old: &CurrentObject,
@@ -392,7 +380,7 @@ impl Writer {
 
     /// Removes an object or a transaction record. Returns the end of its tombstone.
     #[inline]
-    pub(in crate::store) fn tombstone_and_unlink(
+    pub(crate) fn tombstone_and_unlink(
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
@@ -411,7 +399,7 @@ impl Writer {
     }
 
     /// Appends the tombstone of an object, with the completion of the call if there is one.
-    pub(in crate::store) fn append_tombstone(
+    pub(crate) fn append_tombstone(
         &mut self,
         call: Option<Fresh>,
         owned: Owned<'_>,
@@ -432,7 +420,7 @@ impl Writer {
 
     /// Takes an object, whose tombstone is in the log, out of index and account.
     #[inline]
-    pub(in crate::store) fn unlink_object(
+    pub(crate) fn unlink_object(
         &mut self,
         owned: Owned<'_>,
         old: &CurrentObject,
@@ -468,12 +456,7 @@ impl Writer {
     }
 
     /// Takes an object out of index and account without a tombstone. The log keeps its entry.
-    pub(in crate::store) fn discard_object(
-        &mut self,
-        hash: KeyHash,
-        key_len: usize,
-        old: &CurrentObject,
-    ) {
+    pub(crate) fn discard_object(&mut self, hash: KeyHash, key_len: usize, old: &CurrentObject) {
         let removed = self.index.remove(hash, old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let usage = self.log.usage_mut();
@@ -493,7 +476,7 @@ impl Writer {
 
     /// Appends a group that adds `takes` bytes of live data and frees `gives` bytes.
     #[inline]
-    pub(in crate::store) fn append(
+    pub(crate) fn append(
         &mut self,
         group: &[NewEntry<'_>],
         takes: u64,
@@ -521,7 +504,7 @@ impl Writer {
 
     /// Makes sure that `len` bytes of a commit fit the head. Only a roll over is worth waiting for: with
     /// two phases, a commit also fits a log that has no further segment.
-    pub(in crate::store) fn make_room_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
+    pub(crate) fn make_room_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
         let segments = self.client_segment_limit();
         let clients = self.log.client_segment_count();
         let filling = self.log.segment_count() - clients;
@@ -540,10 +523,7 @@ impl Writer {
 
     /// Runs the appends for which [`Self::make_room_in_head`] has made room. They succeed even if the
     /// growing index lowers the limit on segments.
-    pub(in crate::store) fn with_reserved_head<T>(
-        &mut self,
-        append: impl FnOnce(&mut Self) -> T,
-    ) -> T {
+    pub(crate) fn with_reserved_head<T>(&mut self, append: impl FnOnce(&mut Self) -> T) -> T {
         self.is_head_reserved = true;
         let result = append(self);
         self.is_head_reserved = false;
@@ -562,7 +542,7 @@ impl Writer {
 
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
-    pub(in crate::store) fn appended(&self, end: LogPosition) -> Visibility {
+    pub(crate) fn appended(&self, end: LogPosition) -> Visibility {
         if mutants::ACK_EARLY.is_planted() {
             return Ok(Durable::planted());
         }

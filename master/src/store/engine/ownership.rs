@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
+use ramkeep_wire::moves::MovedDepartures;
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId, TableId};
 
+use super::{Store, Writer};
 use crate::mutants;
-use crate::store::moves::Handover;
-use crate::store::tablets::{NotTaken, OwnedTablet, Tablets, overlap, whole};
-use crate::store::{Store, Writer};
+use crate::state::{Handover, NotTaken, OwnedTablet, Tablets, overlap, whole};
 
 impl Store {
     /// Starts to serve tablets and returns the takeover position of each. For a recovered tablet
@@ -222,6 +222,20 @@ impl Store {
         let tablets =
             self.tablets().iter().filter(|tablet| is_requested(tablet)).map(to_recovered).collect();
         (tablets, writer.log.appended_position())
+    }
+
+    /// Keeps the departures of ranges that this master is about to serve, and follows their tables.
+    pub(crate) fn keep_departures(&self, pages: Vec<MovedDepartures>) {
+        let mut writer = self.writer();
+        for MovedDepartures { table, keys } in pages {
+            writer.departures_mut().keep(table, keys);
+        }
+    }
+
+    /// Stops or resumes handing out departures. The commit of a move can close the connections of the
+    /// target's clients (SAFETY 61), and an answer that is lost then would take its keys with it.
+    pub(crate) fn pause_departures(&self, is_paused: bool) {
+        self.writer().departures_mut().is_paused = is_paused;
     }
 }
 

@@ -1,19 +1,17 @@
 //! The writer's part in a replay: registers, admits, charges, finishes and ends it.
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{TableId, Version};
 
+use super::sorted_memory::make_room;
+use super::{Store, Writer};
 use crate::mutants;
-use crate::store::removals::Removals;
-use crate::store::replay::{Replay, ReplayError, ReplayId};
-use crate::store::room::MemoryNeed;
-use crate::store::tablets::Tablets;
-use crate::store::{Store, Writer, indexes};
+use crate::state::{MemoryNeed, Removals, ReplayError, ReplayId, Tablets};
 
 impl Writer {
     /// Registers a replay of sorted ranges. It never ends another replay (SAFETY 36).
-    pub(in crate::store) fn register_replay(
+    pub(crate) fn register_replay(
         &mut self,
         ranges: &[TabletGrant],
         served: &Tablets,
@@ -36,14 +34,14 @@ impl Writer {
     }
 
     /// Ends a replay by its ranges, whichever attempt it belongs to. Only planted faults call this.
-    pub(in crate::store) fn end_overlapping_replay(&mut self, ranges: &[TabletGrant]) {
+    pub(crate) fn end_overlapping_replay(&mut self, ranges: &[TabletGrant]) {
         if let Some(id) = self.replays.overlapping(ranges) {
             self.end_replay(id);
         }
     }
 
     /// Fails unless `need` and `kept` more bytes fit in what `room` measures. Reserves nothing.
-    pub(in crate::store) fn check_room(
+    pub(crate) fn check_room(
         &mut self,
         id: ReplayId,
         need: MemoryNeed,
@@ -68,22 +66,18 @@ impl Writer {
     }
 
     /// Reserves `need` for a replay, or fails if it does not fit even without the sorted indexes.
-    pub(in crate::store) fn admit(
-        &mut self,
-        id: ReplayId,
-        need: MemoryNeed,
-    ) -> Result<(), ReplayError> {
+    pub(crate) fn admit(&mut self, id: ReplayId, need: MemoryNeed) -> Result<(), ReplayError> {
         self.check_room(id, need, 0, Self::room_for_data)?;
         if !mutants::PROMISE_NOTHING.is_planted() {
             self.replays.promise(&mut self.account, id, need);
-            indexes::make_room(self, 0, 1);
+            make_room(self, 0, 1);
         }
         Ok(())
     }
 
     /// Whether the live data fits beside the state of replays and the reservations of other
     /// replays. If so, the cleaner can make room.
-    pub(in crate::store) fn live_data_fits(&self, replay: ReplayId) -> bool {
+    pub(crate) fn live_data_fits(&self, replay: ReplayId) -> bool {
         let mut account = self.account;
         account.promised = self.replays.promised_except(Some(replay));
         let room = account.room(&self.log, self.index.index().bytes(), 0);
@@ -91,14 +85,14 @@ impl Writer {
     }
 
     /// Starts the replaying phase. Returns false until the ranges are swept.
-    pub(in crate::store) fn begin_replaying(&mut self, id: ReplayId) -> bool {
-        self.replays.begin(id, self.log.appended_position(), &self.sweep)
+    pub(crate) fn begin_replaying(&mut self, id: ReplayId) -> bool {
+        self.replays.begin(id, self.log.appended_position(), |range| self.sweep.is_pending(range))
     }
 
     /// Runs `append` with `bytes` from the replay's reservation. Refunds them unless it returns
     /// true.
     #[inline]
-    pub(in crate::store) fn spend<E>(
+    pub(crate) fn spend<E>(
         &mut self,
         id: ReplayId,
         bytes: u64,
@@ -108,7 +102,7 @@ impl Writer {
         let Some(withdrawal) = self.replays.withdraw(&mut self.account, id, scale, bytes) else {
             return append(self).map(drop);
         };
-        indexes::make_room(self, bytes, 0);
+        make_room(self, bytes, 0);
         let index = self.index.index().bytes();
         let unused = withdrawal.leaves_ends.then(|| self.unused_ends());
         let placed = append(self);
@@ -122,7 +116,7 @@ impl Writer {
 
     /// Splits up to `splits` buckets for `expected` objects, from the replay's reservation. Returns
     /// whether the index may grow further.
-    pub(in crate::store) fn grow_index(
+    pub(crate) fn grow_index(
         &mut self,
         guard: &Guard,
         id: ReplayId,
@@ -137,17 +131,12 @@ impl Writer {
     }
 
     /// Sets the bytes that a replay keeps outside the log. Returns whether they grew.
-    pub(in crate::store) fn set_kept(&mut self, id: ReplayId, bytes: u64) -> bool {
+    pub(crate) fn set_kept(&mut self, id: ReplayId, bytes: u64) -> bool {
         self.replays.set_kept(&mut self.account, id, bytes)
     }
 
     /// Marks a replay as finished and releases its reservation.
-    pub(in crate::store) fn finish_replaying(
-        &mut self,
-        id: ReplayId,
-        safe: Version,
-        removals: &Removals,
-    ) {
+    pub(crate) fn finish_replaying(&mut self, id: ReplayId, safe: Version, removals: &Removals) {
         self.set_kept(id, 0);
         self.removals.add(removals);
         if let Some(takeover) = self.replays.finish(id, safe) {
@@ -158,7 +147,7 @@ impl Writer {
     }
 
     /// Ends a replay, and schedules the sweep of its objects.
-    pub(super) fn end_replay(&mut self, id: ReplayId) {
+    pub(crate) fn end_replay(&mut self, id: ReplayId) {
         let Some((ranges, has_appended)) = self.replays.remove(&mut self.account, id) else {
             return;
         };
@@ -188,24 +177,6 @@ impl Writer {
 }
 
 impl Store {
-    /// Begins a replay of these tablets. Run [`Replay::purge`] to completion before replaying
-    /// segments.
-    ///
-    /// # Errors
-    /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
-    pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
-        Replay::begin(self, lost)
-    }
-
-    /// Reserves memory by a replay that has no tablets, and that never finishes.
-    pub(in crate::store) fn reserve(&self, need: MemoryNeed) -> Result<Replay, ReplayError> {
-        let replay = self.begin_replay(&[])?;
-        let mut writer = self.writer();
-        writer.begin_replaying(replay.id());
-        writer.admit(replay.id(), need).inspect_err(|_| writer.end_replay(replay.id()))?;
-        Ok(replay)
-    }
-
     /// Cancels a replay. It appends nothing more, and its objects are swept later. Does nothing if
     /// its tablets were taken.
     pub fn end_replay(&self, id: ReplayId) {

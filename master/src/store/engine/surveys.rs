@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
-use crate::store::room::width;
-use crate::store::tablets::whole;
-use crate::store::{Store, Writer};
+use super::{Store, Writer};
+use crate::state::{whole, width};
 
 impl Store {
     /// Advances the time of the allowances. Call it on each tick, from cluster version 16 on. Until
@@ -89,7 +88,7 @@ impl Writer {
     /// Runs a change of an object in a range that is replayed or swept. Its table may have the same
     /// object on the master that serves the range, so surveys must not count it here.
     #[inline]
-    pub(in crate::store) fn change_unserved<T>(
+    pub(crate) fn change_unserved<T>(
         &mut self,
         table: TableId,
         change: impl FnOnce(&mut Self) -> T,

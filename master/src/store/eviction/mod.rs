@@ -6,166 +6,29 @@
 //! 2. No part is evicted. Fronts remove the parts after their key has gone (SAFETY 105).
 //! 3. A write waits for room only while there are keys to evict, or parts are being removed.
 
-mod pressure;
-mod uses;
 mod victims;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
+use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
-use ramkeep_wire::access::Access;
 use ramkeep_wire::data::TableCounts;
-use ramkeep_wire::eviction::{EvictionPolicy, Scarcity};
+use ramkeep_wire::eviction::Scarcity;
+use ramkeep_wire::standby::max_spreadable_bytes;
 use ramkeep_wire::{TableId, WallTime};
 
-use self::pressure::SpaceDemand;
-use self::victims::{EvictionGoal, VictimSearch};
-use super::room::CountedObject;
-use super::{ExpiryStep, Owned, Store, WorkBudget, Writer};
-use victims::evict_towards;
+use crate::state::{EvictionScope, ExpiryStep, WorkBudget, headroom_divisor, is_mostly_parts};
+use crate::store::engine::{Store, Writer};
+use victims::{EvictionGoal, evict_towards};
 
-pub(super) use self::pressure::take_excess;
-pub(super) use self::uses::AccessTimes;
-
-/// Ticks of the LRU clock in the time that new data takes to replace all evictable data.
-const TICKS_PER_TURNOVER: u64 = 2_048;
-/// Maximum bytes of growth between two checks for eviction. Each tick causes a check too.
-const CHECK_INTERVAL_BYTES: u64 = 16 << 10;
-/// Maximum bytes by which the table of access times grows in one step.
-const GROWTH_STEP: u64 = 256 << 10;
-
-/// The keys among which one search chooses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum EvictionScope {
-    Quota(TableId),
-    Memory,
-}
-
-impl EvictionScope {
-    fn of(scarcity: Scarcity, table: TableId) -> Self {
-        match scarcity {
-            Scarcity::Quota => Self::Quota(table),
-            Scarcity::Memory => Self::Memory,
-        }
-    }
-
-    fn has(self, table: TableId) -> bool {
-        self == Self::Memory || self == Self::Quota(table)
-    }
-}
-
-/// The writer's eviction state.
-#[derive(Debug)]
-pub(super) struct Evictor {
-    policies: BTreeMap<TableId, EvictionPolicy>,
-    uses: Arc<AccessTimes>,
-    /// The memory of `uses`.
-    bytes: u64,
-    /// Number of masters. If one crashes, its data must fit on the others.
-    masters: usize,
-    searches: BTreeMap<EvictionScope, VictimSearch>,
-    demands: BTreeMap<EvictionScope, SpaceDemand>,
-    /// The bytes that tables with a policy have gained since the last tick.
-    gained: u64,
-    /// Bytes of growth left until the next check for eviction.
-    bytes_until_check: u64,
-}
-
-impl Evictor {
-    pub(super) fn new(uses: Arc<AccessTimes>) -> Self {
-        Self {
-            policies: BTreeMap::new(),
-            uses,
-            bytes: 0,
-            masters: 1,
-            searches: BTreeMap::new(),
-            demands: BTreeMap::new(),
-            gained: 0,
-            bytes_until_check: 0,
-        }
-    }
-
-    /// Whether any table has a policy.
-    #[inline]
-    pub(super) fn is_enabled(&self) -> bool {
-        !self.policies.is_empty()
-    }
-
-    /// Whether a writer should call [`evict`].
-    #[inline]
-    pub(super) fn is_due(&self) -> bool {
-        self.is_enabled() && self.bytes_until_check == 0
-    }
-
-    #[inline]
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    pub(super) fn set_policies(&mut self, access: &Access) {
-        self.policies =
-            access.evicting_tables().map(|table| (table, access.eviction(table))).collect();
-        self.uses.set_tables(self.policies.keys().copied());
-        self.bytes = self.uses.bytes();
-        self.searches.clear();
-        self.demands.clear();
-        self.bytes_until_check = 0;
-    }
-
-    /// Records that a key's `old` object was replaced by `new`.
-    #[inline(never)]
-    pub(super) fn follow(
-        &mut self,
-        owned: Owned<'_>,
-        old: Option<CountedObject>,
-        new: Option<CountedObject>,
-    ) {
-        let table = owned.table();
-        let bytes = |object: Option<CountedObject>| object.map_or(0, |object| object.bytes as u64);
-        let gain = bytes(new).saturating_sub(bytes(old));
-        self.bytes_until_check = self.bytes_until_check.saturating_sub(gain);
-        if !self.policies.contains_key(&table) {
-            return;
-        }
-        self.gained += gain;
-        // The write has found room, so the rest of its demand must not evict its own key.
-        if let Some(demand) = self.demands.get_mut(&EvictionScope::Quota(table))
-            && gain >= demand.bytes
-        {
-            demand.bytes = 0;
-        }
-        match (old, new) {
-            (_, Some(new)) if !new.is_part => self.uses.record(table, owned.hash()),
-            (Some(old), None) if old.is_part => {
-                self.demands.remove(&EvictionScope::Quota(table));
-                self.demands.remove(&EvictionScope::Memory);
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn set_masters(&mut self, masters: usize) {
-        self.masters = masters;
-    }
-
-    /// Advances the LRU clock, and grows the table of access times for new keys, within `room`.
-    fn update_lru_clock(&mut self, counts: &TableCounts, room: u64) {
-        let tick = (counts.bytes / TICKS_PER_TURNOVER).max(1);
-        if self.gained >= tick {
-            self.gained = 0;
-            self.uses.advance();
-        }
-        self.bytes_until_check =
-            if counts.bytes == 0 { CHECK_INTERVAL_BYTES } else { tick.min(CHECK_INTERVAL_BYTES) };
-        self.uses.grow(counts.keys, room.min(GROWTH_STEP));
-        self.bytes = self.uses.bytes();
-    }
-}
+/// Eviction keeps `1 / MEMORY_HEADROOM` of the memory free. A fuller log costs too much cleaning.
+const MEMORY_HEADROOM: u64 = 10;
+/// Eviction lags behind writes, so it frees `1 / MARGIN_FOR_TAKEOVER` beyond a takeover's need.
+const MARGIN_FOR_TAKEOVER: u64 = 32;
+/// Until memory is exhausted, tables with a policy keep `1 / RETAINED_DIVISOR` of all data.
+const RETAINED_DIVISOR: u64 = 16;
 
 /// Does one short step of eviction.
 #[inline(never)]
-pub(super) fn evict(
+pub(crate) fn evict(
     writer: &mut Writer,
     store: &Store,
     guard: &Guard,
@@ -179,7 +42,7 @@ pub(super) fn evict(
     let mut is_urgent = false;
     let quotas = writer.evictor().policies.keys().map(|table| EvictionScope::Quota(*table));
     for scope in Vec::from_iter(quotas.chain([EvictionScope::Memory])) {
-        if let Some(goal) = writer.evictor().local_goal(writer, scope, now) {
+        if let Some(goal) = local_goal(writer, scope, now) {
             is_urgent |= writer.has_spent(budget)
                 || evict_towards(writer, store, guard, scope, goal, budget, now);
         }
@@ -188,7 +51,7 @@ pub(super) fn evict(
 }
 
 /// Evicts up to `keys` keys at the request of a front, which has found a master short of space.
-pub(super) fn evict_for_front(
+pub(crate) fn evict_for_front(
     writer: &mut Writer,
     store: &Store,
     table: TableId,
@@ -206,5 +69,84 @@ pub(super) fn evict_for_front(
     if writer.account().payload < before {
         // The front makes progress, so writes go on waiting for it.
         writer.evictor_mut().demands.remove(&scope);
+    }
+}
+
+/// The bytes that fronts should free for a table. A write's demand is reported once.
+pub(crate) fn take_excess(writer: &mut Writer, table: TableId) -> Option<(u64, Scarcity)> {
+    writer.evictor().policies.get(&table)?;
+    [Scarcity::Quota, Scarcity::Memory].into_iter().find_map(|scarcity| {
+        let scope = EvictionScope::of(scarcity, table);
+        let (counts, _) = writer.evictor().evictable(writer.quotas(), scope);
+        let counts = Some(counts).filter(is_mostly_parts)?;
+        let bytes = excess(writer, scope, &counts);
+        writer.evictor_mut().demands.entry(scope).and_modify(|demand| demand.bytes = 0);
+        (bytes > 0).then_some((bytes, scarcity))
+    })
+}
+
+/// The amount that this master should evict without a front's request.
+fn local_goal(writer: &Writer, scope: EvictionScope, now: WallTime) -> Option<EvictionGoal> {
+    let (counts, _) =
+        Some(writer.evictor().evictable(writer.quotas(), scope)).filter(|(_, keys)| *keys > 0)?;
+    let skips_collections = is_mostly_parts(&counts);
+    let bytes = match skips_collections {
+        true => {
+            writer
+                .evictor()
+                .demands
+                .get(&scope)
+                .filter(|demand| !demand.awaits_fronts.is_active(now))?
+                .bytes
+        }
+        false => excess(writer, scope, &counts),
+    };
+    (bytes > 0).then_some(EvictionGoal { bytes, keys: u32::MAX, skips_collections })
+}
+
+/// The bytes by which a scope with these counts is too full.
+fn excess(writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
+    let demanded = writer.evictor().demands.get(&scope).map_or(0, |demand| demand.bytes);
+    let free = headroom_divisor(counts);
+    let above = match scope {
+        EvictionScope::Quota(table) => writer.quotas().excess(table, free).unwrap_or_else(|| {
+            let level = writer.quota_share(table).map_or(u64::MAX, |share| share - share / free);
+            counts.bytes.saturating_sub(level)
+        }),
+        // The objects that wait for the sweep still count as live.
+        EvictionScope::Memory if writer.is_sweeping() => 0,
+        EvictionScope::Memory => {
+            let spare = counts.bytes.saturating_sub(writer.account().payload / RETAINED_DIVISOR);
+            excess_of_memory(writer).min(spare)
+        }
+    };
+    above.max(demanded)
+}
+
+fn excess_of_memory(writer: &Writer) -> u64 {
+    let index = writer.index_bytes();
+    let whole = writer.account().capacity(writer.log(), index, 0) + index;
+    let level = match writer.evictor().masters as u64 {
+        masters @ 2.. => {
+            // The large objects of a crashed master leave further ends of segments unused.
+            let kept = whole / MARGIN_FOR_TAKEOVER + writer.unused_ends() / (masters - 1);
+            max_spreadable_bytes(whole.saturating_sub(kept), writer.account().budget(), masters)
+        }
+        _ => whole - whole / MEMORY_HEADROOM,
+    };
+    (writer.account().live + writer.account().reserved + index).saturating_sub(level)
+}
+
+impl Store {
+    /// Evicts some keys, if a table with a policy or the memory is too full.
+    pub fn evict(&self, now: WallTime) -> ExpiryStep {
+        if self.access().evicting_tables().next().is_none() {
+            return ExpiryStep::default();
+        }
+        let mut writer = self.writer();
+        let budget = writer.slice_budget();
+        let step = evict(&mut writer, self, &self.pin(), budget, now);
+        MutexGuard::unlock_fair(writer);
+        step
     }
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use ramkeep_memory::Guard;
+use ramkeep_wire::WallTime;
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::redis_keys::{HashDeadlines, id_of_parts, is_part};
-use ramkeep_wire::{KeyHash, Spot, WallTime};
 
-use super::EvictionScope;
 use crate::index::Reference;
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::transactions::WallTimer;
-use crate::store::{Owned, Store, Tablets, Writer, work};
+use crate::state::{
+    EvictionScope, Owned, RefusedOp, SampledKey, Tablets, VictimSearch, WallTimer, work,
+};
+use crate::store::engine::{Store, Writer};
 
 /// Keys in a sample.
 const SAMPLE: usize = 96;
@@ -30,31 +30,6 @@ pub(super) struct EvictionGoal {
     pub(super) keys: u32,
     /// Whether to skip keys with parts, because no front would remove the parts.
     pub(super) skips_collections: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct SampledKey {
-    hash: KeyHash,
-    reference: Reference,
-    used: u16,
-}
-
-/// The state of the search in one scope.
-#[derive(Debug, Default)]
-pub(super) struct VictimSearch {
-    at: Spot,
-    sample: Vec<SampledKey>,
-    /// The spots that the sample covers.
-    covered: u128,
-    /// The oldest keys of the last sample, the very oldest last.
-    victims: Vec<SampledKey>,
-    exhausted: WallTimer,
-}
-
-impl VictimSearch {
-    pub(super) fn is_exhausted(&self, now: WallTime) -> bool {
-        self.exhausted.is_active(now)
-    }
 }
 
 /// The context of one eviction step.

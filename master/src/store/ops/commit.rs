@@ -16,14 +16,12 @@ use ramkeep_wire::transaction::Change;
 use ramkeep_wire::{TableId, Version};
 
 use super::{Mutation, MutationResult, ObjectContent};
+use crate::log::FrameBudget;
 use crate::mutants;
-use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::calls::Fresh;
-use crate::store::engine::CurrentObject;
-use crate::store::indexes::SortedIndexes;
-use crate::store::log::FrameBudget;
-use crate::store::tablets::Tablets;
-use crate::store::{Owned, Store, WallClock, Writer, room, work};
+use crate::state::{
+    Fresh, MutationAnswer, Owned, RefusedOp, SortedIndexes, Tablets, WallClock, charged_len, work,
+};
+use crate::store::engine::{CurrentObject, Store, Writer};
 
 const DECLINED: RefusedOp = RefusedOp(Status::NeedsTwoPhases);
 const CONFLICT: RefusedOp = RefusedOp(Status::Rejected);
@@ -31,13 +29,13 @@ const CONFLICT: RefusedOp = RefusedOp(Status::Rejected);
 const COMMITTED: Version = Version(1);
 
 /// A commit, with what it needs of the store.
-pub(in crate::store) struct OnePhase<'a> {
-    pub(in crate::store) commit: &'a Commit<'a>,
-    pub(in crate::store) store: &'a Store,
-    pub(in crate::store) tablets: &'a Tablets,
-    pub(in crate::store) guard: &'a Guard,
+pub(crate) struct OnePhase<'a> {
+    pub(crate) commit: &'a Commit<'a>,
+    pub(crate) store: &'a Store,
+    pub(crate) tablets: &'a Tablets,
+    pub(crate) guard: &'a Guard,
     /// A clock that stands still, so that no key expires between its check and its change.
-    pub(in crate::store) wall: WallClock<'a>,
+    pub(crate) wall: WallClock<'a>,
 }
 
 /// A key of the commit, with its object.
@@ -61,7 +59,7 @@ struct CommitNeeds {
 
 impl<'a> OnePhase<'a> {
     /// Runs the commit. On success, appends the version of each key to `versions`.
-    pub(in crate::store) fn run(
+    pub(crate) fn run(
         &self,
         writer: &mut Writer,
         call: Fresh,
@@ -219,8 +217,8 @@ impl CommitNeeds {
         let len = object_len(key_len, item.value.len()) + 2 * OPTIONAL_LEN;
         self.log_bytes += len;
         if has > had {
-            let frees = key.current.map_or(0, |old| room::charged_len(key_len, old.len));
-            self.memory += room::charged_len(key_len, len).saturating_sub(frees);
+            let frees = key.current.map_or(0, |old| charged_len(key_len, old.len));
+            self.memory += charged_len(key_len, len).saturating_sub(frees);
         }
         if indexes > 0 {
             self.memory += SortedIndexes::max_cost(item.key);

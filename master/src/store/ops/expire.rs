@@ -4,7 +4,7 @@ use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
 
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::store::entries::Entries;
+use crate::state::Entries;
 
 impl Mutation<'_> {
     pub(super) fn expire(&mut self, expiry: Option<WallTime>) -> MutationResult {

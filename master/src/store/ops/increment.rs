@@ -5,7 +5,7 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::number;
 
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::store::answer::RefusedOp;
+use crate::state::RefusedOp;
 use crate::store::engine::CurrentObject;
 
 impl Mutation<'_> {

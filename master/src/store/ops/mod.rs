@@ -5,29 +5,30 @@
 //! 2. An answer for which nothing was appended is a read (SAFETY 1).
 
 mod commit;
+mod decide;
 mod expire;
 mod increment;
+mod overdraft;
 mod prepare;
 mod remove;
 mod restore;
+mod watch;
 mod write;
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, RejectRules, Status};
 use ramkeep_wire::{Version, WallTime};
 
-use super::Writer;
-use super::answer::{MutationAnswer, RefusedOp};
-use super::calls::Fresh;
-use super::engine::CurrentObject;
-use super::expiry::WallClock;
-use super::tablets::Owned;
+use crate::state::{Fresh, MutationAnswer, Owned, RefusedOp, WallClock};
+use crate::store::engine::{CurrentObject, Writer};
 
-pub(super) use self::commit::OnePhase;
-pub(super) use self::prepare::rights_of;
+pub(crate) use commit::OnePhase;
+pub(crate) use decide::{CertainChange, decide};
+pub(crate) use prepare::rights_of;
+pub(crate) use watch::watch;
 
 /// One mutation of one key, under the writer's lock.
-pub(super) struct Mutation<'a> {
+pub(crate) struct Mutation<'a> {
     writer: &'a mut Writer,
     /// `None` without exactly-once tracking.
     call: Option<Fresh>,
@@ -40,29 +41,29 @@ pub(super) struct Mutation<'a> {
 
 /// The new contents of an object. See [`Object`](ramkeep_wire::entry::Object) for the fields.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ObjectContent<'v> {
-    pub(super) value: &'v [u8],
+pub(crate) struct ObjectContent<'v> {
+    pub(crate) value: &'v [u8],
     /// The checksum of `value`, if it is known.
-    pub(super) value_sum: Option<u32>,
-    pub(super) counter: bool,
-    pub(super) expiry: Option<WallTime>,
+    pub(crate) value_sum: Option<u32>,
+    pub(crate) counter: bool,
+    pub(crate) expiry: Option<WallTime>,
     /// `None`: the key's next version.
-    pub(super) version: Option<Version>,
+    pub(crate) version: Option<Version>,
 }
 
 /// A mutation as its client has sent it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MutationRequest<'a> {
-    pub(super) item: &'a Item<'a>,
+pub(crate) struct MutationRequest<'a> {
+    pub(crate) item: &'a Item<'a>,
     /// The checksum of the item's value, if its envelope has supplied it.
-    pub(super) value_sum: Option<u32>,
+    pub(crate) value_sum: Option<u32>,
 }
 
 type MutationResult = Result<MutationAnswer, RefusedOp>;
 
 /// Runs the mutation in `request`.
 #[inline]
-pub(super) fn mutate(
+pub(crate) fn mutate(
     writer: &mut Writer,
     call: Option<Fresh>,
     guard: &Guard,
@@ -114,7 +115,7 @@ pub(super) fn mutate(
 impl<'a> Mutation<'a> {
     /// A mutation without exactly-once tracking. It treats an overdue object as live.
     #[inline]
-    pub(super) fn untracked(
+    pub(crate) fn untracked(
         writer: &'a mut Writer,
         guard: &'a Guard,
         owned: Owned<'a>,
@@ -137,5 +138,33 @@ impl<'a> Mutation<'a> {
             None => (Version(0), durability.miss()),
         };
         MutationAnswer::new(status, version, visibility)
+    }
+}
+
+impl Writer {
+    /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking or expiry.
+    #[inline]
+    pub fn write(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        value: &[u8],
+        rules: RejectRules,
+    ) -> MutationAnswer {
+        let content = ObjectContent { value, ..ObjectContent::default() };
+        let written = Mutation::untracked(self, guard, owned, rules).write(content);
+        written.unwrap_or_else(MutationAnswer::from)
+    }
+
+    /// Removes a key's object, unless `rules` refuse. Runs without exactly-once tracking or expiry.
+    #[inline]
+    pub fn remove(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        rules: RejectRules,
+    ) -> MutationAnswer {
+        let removed = Mutation::untracked(self, guard, owned, rules).remove();
+        removed.unwrap_or_else(MutationAnswer::from)
     }
 }

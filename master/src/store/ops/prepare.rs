@@ -10,14 +10,15 @@ use ramkeep_wire::data::{Item, Op, Status};
 use ramkeep_wire::transaction::{Change, Intent, Lock, Prepare, RecordKind, Shrinks};
 use ramkeep_wire::{Version, WallTime};
 
+use super::decide::new_record;
+use super::overdraft::admit_lock;
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
-use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::{Owned, WallClock, transactions};
+use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
 
 /// The operation whose rights an item needs.
 #[inline]
-pub(in crate::store) fn rights_of(item: &Item<'_>) -> Op {
+pub(crate) fn rights_of(item: &Item<'_>) -> Op {
     match item.op {
         Op::Prepare => match Prepare::read(item.value) {
             Some(prepare) if prepare.intent.change == Change::Read => Op::Read,
@@ -73,11 +74,10 @@ impl Mutation<'_> {
         }
         let mut value = Vec::with_capacity(item.key.len() + item.value.len() + 32);
         lock.write(&mut value);
-        let is_reserved =
-            transactions::admit_lock(writer, &participant, &lock, value.len(), prepare.shrinks)?;
+        let is_reserved = admit_lock(writer, &participant, &lock, value.len(), prepare.shrinks)?;
         let owned = Owned::of_record(&participant, &key);
         let version = writer.log().safe_version();
-        let record = transactions::new_record(writer.log(), owned, &value, is_reserved);
+        let record = new_record(writer.log(), owned, &value, is_reserved);
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
         Ok(MutationAnswer::appended(version, writer.appended(end)))

@@ -3,7 +3,7 @@
 use ramkeep_wire::data::Status;
 
 use super::{Mutation, MutationResult};
-use crate::store::MutationAnswer;
+use crate::state::MutationAnswer;
 
 impl Mutation<'_> {
     #[inline]

@@ -13,9 +13,8 @@ use ramkeep_wire::{Version, WallTime};
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
-use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::indexes::SortedIndexes;
-use crate::store::{indexes, room};
+use crate::state::{MutationAnswer, RefusedOp, SortedIndexes, charged_len};
+use crate::store::engine::make_room;
 
 impl Mutation<'_> {
     /// Writes an object at `version`, if the key has not reached that version.
@@ -36,8 +35,8 @@ impl Mutation<'_> {
         let writer = &mut *self.writer;
         let key = self.owned.key();
         let entry =
-            room::charged_len(key.len(), object_len(key.len(), content.value.len()) + OPTIONAL_LEN);
-        indexes::make_room(writer, entry, SortedIndexes::max_cost(key));
+            charged_len(key.len(), object_len(key.len(), content.value.len()) + OPTIONAL_LEN);
+        make_room(writer, entry, SortedIndexes::max_cost(key));
         writer.begin_restore(self.owned.table(), version)?;
         content.version = Some(version);
         content.expiry = expiry;

@@ -13,12 +13,10 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::transaction::Shrinks;
 
 use super::{Mutation, MutationResult, ObjectContent};
+use crate::log::{FrameBudget, LOST_VERSIONS, Log};
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::engine::PendingObject;
-use crate::store::log::{FrameBudget, Log};
-use crate::store::replay::LOST_VERSIONS;
-use crate::store::{MutationAnswer, indexes};
+use crate::state::{MutationAnswer, RefusedOp};
+use crate::store::engine::{PendingObject, admit_value};
 
 impl Mutation<'_> {
     /// Checks the lengths and the rules, then sets the key's value and deadline.
@@ -82,7 +80,7 @@ impl Mutation<'_> {
         }
         if writer.indexes().covers(table) && !(shrinks.memory && current.is_none()) {
             let old = current.map(|old| old.reference);
-            indexes::admit_value(writer, self.guard, owned, old, value)?;
+            admit_value(writer, self.guard, owned, old, value)?;
         }
         Ok(more)
     }

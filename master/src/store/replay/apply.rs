@@ -7,14 +7,13 @@ use ramkeep_wire::entry::{self, Entry, NewEntry, Object, object_in_memory};
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{LogPosition, TableId, Version};
 
-use super::error::waits;
-use super::registry::ReplayPhase;
-use super::{Replay, ReplayError, Tombstones, WantedEntry, calls};
+use super::tombstones::Tombstones;
+use super::{Replay, WantedEntry, calls};
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::engine::PendingObject;
-use crate::store::tablets::Owned;
-use crate::store::{Store, Writer, expiry, indexes, room};
+use crate::state::{
+    Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry_if,
+};
+use crate::store::engine::{PendingObject, Store, Writer, make_room};
 
 /// Entries applied under one hold of the writer's lock.
 const BATCH_ENTRIES: usize = 128;
@@ -125,7 +124,7 @@ impl Replay {
         let kept = self.tombstones.bytes() + self.calls.len() as u64 * calls::CALL_BYTES;
         let grows = writer.set_kept(self.id, kept);
         // Sort keys or tombstones may have taken memory that is reserved.
-        indexes::make_room(&mut writer, 1, 0);
+        make_room(&mut writer, 1, 0);
         // Over budget, wait for the cleaner and then apply the batch again.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
         // A sweep may free less than hoped, so check the fit again on every wait.
@@ -138,7 +137,7 @@ impl Replay {
             _ if !fits => Err(ReplayError::OutOfMemory),
             Ok(_) if waits_for_cleaner => Ok(BatchProgress::Waits),
             Ok(progress) => Ok(progress),
-            Err(refused) => waits(refused).map(|()| BatchProgress::Waits),
+            Err(refused) => retry_or_fail(refused).map(|()| BatchProgress::Waits),
         }
     }
 
@@ -182,7 +181,7 @@ impl Replay {
             let entry = bytes(wanted);
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
-            let takes = room::charged_len(object.key.len(), entry.len());
+            let takes = charged_len(object.key.len(), entry.len());
             // The replaced version is not in this log.
             let entry = match object.replaces {
                 None => NewEntry::Verbatim(entry),
@@ -234,11 +233,11 @@ fn replay_object(
     if is_adopting && writer.adoptions_mut().outdates(owned, version)? {
         return Ok(false);
     }
-    let entry = expiry::without_expiry_if(mutants::REPLAY_FORGETS_EXPIRY, entry);
+    let entry = without_expiry_if(mutants::REPLAY_FORGETS_EXPIRY, entry);
     // A replay has more room than the append would allow a client.
     let key_len = object.key.len();
-    let takes = room::charged_len(key_len, entry.encoded_len());
-    let frees = current.map_or(0, |old| room::charged_len(key_len, old.len));
+    let takes = charged_len(key_len, entry.encoded_len());
+    let frees = current.map_or(0, |old| charged_len(key_len, old.len));
     if takes > frees + writer.room_for_replays(takes) {
         return Err(writer.no_memory());
     }

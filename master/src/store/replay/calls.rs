@@ -3,10 +3,9 @@
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::entry::Completion;
 
-use super::error::{ReplayError, waits};
 use super::scope::Scope;
-use crate::store::Writer;
-use crate::store::calls::Completions;
+use crate::state::{Completions, ReplayError, retry_or_fail};
+use crate::store::engine::Writer;
 
 /// Completions appended under one hold of the writer's lock.
 const APPEND_BATCH: usize = 256;
@@ -36,7 +35,7 @@ pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<boo
         };
         if let Err(refused) = writer.replay_completion(&completion) {
             calls.replayed(&completion, LogPosition::ZERO, None);
-            return waits(refused).map(|()| false);
+            return retry_or_fail(refused).map(|()| false);
         }
     }
     Ok(calls.len() == 0)

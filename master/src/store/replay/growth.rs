@@ -6,8 +6,9 @@
 
 use parking_lot::MutexGuard;
 
-use super::{Replay, ReplayError};
-use crate::store::Store;
+use super::Replay;
+use crate::state::ReplayError;
+use crate::store::engine::Store;
 
 /// Buckets split under one hold of the writer's lock.
 const SPLITS: usize = 256;

@@ -17,10 +17,10 @@ use ramkeep_wire::order::{Estimate, LastReport};
 use ramkeep_wire::segment::VerifiedSegment;
 
 use super::winners::{ChosenObjects, Winner, Winners};
-use super::{Replay, ReplayError, calls};
+use super::{Replay, calls};
 use crate::index;
-use crate::store::room::{self, MemoryNeed};
-use crate::store::{Store, Writer};
+use crate::state::{MemoryNeed, ReplayError, charged_len};
+use crate::store::engine::{Store, Writer};
 
 /// A replay skips measuring only if `1 / HEADROOM_DIVISOR` of the memory stays free for clients.
 const HEADROOM_DIVISOR: u64 = 8;
@@ -133,7 +133,7 @@ impl Replay {
             let found = match &entry {
                 Entry::Object(object) => {
                     let len = entry::entry_len(&segment.contents()[at..]).unwrap_or(0);
-                    let takes = room::charged_len(object.key.len(), len);
+                    let takes = charged_len(object.key.len(), len);
                     // No entry is as long as a segment, and none is empty.
                     let takes = u32::try_from(takes).ok().and_then(NonZeroU32::new);
                     (object.table, object.key, object.version, takes)

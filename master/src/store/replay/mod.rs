@@ -21,45 +21,36 @@
 
 mod apply;
 mod calls;
-mod error;
+mod failover;
 mod growth;
+mod lead;
 mod measure;
-mod registry;
 mod scope;
-mod takeover;
 mod tombstones;
 mod winners;
 
 use ramkeep_wire::entry::NewEntry;
-use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{KeyHash, LogPosition, Version};
 
-use self::scope::Scope;
-use super::calls::Completions;
-use super::removals::Removals;
-use super::{Store, standby};
+use crate::log::LOST_VERSIONS;
 use crate::mutants;
+use crate::state::{
+    Completions, MemoryNeed, Removals, ReplayError, ReplayId, ReplayPhase, retry_or_fail,
+};
+use crate::store::engine::{Store, settle_adoption};
 use apply::BatchProgress;
-use error::waits;
-use registry::ReplayPhase;
+use scope::Scope;
 use tombstones::Tombstones;
 use winners::{ChosenObjects, Winners};
 
-pub use error::ReplayError;
 pub(crate) use growth::IndexGrowth;
-pub use registry::ReplayId;
-pub(super) use registry::Replays;
+pub(crate) use lead::ReplayLead;
 
 /// Buckets swept under one hold of the writer's lock.
 const PURGE_BUCKETS: usize = 256;
-
-/// An upper bound on the versions that one log can use for a key. After a loss, the safe version is
-/// a multiple of this, and no key's next version is below that multiple (SAFETY 49).
-pub(super) const LOST_VERSIONS: u64 = 1 << 40;
-const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= LOST_VERSIONS);
 
 /// The outcome of one replay step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +109,7 @@ struct WantedEntry {
 }
 
 impl Replay {
-    pub(super) fn begin(store: &Store, lost: &[LostTablet]) -> Result<Self, ReplayError> {
+    pub(crate) fn begin(store: &Store, lost: &[LostTablet]) -> Result<Self, ReplayError> {
         let scope = Scope::new(*store.hasher(), lost)?;
         let ranges: Vec<_> = scope.tablets.iter().map(|tablet| tablet.range).collect();
         let mut writer = store.writer();
@@ -231,7 +222,7 @@ impl Replay {
         if !calls::append(&mut writer, &mut self.calls)? {
             return Ok(None);
         }
-        if self.adopts && !standby::settle_adoption(&mut writer, &store.pin())? {
+        if self.adopts && !settle_adoption(&mut writer, &store.pin())? {
             return Ok(None);
         }
         let safe = match mutants::REPLAY_FORGETS_SAFE_VERSION.is_planted() {
@@ -250,9 +241,29 @@ impl Replay {
         let entry = NewEntry::SafeVersion(writer.log_mut().record_safe_version(safe));
         let end = match writer.append(&[entry], 0, 0) {
             Ok(appended) => appended.end,
-            Err(refused) => return waits(refused).map(|()| None),
+            Err(refused) => return retry_or_fail(refused).map(|()| None),
         };
         writer.finish_replaying(self.id, safe, &self.removals);
         Ok(Some(FinishedReplay { takeover, end }))
+    }
+}
+
+impl Store {
+    /// Begins a replay of these tablets. Run [`Replay::purge`] to completion before replaying
+    /// segments.
+    ///
+    /// # Errors
+    /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
+    pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
+        Replay::begin(self, lost)
+    }
+
+    /// Reserves memory by a replay that has no tablets, and that never finishes.
+    pub(crate) fn reserve(&self, need: MemoryNeed) -> Result<Replay, ReplayError> {
+        let replay = self.begin_replay(&[])?;
+        let mut writer = self.writer();
+        writer.begin_replaying(replay.id());
+        writer.admit(replay.id(), need).inspect_err(|_| writer.end_replay(replay.id()))?;
+        Ok(replay)
     }
 }

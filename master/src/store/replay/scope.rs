@@ -4,9 +4,8 @@ use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
 
-use super::ReplayError;
 use crate::mutants;
-use crate::store::tablets::Tablets;
+use crate::state::{ReplayError, Tablets};
 
 /// The tablets of a replay, with the takeovers of the masters that wrote their entries.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::{KeyHash, TableId, Version};
 
-use crate::store::tablets::Owned;
+use crate::state::Owned;
 
 /// Bytes per tombstone in addition to its key: the map entry and allocator overhead.
 const TOMBSTONE_OVERHEAD: u64 = 128;

@@ -8,8 +8,8 @@ use ramkeep_wire::{LogPosition, SegmentId, Version};
 
 use super::calls;
 use crate::index;
-use crate::store::log::SizeClasses;
-use crate::store::room::MemoryNeed;
+use crate::log::SizeClasses;
+use crate::state::MemoryNeed;
 
 /// The newest entry seen for a key.
 #[derive(Clone, Copy, Debug)]

@@ -5,10 +5,10 @@ use ramkeep_wire::KeyHash;
 use ramkeep_wire::data::{Item, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
 
-use super::OperationBatch;
-use crate::store::answer::RefusedOp;
-use crate::store::durability::Durable;
-use crate::store::standby;
+use super::batch::OperationBatch;
+use crate::log::Durable;
+use crate::state::RefusedOp;
+use crate::store::engine::uncopied;
 
 impl OperationBatch<'_> {
     /// Answers a read from the adopted segments. Returns false if the master's own index decides
@@ -24,7 +24,7 @@ impl OperationBatch<'_> {
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return false;
         };
-        let adopted = match standby::uncopied(writer, &self.guard, owned) {
+        let adopted = match uncopied(writer, &self.guard, owned) {
             Ok(Some(adopted)) => adopted,
             Ok(None) => return false,
             Err(RefusedOp(status)) => {

@@ -10,11 +10,10 @@ use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::Change;
 
-use super::OperationBatch;
+use super::batch::OperationBatch;
 use super::replies::response;
 use crate::mutants;
-use crate::store::WallClock;
-use crate::store::answer::{MutationAnswer, RefusedOp};
+use crate::state::{MutationAnswer, RefusedOp, WallClock};
 use crate::store::ops::OnePhase;
 
 impl OperationBatch<'_> {

@@ -11,9 +11,8 @@ use std::collections::VecDeque;
 
 use ramkeep_wire::LogPosition;
 
-use crate::store::answer::Visibility;
-use crate::store::durability::{Durability, Durable};
-use crate::store::transactions::CertainChange;
+use crate::log::{Durability, Durable, Visibility};
+use crate::store::ops::CertainChange;
 
 /// Maximum changes tracked per connection. Reads of further changes wait for the backups.
 const MAX_DECIDED_CHANGES: usize = 256;

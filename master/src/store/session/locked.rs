@@ -6,13 +6,13 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{Decision, Participant, Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
-use super::OperationBatch;
+use super::batch::OperationBatch;
 use super::replies::response;
+use crate::log::Durable;
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::durability::Durable;
-use crate::store::transactions::{ParkedRead, ReaderKind, WatchedKey};
-use crate::store::{indexes, transactions};
+use crate::state::{ParkedRead, ReaderKind, RefusedOp, WatchedKey};
+use crate::store::ops;
+use crate::store::ranges::range_page;
 
 impl OperationBatch<'_> {
     /// Whether a key that the filter does not rule out is locked for a change.
@@ -49,15 +49,9 @@ impl OperationBatch<'_> {
         let writer = self.writer.as_mut().expect("it is locked");
         let may_write = self.peer.may(Op::Write, item.table);
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
-            Some(owned) => transactions::watch(
-                writer,
-                self.store,
-                &self.guard,
-                owned,
-                watch,
-                may_write,
-                self.wall,
-            ),
+            Some(owned) => {
+                ops::watch(writer, self.store, &self.guard, owned, watch, may_write, self.wall)
+            }
             None => Err(self.tablets.refusal(item.table, hash)),
         };
         match &watched {
@@ -133,8 +127,7 @@ impl OperationBatch<'_> {
         }
         let needs_sync = decision == Decision::Commit && self.commit_needs_sync(&participant);
         let writer = self.writer.as_mut().expect("it is locked");
-        if let Some(change) =
-            transactions::decide(writer, self.store, &self.guard, &participant, decision)?
+        if let Some(change) = ops::decide(writer, self.store, &self.guard, &participant, decision)?
         {
             self.decided.record(change, self.store.durability());
         }
@@ -153,8 +146,7 @@ impl OperationBatch<'_> {
 
     fn range(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
         let writer = self.writer.as_mut().expect("it is locked");
-        let page =
-            indexes::range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
+        let page = range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log().appended_position();
         let visibility = match mutants::RANGE_BEFORE_DURABLE.is_planted() {
             true => Ok(Durable::for_refusal()),

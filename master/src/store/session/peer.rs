@@ -6,7 +6,7 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::access::{Access, Permissions, Rights};
 use ramkeep_wire::data::Op;
 
-use crate::store::Store;
+use crate::store::engine::Store;
 
 /// The peer of a connection; `None` has all rights.
 #[derive(Debug)]

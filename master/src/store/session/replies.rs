@@ -33,9 +33,8 @@ use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, RESPONSE_SPLIT};
 use ramkeep_wire::{LogPosition, Version};
 
 use crate::lease::MasterLease;
+use crate::log::{Durability, Durable, Visibility};
 use crate::mutants;
-use crate::store::answer::Visibility;
-use crate::store::durability::{Durability, Durable};
 
 /// Number of sent bytes from which the buffer is compacted.
 const COMPACT_AT: usize = 64 << 10;

@@ -30,12 +30,9 @@ use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::Reference;
 use crate::mutants;
-use crate::store::answer::RefusedOp;
-use crate::store::entries::{Entries, LocatedObject};
-use crate::store::expiry::WallClock;
-use crate::store::small_tables::OccupiedSpots;
-use crate::store::work::SLICE_WORK;
-use crate::store::{Store, expiry, standby};
+use crate::state::{Entries, LocatedObject, OccupiedSpots, RefusedOp, SLICE_WORK, WallClock};
+use crate::store::engine::{Store, claim_spots};
+use crate::store::expiry;
 
 /// Maximum concurrent scans per connection.
 pub const MAX_SCANS: usize = 16;
@@ -365,7 +362,7 @@ impl OpenPage {
     #[cold]
     fn claim_adopted(&mut self, store: &Store, guard: &Guard) -> PageProgress {
         let from = self.claimed.and_then(Spot::next).unwrap_or(self.at);
-        match standby::claim_spots(store, guard, self.table, from) {
+        match claim_spots(store, guard, self.table, from) {
             Ok((last, work)) => {
                 self.claimed = Some(last);
                 PageProgress::Changed(work)

@@ -16,10 +16,10 @@ use ramkeep_wire::transaction::{
 };
 use ramkeep_wire::{KeyHash, RpcId, Version};
 
-use super::OperationBatch;
+use super::batch::OperationBatch;
 use super::replies::response;
 use crate::mutants;
-use crate::store::answer::RefusedOp;
+use crate::state::RefusedOp;
 
 impl OperationBatch<'_> {
     /// Runs a prepare, and answers with its vote.

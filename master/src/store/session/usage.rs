@@ -5,11 +5,10 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
 use ramkeep_wire::{KeyHash, postcards};
 
-use super::OperationBatch;
+use super::batch::OperationBatch;
 use super::replies::response;
-use crate::store::answer::RefusedOp;
+use crate::state::{RefusedOp, are_valid_ranges, whole};
 use crate::store::eviction;
-use crate::store::tablets::{are_valid_ranges, whole};
 
 /// Maximum ranges per request. Tablets can split while a client goes from master to master.
 const MAX_RANGES: usize = 4 * MAX_TABLETS_PER_TABLE;

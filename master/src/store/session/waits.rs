@@ -6,30 +6,13 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
+use super::batch::{OperationBatch, exceeds_budget};
 use super::replies::response;
-use super::{DataSession, OperationBatch, exceeds_budget};
-use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::transactions;
-use crate::store::transactions::WatchedKey;
-use crate::store::waits::{EndedWait, OpenWait, WaitInbox};
+use crate::state::{EndedWait, MutationAnswer, OpenWait, RefusedOp, WatchedKey};
+use crate::store::ops;
 
 /// Maximum number of ended waits that one batch answers.
 const WAITS_PER_BATCH: usize = 512;
-
-impl DataSession {
-    /// Sets the callback that runs, on any thread, when one of the session's waits ends.
-    #[must_use]
-    pub fn woken_by(self, wake: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { waits: WaitInbox::new(wake), ..self }
-    }
-
-    /// Whether [`OperationBatch::answer_waits`] has something to do.
-    #[must_use]
-    #[inline]
-    pub fn has_ended_waits(&self) -> bool {
-        self.waits.has_ended()
-    }
-}
 
 impl OperationBatch<'_> {
     pub(super) fn wait(
@@ -89,7 +72,7 @@ impl OperationBatch<'_> {
         let peek = Watch { purpose: WatchPurpose::Peek, ..Watch::default() };
         let watched = match self.tablets.owned_at(open.table, &open.key, open.hash) {
             Some(owned) => {
-                transactions::watch(writer, self.store, &self.guard, owned, peek, false, self.wall)
+                ops::watch(writer, self.store, &self.guard, owned, peek, false, self.wall)
             }
             None => Err(self.tablets.refusal(open.table, open.hash)),
         };

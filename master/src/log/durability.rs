@@ -1,0 +1,279 @@
+//! The durable position. The writer advances it, and readers show nothing beyond it.
+//!
+//! # Invariants
+//! 1. A slot's durable length and the durable position only grow while the slot holds the same
+//!    segment; a slot changes its segment only while no reader can see it.
+//! 2. The durable position is in a head (SAFETY 33); everything before it in the log is durable.
+//! 3. A [`Durable`] exists only for a position that was checked against the durable position.
+//!    Sending a reply requires one.
+//! 4. The synced position is never above the durable one. While no backup has a disk, they are equal.
+
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use crossbeam_utils::CachePadded;
+use ramkeep_memory::Slot;
+use ramkeep_wire::{LogPosition, SegmentId};
+
+use crate::mutants;
+
+/// Proof that the data in a reply is on all backups of its segment. Only this module creates one.
+#[derive(Clone, Copy, Debug)]
+pub struct Durable(());
+
+impl Durable {
+    /// The proof for a refusal, which reveals nothing about any object.
+    #[inline]
+    pub(crate) fn for_refusal() -> Self {
+        Self(())
+    }
+
+    /// The proof for an adopted object. Its segment was synced on all backups (SAFETY 93).
+    pub(crate) fn for_adopted() -> Self {
+        Self(())
+    }
+
+    /// The planted fault of acknowledging early.
+    pub(crate) fn planted() -> Self {
+        assert!(mutants::ACK_EARLY.is_planted(), "only a planted fault acknowledges unproved");
+        Self(())
+    }
+}
+
+#[derive(Debug, Default)]
+struct DurableLength {
+    /// Which segment the slot holds.
+    segment: AtomicU64,
+    /// How many bytes of it are on all its backups.
+    length: AtomicU32,
+}
+
+/// How much of each segment, and of the log, is on all backups. Fields that every write changes
+/// have their own cache lines.
+#[derive(Debug)]
+pub struct Durability {
+    slots: Box<[CachePadded<DurableLength>]>,
+    /// A [`LogPosition`]: the log is durable up to here.
+    position: CachePadded<AtomicU64>,
+    /// Where the newest removal ends. A miss may be the effect of that removal (SAFETY 2).
+    last_removal: CachePadded<AtomicU64>,
+    /// A [`LogPosition`]: the backups' disks have the log at least up to here. It is updated only
+    /// while a sync is awaited.
+    on_disks: AtomicU64,
+    /// A [`LogPosition`]: the latest position for which a sync was requested.
+    awaited: CachePadded<AtomicU64>,
+}
+
+/// The value of `on_disks` while no backup has a disk.
+const NO_DISKS: u64 = u64::MAX;
+
+impl Durability {
+    pub(crate) fn new(slots: usize) -> Self {
+        Self {
+            slots: (0..slots).map(|_| CachePadded::default()).collect(),
+            position: CachePadded::new(AtomicU64::new(0)),
+            last_removal: CachePadded::new(AtomicU64::new(0)),
+            on_disks: AtomicU64::new(NO_DISKS),
+            awaited: CachePadded::new(AtomicU64::new(0)),
+        }
+    }
+
+    /// The log is durable up to here.
+    #[must_use]
+    #[inline]
+    pub fn position(&self) -> LogPosition {
+        LogPosition(self.position.load(Ordering::Acquire))
+    }
+
+    /// Whether the log is durable up to `position`.
+    #[must_use]
+    #[inline]
+    pub fn reached(&self, position: LogPosition) -> Option<Durable> {
+        (position <= self.position()).then_some(Durable(()))
+    }
+
+    /// A power failure leaves the log complete at least up to here.
+    #[must_use]
+    #[inline]
+    pub fn synced_position(&self) -> LogPosition {
+        // The writer enables disk syncs before it advances the durable position, so read that
+        // first.
+        let durable = self.position();
+        durable.min(LogPosition(self.on_disks.load(Ordering::Acquire)))
+    }
+
+    /// Whether the log is synced up to `position`.
+    #[inline]
+    pub(crate) fn synced(&self, position: LogPosition) -> Option<Durable> {
+        (position <= self.synced_position()).then_some(Durable(()))
+    }
+
+    /// Lets the next pump ask the backups to sync up to `position`. The caller is the writer.
+    #[inline]
+    pub(crate) fn await_sync(&self, position: LogPosition) {
+        self.awaited.store(position.0, Ordering::Relaxed);
+    }
+
+    /// The latest position for which a sync was requested.
+    pub(crate) fn last_awaited(&self) -> LogPosition {
+        LogPosition(self.awaited.load(Ordering::Relaxed))
+    }
+
+    /// The position of the pending sync request, if the disks have not reached it.
+    #[must_use]
+    pub fn awaited_sync(&self) -> Option<LogPosition> {
+        let awaited = self.last_awaited();
+        (awaited.0 > self.on_disks.load(Ordering::Relaxed)).then_some(awaited)
+    }
+
+    /// Whether a backup is known to have a disk.
+    pub(crate) fn has_disks(&self) -> bool {
+        self.on_disks.load(Ordering::Relaxed) != NO_DISKS
+    }
+
+    /// Records that a backup has a disk. The log counts as synced up to the durable position,
+    /// because that part was on no disk or is synced already.
+    pub fn enable_disk_sync(&self) {
+        if self.on_disks.load(Ordering::Relaxed) == NO_DISKS {
+            self.on_disks.store(self.position().0, Ordering::Release);
+        }
+    }
+
+    /// Records that the disks have the log up to `position`. Returns whether that is an advance.
+    pub fn set_synced(&self, position: LogPosition) -> bool {
+        self.on_disks.fetch_max(position.0, Ordering::AcqRel) < position.0
+    }
+
+    /// Whether an entry that ends at `end` of the segment in `slot` is durable; if not, the
+    /// position to wait for. The caller holds a guard under which it read the entry.
+    ///
+    /// # Errors
+    /// The position that must become durable first.
+    #[inline]
+    pub fn entry(&self, slot: Slot, end: u32) -> Result<Durable, LogPosition> {
+        let state = &self.slots[slot.0 as usize];
+        if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
+            return Ok(Durable(()));
+        }
+        Err(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))
+    }
+
+    /// Whether a miss that was seen before this call may be shown.
+    ///
+    /// # Errors
+    /// The position that must become durable first.
+    #[inline]
+    pub fn miss(&self) -> Result<Durable, LogPosition> {
+        // The writer publishes a removal here before it changes the index. So a reader that missed
+        // the entry also sees this position.
+        let removal = LogPosition(self.last_removal.load(Ordering::Acquire));
+        if mutants::MISS_DOES_NOT_WAIT.is_planted() {
+            return Ok(Durable(()));
+        }
+        self.reached(removal).ok_or(removal)
+    }
+
+    /// The segment that `slot` holds.
+    #[inline]
+    pub(crate) fn segment_in(&self, slot: Slot) -> SegmentId {
+        SegmentId(self.slots[slot.0 as usize].segment.load(Ordering::Relaxed))
+    }
+
+    /// Assigns `slot` to `segment`, with a durable length of zero.
+    pub(crate) fn opened(&self, slot: Slot, segment: SegmentId) {
+        let state = &self.slots[slot.0 as usize];
+        state.length.store(0, Ordering::Release);
+        state.segment.store(segment.0, Ordering::Release);
+    }
+
+    /// Makes the first `length` bytes of a survivor visible. They are copies of durable entries.
+    pub(crate) fn relocated(&self, slot: Slot, length: u32) {
+        let state = &self.slots[slot.0 as usize];
+        state.length.store(length, Ordering::Release);
+    }
+
+    /// Marks the log as durable up to byte `length` of the head in `slot`.
+    pub(crate) fn set_head_durable(&self, slot: Slot, length: u32) {
+        let state = &self.slots[slot.0 as usize];
+        let position = LogPosition::new(SegmentId(state.segment.load(Ordering::Relaxed)), length);
+        // The writer alone stores, so no update can be lost between load and store.
+        if length > state.length.load(Ordering::Relaxed) {
+            state.length.store(length, Ordering::Release);
+        }
+        if position > self.position() {
+            self.position.store(position.0, Ordering::Release);
+        }
+    }
+
+    /// Records a removal that ends at `position`. Call it before updating the index.
+    pub(crate) fn removed(&self, position: LogPosition) {
+        self.last_removal.store(position.0, Ordering::Release);
+    }
+}
+
+/// When a client may see a result: at once (`Ok`), or once the log is durable up to a position.
+pub type Visibility = Result<Durable, LogPosition>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head_with(length: u32) -> Durability {
+        let durability = Durability::new(2);
+        durability.opened(Slot(1), SegmentId(7));
+        durability.set_head_durable(Slot(1), length);
+        durability
+    }
+
+    #[test]
+    fn an_entry_is_durable_when_its_last_byte_is() {
+        let durability = head_with(100);
+        assert!(durability.entry(Slot(1), 100).is_ok());
+        let wait = durability.entry(Slot(1), 101).expect_err("past the durable length");
+        assert_eq!(wait, LogPosition::new(SegmentId(7), 101));
+        assert!(durability.reached(wait).is_none());
+        durability.set_head_durable(Slot(1), 101);
+        assert!(durability.reached(wait).is_some());
+    }
+
+    #[test]
+    fn the_durable_position_never_goes_back() {
+        let durability = head_with(100);
+        durability.set_head_durable(Slot(1), 50);
+        assert_eq!(durability.position(), LogPosition::new(SegmentId(7), 100));
+        assert!(durability.entry(Slot(1), 100).is_ok());
+    }
+
+    #[test]
+    fn with_disks_a_durable_position_is_synced_only_when_they_say_so() {
+        let durability = head_with(100);
+        let at = |offset| LogPosition::new(SegmentId(7), offset);
+        assert!(durability.synced(at(100)).is_some());
+        durability.enable_disk_sync();
+        durability.set_head_durable(Slot(1), 200);
+        durability.await_sync(at(200));
+        assert!(durability.synced(at(200)).is_none());
+        assert_eq!(durability.awaited_sync(), Some(at(200)));
+        assert!(durability.set_synced(at(300)));
+        assert_eq!(durability.synced_position(), at(200));
+        assert_eq!(durability.awaited_sync(), None);
+    }
+
+    #[test]
+    fn a_miss_waits_for_the_newest_removal() {
+        let durability = head_with(100);
+        assert!(durability.miss().is_ok());
+        let removal = LogPosition::new(SegmentId(7), 150);
+        durability.removed(removal);
+        assert_eq!(durability.miss().expect_err("not durable yet"), removal);
+        durability.set_head_durable(Slot(1), 150);
+        assert!(durability.miss().is_ok());
+    }
+
+    #[test]
+    fn a_slot_with_a_new_segment_has_nothing_durable() {
+        let durability = head_with(100);
+        durability.opened(Slot(1), SegmentId(8));
+        let wait = durability.entry(Slot(1), 10).expect_err("nothing is durable");
+        assert_eq!(wait, LogPosition::new(SegmentId(8), 10));
+    }
+}

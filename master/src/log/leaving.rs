@@ -1,0 +1,515 @@
+//! The log's side of cleaning: survivors join the log, and their source segments leave it.
+//!
+//! Copying a segment's live entries does not free it yet. A recovery replays the segments that the last
+//! digest on the backups names, so at every moment these must hold all live entries.
+//!
+//! Say that segments 1 and 65 each have 40 % live entries, and 129 is the head:
+//!
+//! ```text
+//!  step                                        a recovery replays   function
+//!  the live entries go into survivor 66        1 65 129             open_survivor, emptied
+//!  66 is sealed, and sent to backups           1 65 129             add_survivor
+//!  all its backups have 66, also on disk       1 65 129             survivor_closed
+//!  the head gets the digest "66 129"           either               commit
+//!  that digest is durable: memory is freed     66 129               free_omitted
+//! ```
+//!
+//! Replication frees the replicas of 1 and 65 still later, when the digest is on the backups' disks
+//! (`replication/syncing.rs`). A power failure could otherwise bring back the earlier digest.
+//!
+//! # Invariants
+//! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
+//!    stays on its side of every takeover (SAFETY 31, 32).
+//! 2. Sources leave in the order in which their cleaning began. Each leaves with the first digest
+//!    after all survivors with its entries are closed on all their backups.
+//! 3. A digest that omits a segment takes effect when it is durable. Until then the segment keeps
+//!    its memory and replicas, because a recovery may use the previous digest.
+//! 4. Once an entry of a source is relocated, that source will leave.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use ramkeep_memory::Slot;
+use ramkeep_wire::entry::{NewEntry, SegmentHeader};
+use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
+
+use super::Log;
+use super::segment::{ClosedSegment, OpenSegment};
+use crate::mutants;
+
+/// Number of ids reserved for survivors between two heads.
+pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
+
+/// A segment that the cleaner is emptying or has emptied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SourceSegment {
+    pub(super) id: SegmentId,
+    /// The last survivor that received one of its entries.
+    within: Option<SegmentId>,
+    /// Whether all its live entries are in survivors.
+    is_empty: bool,
+}
+
+/// Counters of the cleaner's progress since the log was created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CleanerSteps {
+    /// Segments whose cleaning has begun.
+    pub begun: u64,
+    /// Survivors that were sealed.
+    pub sealed: u64,
+    /// Survivors that are on all their backups.
+    pub safe: u64,
+    /// Digests that omitted a source.
+    pub left_out: u64,
+    /// Segments that have left the log.
+    pub gone: u64,
+}
+
+/// The sources and survivors of the cleaning in progress.
+#[derive(Debug, Default)]
+pub(super) struct CleaningState {
+    /// The survivor that is being filled.
+    filling: Option<SegmentId>,
+    /// The next survivor gets the id after this one: the newest survivor or the previous head.
+    last: SegmentId,
+    /// Survivors that are sealed, but not closed on all their backups yet.
+    unreplicated: BTreeSet<SegmentId>,
+    /// Replicated survivors that a recovery may still ignore. Each has the end of the first digest
+    /// that lists it, once there is one.
+    unnamed: BTreeMap<SegmentId, Option<LogPosition>>,
+    /// Closed heads that the backups have not synced. They do not leave yet.
+    unsynced: BTreeSet<SegmentId>,
+    /// The sources, in the order in which their cleaning began.
+    pub(super) sources: VecDeque<SourceSegment>,
+    /// The sequence number of each source. Thousands may wait after a table is dropped, so a linear
+    /// search of `sources` would be too slow.
+    source_numbers: BTreeMap<SegmentId, u64>,
+    /// How many sources the last digest omits, and where that digest ends.
+    left_out: Option<(usize, LogPosition)>,
+    /// Segments with corrupt memory, which must not be cleaned.
+    corrupt: BTreeSet<SegmentId>,
+    /// Changes that replication has not taken yet: new survivors, and segments that have left.
+    new: Vec<SegmentId>,
+    gone: Vec<SegmentId>,
+    steps: CleanerSteps,
+}
+
+impl CleaningState {
+    pub(super) fn new(head: SegmentId) -> Self {
+        Self { last: head, ..Self::default() }
+    }
+
+    /// Records a rollover. Later survivors get ids above the `sealed` head.
+    pub(super) fn rolled(&mut self, sealed: SegmentId) {
+        self.last = sealed;
+    }
+
+    pub(super) fn is_filling(&self) -> bool {
+        self.filling.is_some()
+    }
+
+    /// Number of sources that are ready to leave the log.
+    pub(super) fn ready(&self) -> usize {
+        let not_safe = self.unreplicated.first().copied().into_iter().chain(self.filling);
+        let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
+        let is_ready = |source: &&SourceSegment| {
+            let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();
+            let is_synced = !self.unsynced.contains(&source.id);
+            source.is_empty && is_synced && (source.within < Some(first) || early)
+        };
+        // None may overtake: the cleaner has dropped the tombstones for objects of earlier sources,
+        // so those objects would come back if their segment stayed longer.
+        self.sources.iter().take_while(is_ready).count()
+    }
+
+    /// Whether a digest that omits the first `left_out` sources names a closed segment.
+    pub(super) fn names(&self, id: SegmentId, left_out: usize) -> bool {
+        let first_named = self.steps.gone + left_out as u64;
+        !self.unreplicated.contains(&id)
+            && self.source_numbers.get(&id).is_none_or(|number| *number >= first_named)
+    }
+
+    /// Checks the sources and survivors against the log's `closed` segments.
+    pub(super) fn check_invariants(&self, closed: &BTreeMap<SegmentId, ClosedSegment>) {
+        let CleanerSteps { begun, gone, .. } = self.steps;
+        assert_eq!(gone + self.sources.len() as u64, begun, "a source was lost");
+        assert_eq!(self.source_numbers.len(), self.sources.len(), "each source has one number");
+        for (number, SourceSegment { id, within, is_empty }) in (gone..).zip(&self.sources) {
+            assert!(closed.contains_key(id), "{id:?} is cleaned, but is not closed");
+            assert!(!self.corrupt.contains(id), "{id:?} is cleaned, but is corrupt");
+            assert_eq!(self.source_numbers.get(id), Some(&number), "{id:?} is out of order");
+            assert!(*is_empty || number + 1 == begun, "{id:?} was abandoned before it was empty");
+            assert!(within.is_none_or(|to| to > *id), "{id:?} is relocated down, to {within:?}");
+        }
+        let omitted = self.left_out.map_or(0, |(omitted, _)| omitted);
+        let ready = self.ready();
+        assert!(omitted <= ready, "a digest omits {omitted} sources, but only {ready} may leave");
+        for id in self.unreplicated.union(&self.corrupt) {
+            assert!(closed.contains_key(id), "{id:?} awaits a copy, but has left the log");
+        }
+    }
+
+    #[inline]
+    fn is_source(&self, id: SegmentId) -> bool {
+        self.source_numbers.contains_key(&id)
+    }
+}
+
+/// A segment that can be cleaned.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CleanableSegment {
+    pub(crate) id: SegmentId,
+    pub(crate) slot: Slot,
+    pub(crate) length: u32,
+}
+
+impl CleanableSegment {
+    fn of(id: SegmentId, closed: &ClosedSegment) -> Self {
+        let info = closed.info();
+        Self { id, slot: info.slot, length: info.length }
+    }
+}
+
+impl Log {
+    /// Opens a survivor if the log stays within `segments` segments. Keeps one segment free for a
+    /// new head, unless the current head has room for another digest.
+    pub(crate) fn open_survivor(&mut self, segments: usize) -> Option<OpenSegment> {
+        let free = segments.saturating_sub(self.segment_count());
+        let spare = usize::from(self.room() < self.digest_len(self.segment_count() + 1));
+        let mut last = self.leaving.last;
+        if mutants::SURVIVOR_ABOVE_HEAD.is_planted() {
+            last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2));
+        }
+        let id = SegmentId(last.0 + 1);
+        if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
+            // The ids below the head are used up, so roll over. If that fails, the cleaner retries.
+            let _ = self.roll(0, segments);
+            return None;
+        }
+        // Without room for the next digest, no source could leave, and the log would stay full for
+        // good.
+        if free <= spare {
+            return None;
+        }
+        let appender = self.memory.claim()?;
+        let slot = appender.slot();
+        let key = self.config.key.as_ref();
+        let mut survivor = OpenSegment::new(id, SegmentKind::Survivor, appender, key);
+        self.opened(slot, id);
+        let header = self.header(id, SegmentKind::Survivor);
+        survivor.append(&[header], header.encoded_len());
+        self.leaving.last = id;
+        self.leaving.filling = Some(id);
+        Some(survivor)
+    }
+
+    /// Adds the sealed survivor to the log, and queues it for replication.
+    pub(crate) fn add_survivor(&mut self, survivor: OpenSegment) {
+        let (id, closed) = survivor.close();
+        self.leaving.steps.sealed += 1;
+        self.leaving.filling = None;
+        self.closed.insert(id, closed);
+        if self.is_replicated() {
+            self.leaving.unreplicated.insert(id);
+            self.leaving.new.push(id);
+        }
+    }
+
+    /// Lets readers see the survivor's entries. Their originals are durable and stay in the log
+    /// until the survivor is replicated.
+    #[inline]
+    pub(crate) fn relocated(&self, survivor: &OpenSegment) {
+        self.durability.relocated(survivor.slot(), survivor.length());
+    }
+
+    /// Records that a survivor is closed on all its backups. Idempotent.
+    pub fn survivor_closed(&mut self, id: SegmentId) {
+        let was_not = self.leaving.unreplicated.remove(&id);
+        if mutants::SURVIVOR_MOVES_DURABLE.is_planted() {
+            let slot = self.head.slot();
+            let length = self.head.length();
+            self.durability.set_head_durable(slot, length);
+        }
+        self.leaving.steps.safe += u64::from(was_not);
+        self.leaving.unnamed.extend(was_not.then_some((id, None)));
+    }
+
+    /// Records whether the backups have synced a closed head. Until then it stays in the log.
+    pub fn set_head_synced(&mut self, id: SegmentId, is_synced: bool) {
+        match is_synced || mutants::UNSYNCED_HEAD_LEAVES.is_planted() {
+            true => self.leaving.unsynced.remove(&id),
+            false => self.leaving.unsynced.insert(id),
+        };
+    }
+
+    /// The counters of the cleaner's progress.
+    #[must_use]
+    pub fn cleaner_steps(&self) -> CleanerSteps {
+        self.leaving.steps
+    }
+
+    /// Chooses the segment with the best ratio of gain times age to cost (FAST'14, section 3.1).
+    /// While a survivor with `left` free bytes is open, only lower ids qualify. `live_bytes` gives
+    /// the bytes that cleaning a slot would relocate.
+    ///
+    /// Falls back to the oldest segment if only several segments together free one, or only after
+    /// their tombstones die. Cleaning oldest first packs the segments, and removes dead objects
+    /// before their tombstones.
+    pub(crate) fn choose_source(
+        &self,
+        left: usize,
+        live_bytes: impl Fn(Slot) -> u64,
+    ) -> Option<CleanableSegment> {
+        let below = self.leaving.filling.unwrap_or(self.head.id);
+        let size = self.segment_size() as u64;
+        let mut best = None;
+        let mut oldest = None;
+        let mut all = left as u64;
+        let mut tombstones = 0;
+        let mut segments = 0;
+        // Tombstones for objects in a corrupt or adopted segment stay live.
+        let corrupt = self.leaving.corrupt.iter().chain([&SegmentId::ADOPTED]);
+        let corrupt: Vec<Slot> = corrupt.filter_map(|id| self.slot_of(*id)).collect();
+        for (id, closed) in &self.closed {
+            if !self.is_cleanable(*id) {
+                continue;
+            }
+            let slot = closed.slot.slot();
+            let live = live_bytes(slot);
+            let free = size.saturating_sub(live);
+            let lasting = corrupt.iter().map(|of| self.usage.tombstones_of(slot, *of));
+            tombstones += self.usage.tombstones(slot) - lasting.sum::<u64>();
+            all += free;
+            segments += 1;
+            if *id >= below && !mutants::SURVIVOR_BELOW_SOURCE.is_planted() {
+                continue;
+            }
+            let choice = CleanableSegment::of(*id, closed);
+            oldest = oldest.or(Some(choice));
+            let score = self.score(*id, slot, live);
+            if free > self.usage.waste_of(slot) && best.is_none_or(|(known, _)| score > known) {
+                // A segment without live entries is always worth cleaning, and none is better.
+                if live == 0 {
+                    return Some(choice);
+                }
+                best = Some((score, choice));
+            }
+        }
+        // Each segment wastes space at its end, but only a few waste the maximum.
+        let kept = size + self.usage.waste(segments);
+        match best {
+            Some((_, best)) if all >= kept => Some(best),
+            _ => oldest.filter(|_| all + tombstones >= kept),
+        }
+    }
+
+    /// The segments with at most `bytes` live bytes that can be cleaned now, the oldest first.
+    /// `live_bytes` is as for [`Self::choose_source`].
+    pub(crate) fn sources_with_at_most(
+        &self,
+        bytes: u64,
+        live_bytes: impl Fn(Slot) -> u64,
+    ) -> impl Iterator<Item = CleanableSegment> {
+        let below = self.leaving.filling.unwrap_or(self.head.id);
+        let all = self.closed.range(..below);
+        all.map(|(id, closed)| CleanableSegment::of(*id, closed))
+            .filter(move |segment| live_bytes(segment.slot) <= bytes)
+            .filter(|segment| self.is_cleanable(segment.id))
+    }
+
+    /// The ratio of gain times age to cost of a segment with `live` bytes.
+    pub(super) fn score(&self, id: SegmentId, slot: Slot, live: u64) -> u128 {
+        let size = self.segment_size() as u64;
+        let gain = size.saturating_sub(live + self.usage.waste_of(slot));
+        // Use the segment's age. The age of its contents causes 50 % more copying under uniform
+        // overwrites.
+        let age = self.head.id.0.saturating_sub(id.0).max(1);
+        match live {
+            0 => u128::MAX,
+            _ => u128::from(gain) * u128::from(age) / u128::from(size + live),
+        }
+    }
+
+    fn is_cleanable(&self, id: SegmentId) -> bool {
+        let leaving = &self.leaving;
+        let is_known = leaving.unreplicated.contains(&id) || leaving.corrupt.contains(&id);
+        !is_known && !leaving.is_source(id)
+    }
+
+    /// Marks a segment's memory as corrupt. Returns whether the segment will be repaired.
+    pub(crate) fn mark_corrupt(&mut self, id: SegmentId) -> bool {
+        let is_source = self.leaving.is_source(id);
+        let can_be_repaired = self.closed.contains_key(&id) && !is_source;
+        if can_be_repaired && self.leaving.corrupt.insert(id) {
+            tracing::error!(segment = %id, "corrupt segment in memory; asking a backup for a copy");
+        }
+        // A source may be under repair from a copy already. The corruption leaves the log with it.
+        (can_be_repaired || is_source) && self.is_replicated()
+    }
+
+    /// The corrupt segments, which need a backup's copy.
+    pub(crate) fn corrupt(&self) -> &BTreeSet<SegmentId> {
+        &self.leaving.corrupt
+    }
+
+    /// Begins to clean a corrupt segment from its copy. `None` if it has left the log.
+    pub(crate) fn repair(&mut self, id: SegmentId) -> Option<CleanableSegment> {
+        let was_corrupt = self.leaving.corrupt.remove(&id);
+        let closed = self.closed.get(&id).filter(|_| was_corrupt)?;
+        let choice = CleanableSegment::of(id, closed);
+        self.begin_source(id).then_some(choice)
+    }
+
+    /// Registers a segment as the current source. Returns false if it is known to be corrupt.
+    pub(crate) fn begin_source(&mut self, id: SegmentId) -> bool {
+        if self.leaving.corrupt.contains(&id) {
+            return false;
+        }
+        self.leaving.source_numbers.insert(id, self.leaving.steps.begun);
+        self.leaving.steps.begun += 1;
+        self.leaving.sources.push_back(SourceSegment { id, within: None, is_empty: false });
+        true
+    }
+
+    /// Records that a survivor received an entry of the current source.
+    #[inline]
+    pub(crate) fn record_relocation(&mut self, survivor: SegmentId) {
+        if let Some(source) = self.leaving.sources.back_mut() {
+            source.within = Some(survivor);
+        }
+    }
+
+    /// Records that all live entries of the current source are in survivors.
+    pub(crate) fn emptied(&mut self) {
+        if let Some(source) = self.leaving.sources.back_mut() {
+            source.is_empty = true;
+        }
+    }
+
+    /// Survivors that are sealed, but not on all their backups yet.
+    pub(crate) fn unreplicated_survivors(&self) -> usize {
+        self.leaving.unreplicated.len()
+    }
+
+    /// The number of sources that wait to leave.
+    pub(crate) fn waiting_sources(&self) -> usize {
+        self.leaving.sources.len()
+    }
+
+    /// Counts the sources that wait for the open survivor.
+    pub(crate) fn held_sources(&self) -> usize {
+        let filling = self.leaving.filling;
+        let is_held = |source: &&SourceSegment| filling.is_some() && source.within == filling;
+        self.leaving.sources.iter().filter(is_held).count()
+    }
+
+    /// Whether the open survivor has sources, and at least `others` more sources wait to leave.
+    pub(crate) fn survivor_blocks(&self, others: usize) -> bool {
+        let waiting = self.waiting_sources();
+        waiting > others && (1..=waiting - others).contains(&self.held_sources())
+    }
+
+    /// Whether `victim` stays in the log longer than the current source. If so, tombstones for its
+    /// objects must be relocated.
+    #[inline]
+    pub(crate) fn outlives(&self, victim: SegmentId) -> bool {
+        let leaving = &self.leaving;
+        let is_new = || leaving.filling == Some(victim) || leaving.unreplicated.contains(&victim);
+        if mutants::FORGET_NEW_SURVIVORS.is_planted() && is_new() {
+            return false;
+        }
+        let is_there = self.slots.contains_key(&victim);
+        is_there && !leaving.is_source(victim)
+    }
+
+    /// The slot of a segment, or of the survivor that is being filled.
+    #[inline]
+    pub(crate) fn slot_of(&self, id: SegmentId) -> Option<Slot> {
+        self.slots.get(&id).copied()
+    }
+
+    /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
+    pub(crate) fn commit(&mut self, segments: usize) {
+        if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
+            return;
+        }
+        // If the log is rolling over already or lacks memory, a later call retries.
+        let _ = self.append_digest(segments);
+    }
+
+    /// Records which sources the digest just appended omits, and which survivors it is the first to name.
+    pub(super) fn record_digest(&mut self) {
+        let appended = self.appended_position();
+        let durable = self.durability.position();
+        self.leaving.unnamed.retain(|_, end| *end.get_or_insert(appended) > durable);
+        let ready = self.leaving.ready();
+        self.leaving.left_out = (ready > 0).then_some((ready, appended));
+        self.leaving.steps.left_out += u64::from(ready > 0);
+    }
+
+    /// Frees the segments that the last digest omits, once that digest is durable and no snapshot
+    /// holds them.
+    pub(crate) fn free_omitted(&mut self) {
+        let durable = self.durability.position();
+        let early = mutants::FREE_BEFORE_DURABLE.is_planted();
+        let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable || early;
+        let Some((omitted, end)) = self.leaving.left_out.take_if(is_due) else {
+            return;
+        };
+        let sources = self.leaving.sources.iter().take(omitted);
+        let count = sources.take_while(|source| !self.export.holds(source.id)).count();
+        self.leaving.left_out = (count < omitted).then_some((omitted - count, end));
+        for source in self.leaving.sources.drain(..count) {
+            let closed = self.closed.remove(&source.id);
+            let closed = closed.expect("a source is in the log until it has left");
+            self.leaving.source_numbers.remove(&source.id);
+            self.slots.remove(&source.id);
+            self.usage.left(closed.slot.slot());
+            // Readers may still be inside the segment. Its slot is reused only after their guards
+            // have ended.
+            self.memory.free(closed.slot);
+            self.leaving.gone.push(source.id);
+            self.leaving.steps.gone += 1;
+        }
+    }
+
+    /// The closed segments that a standby may index. A survivor is among them only once a durable digest
+    /// names it, because its copies hide their originals in that index (SAFETY 93).
+    pub fn listed_segments(&self) -> impl Iterator<Item = SegmentId> {
+        let durable = self.durability.position();
+        let CleaningState { unreplicated, unnamed, .. } = &self.leaving;
+        let is_named = move |id: &SegmentId| {
+            unnamed.get(id).is_none_or(|end| end.is_some_and(|end| end <= durable))
+                || mutants::FOLLOW_UNNAMED_SURVIVOR.is_planted()
+        };
+        self.closed.keys().copied().filter(|id| !unreplicated.contains(id)).filter(is_named)
+    }
+
+    /// The oldest segment that is in the log, or whose removal replication has not seen yet.
+    pub(crate) fn oldest_segment(&self) -> SegmentId {
+        let all = self.closed.keys().next().into_iter().chain(&self.leaving.gone).copied();
+        let all = all.chain(self.previous_head()).chain([self.head.id]);
+        all.min().unwrap_or_default()
+    }
+
+    /// The segments that have left the log since the last call.
+    pub fn take_gone(&mut self) -> Vec<SegmentId> {
+        self.free_omitted();
+        std::mem::take(&mut self.leaving.gone)
+    }
+
+    /// The survivors that were sealed since the last call.
+    pub fn take_survivors(&mut self) -> Vec<SegmentId> {
+        std::mem::take(&mut self.leaving.new)
+    }
+
+    /// The first entry of a segment.
+    pub(super) fn header<'a>(&self, segment: SegmentId, kind: SegmentKind) -> NewEntry<'a> {
+        NewEntry::SegmentHeader(SegmentHeader {
+            kind,
+            cluster: self.config.cluster,
+            master: self.config.master,
+            segment,
+            size: self.config.segment_size,
+        })
+    }
+}

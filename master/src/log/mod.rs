@@ -1,0 +1,641 @@
+//! The log: every byte this master owns, in write order.
+//!
+//! After a crash, only the copies on backups are left, and they are scattered over many servers. A
+//! recovery must tell from them alone which segments the log had, and which was the last. So each head
+//! lists all segments in a *digest*, and gets an *active mark* once its predecessor is closed.
+//!
+//! ```text
+//!  segment 1, closed   | header | digest: 1    | safe version | active | objects ...           |
+//!  segment 65, head    | header | digest: 1 65 | safe version | objects | active | objects ...
+//! ```
+//!
+//! Say that a write of 300 bytes finds 100 bytes left in head 1:
+//!
+//! 1. [`Log::roll`] seals segment 1 and opens head 65. The ids between are for the cleaner. The write
+//!    goes into 65 at once, and only its reply waits.
+//! 2. Replication opens 65 on its backups, and then closes 1 on its own. In that order, some head is
+//!    open on backups at every moment. So a recovery that finds none knows that the end is missing.
+//! 3. [`Log::predecessor_closed`] appends the active mark. When backups have that, the reply leaves.
+//!
+//! A recovery that finds both heads open, and no mark in 65, can end the log in 1: no client was told
+//! of anything in 65.
+//!
+//! # Invariants
+//! 1. Exactly one segment takes appends: the head. It begins with its header, a digest that names
+//!    every segment of the log, and the safe version. The cleaner appends further digests that omit
+//!    cleaned segments (`leaving.rs`). The last digest counts.
+//! 2. At most one head before it is not durably closed. That one is sealed, and its certificate is
+//!    in the head's digest. While it is not durably closed, no third head opens (SAFETY 11).
+//! 3. The head gets its active mark when its predecessor is durably closed, and keeps the room for
+//!    it until then.
+//! 4. A group of entries lands in one segment, or not at all.
+//! 5. Segment ids grow in creation order; heads leave room between theirs for survivors.
+//!
+//! Replication decides which positions are durable. A log without a key has no replicas: it hashes
+//! nothing, and appended entries are durable at once.
+
+mod adopted;
+mod config;
+mod durability;
+mod export;
+mod frames;
+mod large;
+mod leaving;
+mod segment;
+mod usage;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+use ramkeep_memory::{Guard, SegmentMemory, Slot};
+use ramkeep_wire::certificate::{Certifier, Claim};
+use ramkeep_wire::entry::{DigestItem, NewEntry};
+use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
+use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, Version};
+
+use crate::index::Reference;
+use crate::mutants;
+use export::Export;
+use leaving::{CleaningState, SURVIVOR_IDS};
+use segment::ClosedSegment;
+use usage::Usage;
+
+pub use config::LogConfig;
+pub(crate) use config::{CLEANER_RESERVE, LOST_VERSIONS, MIN_SEGMENTS, OVERHEAD_SEGMENTS};
+pub use durability::{Durability, Durable, Visibility};
+pub(crate) use export::ExportedBytes;
+pub(crate) use frames::FrameBudget;
+pub(crate) use large::{LargeObjects, SizeClasses};
+pub(crate) use leaving::CleanableSegment;
+pub use leaving::CleanerSteps;
+pub(crate) use segment::OpenSegment;
+pub use segment::SegmentInfo;
+
+/// Maximum entries in a group: an object, its predecessor's tombstone, and a completion.
+pub(crate) const MAX_GROUP_ENTRIES: usize = 3;
+
+/// Where a group was appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// Where the group's last entry is.
+    pub(crate) last: Reference,
+    /// Bytes of the group.
+    pub(crate) len: usize,
+    /// The group's end. The group is durable once the durable position reaches it.
+    pub end: LogPosition,
+}
+
+/// Why a group was not appended. The log is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    /// A new head is needed, and there is no memory for one.
+    #[error("the log has no memory for another segment")]
+    Full,
+    /// A new head is needed, and the last one's predecessor is not durably closed yet.
+    #[error("the previous head is not closed on its backups yet")]
+    Rolling,
+    /// No segment can hold the group.
+    #[error("the entry group is larger than a segment can hold")]
+    TooLarge,
+    /// The group fits a head only while the log has fewer segments.
+    #[error("the digest leaves no room for the entry group")]
+    DigestTooLong,
+}
+
+/// Why a log could not be created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    /// The segment size is out of range or differs from the memory's slot size.
+    #[error("a log can't have segments of {segment_size} bytes in slots of {slot_size}")]
+    Size {
+        /// The requested size.
+        segment_size: u32,
+        /// The size of the memory's slots.
+        slot_size: usize,
+    },
+    /// There is no memory for the first segment.
+    #[error("the log has no memory for its first segment")]
+    NoMemory,
+}
+
+/// The limit of the safe version. More versions remain above it than all masters ever use. Only a
+/// forged log claims a higher version, and it must not exhaust the versions of other keys.
+const MAX_SAFE_VERSION: Version = Version(1 << 63);
+
+/// The log. Owned by the writer.
+#[derive(Debug)]
+pub struct Log {
+    config: LogConfig,
+    memory: SegmentMemory,
+    durability: Arc<Durability>,
+    head: OpenSegment,
+    previous: Option<OpenSegment>,
+    closed: BTreeMap<SegmentId, ClosedSegment>,
+    /// The slots of all segments, including the open survivor. Each overwrite does a lookup here.
+    slots: HashMap<SegmentId, Slot, FixedState>,
+    /// The segments of a crashed master that digests name too, and then the mark of the takeover.
+    adopted: Vec<DigestItem>,
+    safe_version: Version,
+    /// The safe version that heads record. It includes those of replays that are not served yet.
+    recorded_version: Version,
+    usage: Usage,
+    leaving: CleaningState,
+    export: Export,
+    pub(crate) frames: FrameBudget,
+}
+
+/// Maximum number of segments of `size` bytes in a log. One digest must list them all.
+pub(crate) fn segment_limit(size: usize) -> usize {
+    MAX_SEGMENTS_PER_LOG.min(size / DIGEST_DIVISOR / DIGEST_ITEM_LEN)
+}
+
+impl Log {
+    /// A log whose first segment has id `first`.
+    ///
+    /// # Errors
+    /// If the segment size is invalid, or there is no memory for the first segment.
+    pub fn new(
+        config: LogConfig,
+        memory: SegmentMemory,
+        first: SegmentId,
+    ) -> Result<Self, LogError> {
+        let size = config.segment_size as usize;
+        if size != memory.slot_size() || size > SEGMENT_SIZE || size < fixed_len(1) * 2 {
+            let segment_size = config.segment_size;
+            let slot_size = memory.slot_size();
+            return Err(LogError::Size { segment_size, slot_size });
+        }
+        let slots = memory.slots();
+        let durability = Arc::new(Durability::new(slots));
+        let appender = memory.claim().ok_or(LogError::NoMemory)?;
+        durability.opened(appender.slot(), first);
+        let key = config.key.as_ref();
+        let max_segments = config.max_segments.min(segment_limit(size)).min(slots);
+        let mut log = Self {
+            config: LogConfig { max_segments, ..config },
+            memory,
+            durability,
+            slots: HashMap::from_iter([(first, appender.slot())]),
+            head: OpenSegment::new(first, SegmentKind::Head, appender, key),
+            previous: None,
+            closed: BTreeMap::new(),
+            adopted: Vec::new(),
+            safe_version: Version(1),
+            recorded_version: Version(1),
+            // One more slot stands for adopted segments.
+            usage: Usage::new(slots + 1, size),
+            leaving: CleaningState::new(first),
+            export: Export::default(),
+            frames: FrameBudget::default(),
+        };
+        log.begin_head();
+        log.append_active(SegmentId(0));
+        Ok(log)
+    }
+
+    /// Appends a group of 1 to [`MAX_GROUP_ENTRIES`] entries to the head, whole, opening a new head
+    /// if the log then has at most `budget` segments. Does not guarantee that it is durable.
+    ///
+    /// # Errors
+    /// If the group fits in no segment, or needs a new head that cannot open yet.
+    ///
+    /// # Panics
+    /// If the group is empty or has too many entries.
+    #[inline]
+    pub fn append(
+        &mut self,
+        group: &[NewEntry<'_>],
+        budget: usize,
+    ) -> Result<Appended, AppendError> {
+        assert!((1..=MAX_GROUP_ENTRIES).contains(&group.len()));
+        let len: usize = group.iter().map(NewEntry::encoded_len).sum();
+        if len > self.room() {
+            self.roll(len, budget)?;
+        }
+        let slot = self.head.slot();
+        let last = self.head.append(group, len);
+        if !self.is_replicated() {
+            self.durability.set_head_durable(slot, self.head.length());
+        }
+        Ok(Appended {
+            last: Reference::new(slot, last as usize),
+            len,
+            end: self.appended_position(),
+        })
+    }
+
+    /// The segment that takes appends.
+    #[must_use]
+    pub fn head(&self) -> SegmentId {
+        self.head.id
+    }
+
+    #[inline]
+    pub(crate) fn head_slot(&self) -> Slot {
+        self.head.slot()
+    }
+
+    /// The previous head, if it is sealed but not durably closed yet.
+    #[must_use]
+    pub fn previous_head(&self) -> Option<SegmentId> {
+        self.previous.as_ref().map(|previous| previous.id)
+    }
+
+    /// All segments that are closed, sealed or the head; not the survivor that is being filled.
+    pub fn segments(&self) -> impl Iterator<Item = SegmentId> + '_ {
+        self.closed.keys().copied().chain(self.previous_head()).chain([self.head.id])
+    }
+
+    /// How many segments the log has, with the survivor that is being filled.
+    #[must_use]
+    pub fn segment_count(&self) -> usize {
+        self.client_segment_count() + usize::from(self.leaving.is_filling())
+    }
+
+    /// How many segments the log has, without the survivor that is being filled.
+    #[inline]
+    pub(crate) fn client_segment_count(&self) -> usize {
+        self.closed.len() + usize::from(self.previous.is_some()) + 1
+    }
+
+    /// Describes a segment, if it is in the log.
+    #[must_use]
+    #[inline]
+    pub fn info(&self, id: SegmentId) -> Option<SegmentInfo> {
+        match self.open_head(id) {
+            Some(head) => Some(head.info()),
+            None => self.closed.get(&id).map(ClosedSegment::info),
+        }
+    }
+
+    /// The bytes `range` of a segment, if the log has them.
+    #[must_use]
+    pub fn bytes<'g>(
+        &'g self,
+        guard: &'g Guard,
+        id: SegmentId,
+        range: Range<u32>,
+    ) -> Option<&'g [u8]> {
+        let slot = self.info(id)?.slot;
+        self.memory.slice(guard, slot, range.start as usize..range.end as usize)
+    }
+
+    /// Returns the current length of one of the two heads, and its certificate under `epoch`. A log
+    /// without a key returns no certificate.
+    ///
+    /// # Panics
+    /// If `id` is not one of the heads.
+    pub fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate) {
+        let LogConfig { cluster, master, .. } = self.config;
+        let head = match &mut self.previous {
+            Some(previous) if previous.id == id => previous,
+            _ => &mut self.head,
+        };
+        assert_eq!(head.id, id, "only heads are certified again");
+        let certificate = head.certify(&self.memory, |length| Claim {
+            cluster,
+            master,
+            segment: id,
+            kind: SegmentKind::Head,
+            epoch,
+            length,
+            closed: false,
+        });
+        (head.length(), certificate)
+    }
+
+    /// The running hash of the head. Lock it before the writer is unlocked, or a roll over may
+    /// hash further.
+    pub(crate) fn head_certifier(&self) -> Option<Arc<Mutex<Certifier>>> {
+        self.head.certifier.clone()
+    }
+
+    /// Records that the first `length` bytes of a head are on all its backups, which makes all
+    /// earlier positions durable. Ignores closed segments.
+    pub fn set_durable(&mut self, id: SegmentId, length: u32) {
+        if let Some(head) = self.open_head(id) {
+            assert!(length <= head.length(), "what was not appended can't be durable");
+            self.durability.set_head_durable(head.slot(), length);
+        }
+    }
+
+    /// Records that the previous head is closed on all its backups, and appends the active mark.
+    /// Idempotent.
+    pub fn predecessor_closed(&mut self, id: SegmentId) {
+        let Some(previous) = self.previous.take_if(|previous| previous.id == id) else {
+            return;
+        };
+        self.durability.set_head_durable(previous.slot(), previous.length());
+        let (id, closed) = previous.close();
+        self.closed.insert(id, closed);
+        self.append_active(id);
+    }
+
+    /// Where a head's active mark ends, once it is appended.
+    #[must_use]
+    pub fn active_end(&self, id: SegmentId) -> Option<u32> {
+        self.open_head(id)?.active_end
+    }
+
+    /// The current end of the log.
+    #[must_use]
+    #[inline]
+    pub fn appended_position(&self) -> LogPosition {
+        LogPosition::new(self.head.id, self.head.length())
+    }
+
+    /// Whether a new head may use the frames that backups reserve for cleaning.
+    #[must_use]
+    pub fn opens_for_cleaner(&self) -> bool {
+        self.frames.are_scarce()
+    }
+
+    /// The durable position, shared with readers.
+    #[must_use]
+    pub fn durability(&self) -> &Arc<Durability> {
+        &self.durability
+    }
+
+    /// The memory that the segments are in.
+    #[must_use]
+    pub fn memory(&self) -> &SegmentMemory {
+        &self.memory
+    }
+
+    /// Whether there are backups to wait for.
+    #[must_use]
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        self.config.key.is_some()
+    }
+
+    /// The lower bound for a new key's version.
+    #[must_use]
+    #[inline]
+    pub fn safe_version(&self) -> Version {
+        self.safe_version
+    }
+
+    /// Raises the safe version to at least `version`. Each later head records it. For the current
+    /// head, the caller must append an entry that implies it.
+    #[inline]
+    pub(crate) fn raise_safe_version(&mut self, version: Version) {
+        self.safe_version = self.safe_version.max(version.min(MAX_SAFE_VERSION));
+    }
+
+    /// Makes later heads record at least `version`, without assigning it to keys yet. Returns the
+    /// version to record.
+    pub(crate) fn record_safe_version(&mut self, version: Version) -> Version {
+        self.recorded_version = self.recorded_version.max(version.min(MAX_SAFE_VERSION));
+        self.recorded_version.max(self.safe_version)
+    }
+
+    /// Bytes that can be appended to the head.
+    #[must_use]
+    #[inline]
+    pub(crate) fn room(&self) -> usize {
+        // Writers must not fill the head before the mark is in it, or none of their replies could
+        // leave.
+        let kept = if self.head.active_end.is_none() { ACTIVE_LEN } else { 0 };
+        self.head.left().saturating_sub(kept)
+    }
+
+    /// Bytes available for groups in a new head, when the log has at most `segments` segments.
+    #[must_use]
+    #[inline]
+    pub(crate) fn new_head_capacity(&self, segments: usize) -> usize {
+        (self.config.segment_size as usize).saturating_sub(fixed_len(segments + self.adopted.len()))
+    }
+
+    /// Bytes of a segment.
+    #[must_use]
+    #[inline]
+    pub fn segment_size(&self) -> usize {
+        self.config.segment_size as usize
+    }
+
+    /// Maximum number of segments in the log.
+    #[must_use]
+    #[inline]
+    pub(crate) fn max_segments(&self) -> usize {
+        match self.adopted.len() {
+            0 => self.config.max_segments,
+            adopted => self.config.max_segments.min(segment_limit(self.segment_size()) - adopted),
+        }
+    }
+
+    /// The segment that holds the entry at `reference`.
+    #[must_use]
+    #[inline]
+    pub(crate) fn segment_of(&self, reference: Reference) -> SegmentId {
+        self.durability.segment_in(reference.slot())
+    }
+
+    /// Bytes that may be unused at the ends of the segments that hold `objects` bytes of objects.
+    pub(crate) fn unused_ends(&self, objects: u64) -> u64 {
+        let segments = objects as usize / self.segment_size() + 1;
+        self.usage.waste(segments)
+    }
+
+    /// The live bytes of each segment.
+    #[inline]
+    pub(crate) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    /// The live bytes of each segment, for updates together with the index.
+    #[inline]
+    pub(crate) fn usage_mut(&mut self) -> &mut Usage {
+        &mut self.usage
+    }
+
+    /// The live bytes of a segment.
+    #[must_use]
+    pub fn live_bytes(&self, id: SegmentId) -> Option<u64> {
+        self.info(id).map(|info| self.usage.live(info.slot))
+    }
+
+    pub(crate) fn config(&self) -> &LogConfig {
+        &self.config
+    }
+
+    /// Checks the heads, the slots, the cleaner's queue and the counts of tombstones. It reads no
+    /// entry, so it also holds while memory is corrupt.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub fn check_invariants(&self) {
+        let head = self.head.id;
+        let previous = self.previous_head();
+        let is_active = self.head.active_end.is_some();
+        assert_eq!(is_active, previous.is_none(), "the active mark of {head:?} after {previous:?}");
+        let durable = self.durability.position();
+        let end = self.appended_position();
+        assert!(durable <= end, "the log is durable up to {durable:?}, but ends at {end:?}");
+        for id in self.segments() {
+            let info = self.info(id).expect("the log describes each of its segments");
+            assert!(id <= head, "{id:?} is above the head, {head:?}");
+            assert_eq!(info.sealed.is_some(), id != head, "the seal of {id:?}, with head {head:?}");
+            assert_eq!(self.slot_of(id), Some(info.slot), "{id:?} is mapped to another slot");
+            assert_eq!(self.durability.segment_in(info.slot), id, "{:?} is reused", info.slot);
+        }
+        let adopted = usize::from(self.slots.contains_key(&SegmentId::ADOPTED));
+        assert_eq!(self.slots.len(), self.segment_count() + adopted, "a slot has no segment");
+        for (id, _) in self.exported(SegmentId(0)) {
+            assert!(self.exported_bytes(id).is_some(), "{id:?} was freed before its export");
+        }
+        self.leaving.check_invariants(&self.closed);
+        self.usage.check_invariants();
+    }
+
+    #[inline]
+    fn open_head(&self, id: SegmentId) -> Option<&OpenSegment> {
+        [Some(&self.head), self.previous.as_ref()].into_iter().flatten().find(|head| head.id == id)
+    }
+
+    /// Seals the head, and opens a new one for a group of `len` bytes.
+    #[cold]
+    pub(crate) fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
+        let segments = self.segment_count() + 1;
+        if len + fixed_len(SEGMENTS_OF_A_ROLL) > self.segment_size() {
+            return Err(AppendError::TooLarge);
+        }
+        if len > self.new_head_capacity(segments) {
+            return Err(AppendError::DigestTooLong);
+        }
+        // With three open heads, a recovery could not tell a stale replica from the end of the log.
+        if self.previous.is_some() {
+            return Err(AppendError::Rolling);
+        }
+        if segments > budget.min(self.max_segments()) {
+            return Err(AppendError::Full);
+        }
+        // This is the last step that can fail. A sealed head takes no appends, so sealing comes
+        // after it.
+        let appender = self.memory.claim().ok_or(AppendError::Full)?;
+        self.head.seal(&self.config, &self.memory);
+        let id = SegmentId(self.head.id.0 + SURVIVOR_IDS + 1);
+        // Ids run out after 2^33 heads. Recovery then moves the data to younger logs.
+        assert!(
+            id < SegmentId::ADOPTED,
+            "the log has run out of segment ids; other masters will recover its data"
+        );
+        self.opened(appender.slot(), id);
+        let key = self.config.key.as_ref();
+        let head = OpenSegment::new(id, SegmentKind::Head, appender, key);
+        let sealed = std::mem::replace(&mut self.head, head);
+        let sealed_id = sealed.id;
+        self.leaving.rolled(sealed_id);
+        self.previous = Some(sealed);
+        self.begin_head();
+        if !self.is_replicated() {
+            self.predecessor_closed(sealed_id);
+        }
+        Ok(())
+    }
+
+    /// Resets the durable length and live bytes of a slot for a new segment.
+    fn opened(&mut self, slot: Slot, id: SegmentId) {
+        self.durability.opened(slot, id);
+        self.usage.opened(slot);
+        self.slots.insert(id, slot);
+    }
+
+    /// Appends a new head's header, digest and safe version.
+    fn begin_head(&mut self) {
+        let header = self.header(self.head.id, SegmentKind::Head);
+        let items = self.digest();
+        let entries = [
+            header,
+            NewEntry::Digest(&items),
+            // The cleaner drops tombstones. Without this, a removed key could reuse a version after
+            // a crash.
+            NewEntry::SafeVersion(self.safe_version.max(self.recorded_version)),
+        ];
+        self.append_own(&entries);
+        self.record_digest();
+    }
+
+    /// Lists all segments except unreplicated survivors and sources that can leave.
+    fn digest(&self) -> Vec<DigestItem> {
+        let left_out = self.leaving.ready();
+        let named = self.closed.iter();
+        let named = named.filter(|(id, _)| self.leaving.names(**id, left_out));
+        let forgets = mutants::DIGEST_FORGETS_SURVIVOR.is_planted();
+        let named = named.filter(|(_, segment)| !forgets || segment.kind != SegmentKind::Survivor);
+        let closed = named.map(|(id, segment)| segment.digest_item(*id));
+        let previous = self.previous.iter().map(|head| DigestItem {
+            segment: head.id,
+            length: head.length(),
+            certificate: head.sealed.expect("sealed before the next head's digest is written"),
+        });
+        let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
+        // The head still grows, so its length and its certificate come from its replicas.
+        let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
+        let all = closed.chain(previous.filter(|_| !forgotten)).chain([own]);
+        all.chain(self.adopted.iter().copied()).collect()
+    }
+
+    fn append_active(&mut self, previous: SegmentId) {
+        self.append_own(&[NewEntry::Active(previous)]);
+        self.head.active_end = Some(self.head.length());
+    }
+
+    /// Appends the log's own metadata, for which there is always room.
+    fn append_own(&mut self, entries: &[NewEntry<'_>]) {
+        let len = entries.iter().map(NewEntry::encoded_len).sum();
+        self.head.append(entries, len);
+        if !self.is_replicated() {
+            self.durability.set_head_durable(self.head.slot(), self.head.length());
+        }
+    }
+}
+
+const ACTIVE_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 8;
+
+/// The digest of a new head names at least that head and the one before it.
+const SEGMENTS_OF_A_ROLL: usize = 2;
+
+/// Bytes of a segment in a digest.
+const DIGEST_ITEM_LEN: usize = 8 + 4 + Certificate::LEN;
+
+/// A digest takes at most `1 / DIGEST_DIVISOR` of a segment, which limits the number of segments.
+const DIGEST_DIVISOR: usize = 2;
+
+/// Bytes of a digest that names `segments` segments.
+fn digest_len(segments: usize) -> usize {
+    ramkeep_wire::entry::HEADER_LEN + 4 + segments * DIGEST_ITEM_LEN
+}
+
+/// Bytes at the front of a head in a log of `segments` segments, its active mark included.
+fn fixed_len(segments: usize) -> usize {
+    const SEGMENT_HEADER_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 40;
+    const SAFE_VERSION_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 8;
+    SEGMENT_HEADER_LEN + digest_len(segments) + SAFE_VERSION_LEN + ACTIVE_LEN
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::{ClusterId, ServerId};
+
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "is cleaned, but is not closed")]
+    fn cleaning_the_head_violates_the_invariants() {
+        let config = LogConfig {
+            cluster: ClusterId::default(),
+            master: ServerId(1),
+            key: None,
+            segment_size: 1 << 16,
+            max_segments: 2,
+        };
+        let memory = SegmentMemory::new(2, 1 << 16).unwrap();
+        let mut log = Log::new(config, memory, SegmentId(1)).unwrap();
+        log.begin_source(log.head());
+        log.check_invariants();
+    }
+}

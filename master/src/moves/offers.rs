@@ -1,0 +1,242 @@
+//! Estimates the data in ranges of key hashes. The hash spreads a table's keys evenly.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::moves::MAX_MOVED_RANGES;
+use ramkeep_wire::order::{LastReport, OrderReply, TabletGrant};
+use ramkeep_wire::{KeyHash, TableId};
+
+use crate::state::width;
+use crate::store::Store;
+
+/// No tablet is split for less than `1 / MIN_SPLIT_DIVISOR` of an offer.
+const MIN_SPLIT_DIVISOR: u64 = 8;
+/// A table with `1 / LARGE_TABLE` of a master's bytes contributes proportionally to each offer. So
+/// it stays spread over all masters, and its load follows its bytes.
+const LARGE_TABLE: u64 = 16;
+/// No range moves for less than `1 / MIN_MOVE_DIVISOR` of the operations.
+const MIN_MOVE_DIVISOR: usize = 16;
+
+/// A tablet's estimated bytes and its range.
+type SizedTablet = (u64, TabletGrant);
+
+/// For each table, the fraction of this master's data per owned hash value.
+fn densities(store: &Store) -> BTreeMap<TableId, f64> {
+    let mut tables = BTreeMap::new();
+    for tablet in store.tablets().iter() {
+        *tables.entry(tablet.range.table).or_default() += width(&tablet.range) as f64;
+    }
+    let writer = store.writer();
+    let all = writer.stats().payload.max(1) as f64;
+    for (table, hashes) in &mut tables {
+        *hashes = writer.quotas().used(*table) as f64 / all / *hashes;
+    }
+    tables
+}
+
+/// Estimates the entry bytes and the overhead of these owned ranges.
+pub(crate) fn estimate(store: &Store, ranges: &[TabletGrant]) -> (u64, LastReport) {
+    let densities = densities(store);
+    let stats = store.stats();
+    let share_of = |range: &TabletGrant| Some(densities.get(&range.table)? * width(range) as f64);
+    let share: f64 = ranges.iter().filter_map(share_of).sum();
+    let part = |whole: u64| (whole as f64 * share) as u64;
+    let objects = LastReport {
+        reserved: part(stats.reserved),
+        objects: part(stats.objects),
+        unused: part(stats.unused),
+    };
+    (part(stats.live), objects)
+}
+
+/// Estimates the live bytes of these tables, and of all others together.
+pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
+    let writer = store.writer();
+    let stats = writer.stats();
+    let live_bytes = |table: &TableId| {
+        (u128::from(writer.quotas().used(*table)) * u128::from(stats.live)
+            / u128::from(stats.payload.max(1))) as u64
+    };
+    let tables = Vec::from_iter(tables.iter().map(live_bytes));
+    OrderReply::Weighed { rest: stats.live.saturating_sub(tables.iter().sum()), tables }
+}
+
+fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
+    let densities = densities(store);
+    let live = store.stats().live as f64;
+    let sized = |range: TabletGrant| {
+        let density = densities.get(&range.table).copied().unwrap_or_default();
+        ((density * width(&range) as f64 * live) as u64, range)
+    };
+    store.tablets().iter().map(|tablet| sized(tablet.range)).collect()
+}
+
+/// Chooses ranges with about `bytes` of entries. Only a request for all includes empty tablets.
+pub(crate) fn offer(
+    store: &Store,
+    bytes: u64,
+    may_split: bool,
+    kept: &[TableId],
+) -> Vec<TabletGrant> {
+    let mut all = sized_tablets(store);
+    all.retain(|(_, range)| !kept.contains(&range.table));
+    // Adopted ranges move away first while adopted data does not fit.
+    let offered = choose(&adopted_among(store, &all), bytes, may_split);
+    // The adopted ranges may be empty, while the master's own data leaves no room to end the adoption.
+    if offered.is_empty() { choose(&all, bytes, may_split) } else { offered }
+}
+
+/// As many of the adopted tablets as fit in one move.
+pub(crate) fn offer_adopted(store: &Store) -> Vec<TabletGrant> {
+    choose(&adopted_among(store, &sized_tablets(store)), u64::MAX, false)
+}
+
+fn adopted_among(store: &Store, tablets: &[SizedTablet]) -> Vec<SizedTablet> {
+    let writer = store.writer();
+    let adoption = writer.adoptions().served(writer.replays());
+    let is_adopted =
+        |(_, range): &SizedTablet| adoption.is_some_and(|adoption| adoption.overlaps(range));
+    tablets.iter().copied().filter(is_adopted).collect()
+}
+
+/// Chooses the hottest range that has at most `per_mille` of the recent operations and holds at
+/// most `bytes`.
+pub(crate) fn offer_hot(store: &Store, per_mille: u16, bytes: u64) -> Option<TabletGrant> {
+    let mut samples = store.samples().lock().locations();
+    samples.sort_unstable();
+    let limit = samples.len() * usize::from(per_mille) / 1_000;
+    // A thin range would get next to nothing of its table's quota.
+    let access = store.access();
+    let hottest = |(size, tablet): SizedTablet| {
+        let part = hottest_part(size, tablet, &samples, limit, bytes);
+        part.filter(|(_, part)| *part == tablet || access.quota(part.table).is_none())
+    };
+    let (count, range) = sized_tablets(store).into_iter().filter_map(hottest).max()?;
+    (count > samples.len() / MIN_MOVE_DIVISOR).then_some(range)
+}
+
+fn sum(tablets: &[SizedTablet]) -> u64 {
+    tablets.iter().map(|(size, _)| size).sum()
+}
+
+/// Takes an equal fraction of each large table, and of the small tables together. `tablets` are
+/// sorted by table.
+fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGrant> {
+    let all = sum(tablets);
+    let mut offered = Vec::new();
+    let is_large =
+        |table: &&[SizedTablet]| may_split && bytes < all && sum(table) > all / LARGE_TABLE;
+    let tables = tablets.chunk_by(|tablet, next| tablet.1.table == next.1.table);
+    let (large, small): (Vec<_>, Vec<_>) = tables.partition(is_large);
+    let part = |group: &[SizedTablet]| match bytes < all {
+        true => (u128::from(bytes) * u128::from(sum(group)) / u128::from(all)) as u64,
+        false => bytes,
+    };
+    for mut group in large.into_iter().map(<[_]>::to_vec).chain([small.concat()]) {
+        let part = part(&group);
+        let least = bytes / (2 * LARGE_TABLE);
+        let least = if may_split { least.max(part / MIN_SPLIT_DIVISOR) } else { u64::MAX };
+        group.sort_unstable();
+        add_ranges(&group, part, least, &mut offered);
+    }
+    offered.truncate(MAX_MOVED_RANGES);
+    offered
+}
+
+/// Adds whole tablets, the largest first, and then the end of one more if that is above `least`.
+/// `tablets` are sorted by size.
+fn add_ranges(tablets: &[SizedTablet], bytes: u64, least: u64, offered: &mut Vec<TabletGrant>) {
+    let mut left = bytes;
+    let mut too_large = None;
+    for &(size, range) in tablets.iter().rev() {
+        if size > left.saturating_add(bytes / (2 * MIN_SPLIT_DIVISOR)) {
+            too_large = Some((size, range));
+        } else if (size > 0 && left > 0) || bytes == u64::MAX {
+            left = left.saturating_sub(size);
+            offered.push(range);
+        }
+    }
+    if let Some((size, range)) = too_large
+        && left > least
+    {
+        let hashes = (width(&range) - 1) * u128::from(left.min(size)) / u128::from(size);
+        let first = KeyHash(range.last.0 - hashes as u64);
+        offered.push(TabletGrant { first, ..range });
+    }
+}
+
+/// The part of a tablet that has most of the sorted `samples`, up to `limit` and within `bytes`, and
+/// how many it has. A key is never divided.
+fn hottest_part(
+    size: u64,
+    tablet: TabletGrant,
+    samples: &[(TableId, KeyHash)],
+    limit: usize,
+    bytes: u64,
+) -> Option<(usize, TabletGrant)> {
+    let start = samples.partition_point(|sample| *sample < (tablet.table, tablet.first));
+    let end = samples.partition_point(|sample| *sample <= (tablet.table, tablet.last));
+    let keys = Vec::from_iter(samples[start..end].chunk_by(PartialEq::eq));
+    let fits = |first: KeyHash, last: KeyHash| {
+        u128::from(last.0 - first.0) * u128::from(size) / width(&tablet) <= u128::from(bytes)
+    };
+    let mut from = 0;
+    let mut count = 0;
+    let mut best = None;
+    for (to, key) in keys.iter().enumerate() {
+        count += key.len();
+        while from <= to && (count > limit || !fits(keys[from][0].1, key[0].1)) {
+            count -= keys[from].len();
+            from += 1;
+        }
+        if count > best.map_or(0, |(count, _, _)| count) {
+            best = Some((count, from, to));
+        }
+    }
+    let (count, from, to) = best?;
+    // Extending the range to an end of the tablet saves a split.
+    let mut first = keys[from][0].1;
+    let mut last = keys[to][0].1;
+    if from == 0 && fits(tablet.first, last) {
+        first = tablet.first;
+    }
+    if to + 1 == keys.len() && fits(first, tablet.last) {
+        last = tablet.last;
+    }
+    Some((count, TabletGrant { first, last, ..tablet }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(table: u32, first: u64, last: u64) -> TabletGrant {
+        let table = TableId(table);
+        let first = KeyHash(first);
+        let last = KeyHash(last);
+        TabletGrant { table, first, last }
+    }
+
+    #[test]
+    fn large_tables_are_split_alike_and_small_ones_go_whole() {
+        let mut tablets = vec![(4_000, range(1, 0, 1_000)), (2_000, range(2, 0, 1_000))];
+        tablets.extend((3..13).map(|table| (100, range(table, 0, 1_000))));
+        let offered = choose(&tablets, 1_400, true);
+        let [first, second, small @ ..] = &offered[..] else { panic!("{offered:?}") };
+        assert_eq!([*first, *second], [range(1, 800, 1_000), range(2, 800, 1_000)]);
+        assert_eq!(small, [range(12, 0, 1_000), range(11, 0, 1_000)]);
+        assert_eq!(choose(&tablets, 2_050, false)[0], range(2, 0, 1_000));
+        assert_eq!(choose(&tablets, u64::MAX, true).len(), 12);
+    }
+
+    #[test]
+    fn the_hottest_part_is_within_its_bytes_and_leaves_a_key_that_is_too_hot() {
+        let keys = [(100, 10), (500, 60), (510, 8), (520, 8), (990, 5)];
+        let samples = keys.map(|(hash, count)| vec![(TableId(1), KeyHash(hash)); count]).concat();
+        let part = |limit, bytes| hottest_part(1_000, range(1, 0, 999), &samples, limit, bytes);
+        assert_eq!(part(50, 20), Some((16, range(1, 510, 520))));
+        assert_eq!(part(50, 600), Some((21, range(1, 510, 999))));
+        assert_eq!(part(100, 1_000), Some((91, range(1, 0, 999))));
+        assert_eq!(part(4, 1_000), None);
+    }
+}

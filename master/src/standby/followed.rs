@@ -1,0 +1,294 @@
+//! The masters that this server stands by for. A worker takes their listings, and a background thread
+//! has their followers index the replicas.
+//!
+//! # Invariants
+//! 1. The worker never waits for a follower, except to hand it to a takeover.
+//! 2. A follower that is invalidated, or that has found a damaged replica, is replaced.
+//! 3. Each loan is renewed periodically. A master may have replaced the replica, and the old frame,
+//!    which is often damaged, would stay pinned (SAFETY 100).
+//! 4. A follower's indexes lie in memory that the master could use and does not.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_wire::indexes::Indexes;
+use ramkeep_wire::standby::{DataSize, FollowProgress, Listing, MAX_FOLLOWED, Readiness};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
+
+use crate::state::{DamagedLoan, LentReplica};
+use crate::store::{FollowedLog, Follower, Store};
+
+/// A live master that sends no listing for this long has another standby, or is cut off.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of listings between a follower's sweeps for ended client leases.
+const LISTINGS_PER_SWEEP: u64 = 16;
+/// Number of listings between renewals of a loan.
+const LISTINGS_PER_LOAN: u64 = 16;
+/// The steps of one follower in a turn.
+const STEPS: usize = 2;
+
+/// One followed master.
+#[derive(Debug, Default)]
+struct Followed {
+    last_listing: Micros,
+    log: FollowedLog,
+    listings: u64,
+    /// Whether the follower has not seen `log` yet.
+    has_update: bool,
+    has_work: bool,
+    /// How many listed segments the follower has indexed.
+    indexed: usize,
+    /// Bytes of the follower's sorted indexes. The master's own may be smaller, if one has given way.
+    sorted: u64,
+    /// A damaged replica that is not yet reported to the master.
+    damaged: Option<SegmentId>,
+    follower: Arc<Mutex<Option<Follower>>>,
+}
+
+impl Followed {
+    fn unindexed_segments(&self) -> usize {
+        self.log.segments.len().saturating_sub(self.indexed)
+    }
+
+    fn readiness(&self, store: &Store) -> Option<Readiness> {
+        let listed = self.log.segments.len();
+        // Below half, a scattered recovery would be faster than replaying the remainder here.
+        if self.indexed == 0 || 2 * self.indexed < listed {
+            return None;
+        }
+        match store.could_adopt(listed, &self.log.size)? {
+            true => Some(Readiness::HasRoom),
+            false => Some(Readiness::NeedsMoves),
+        }
+    }
+}
+
+/// The memory of a follower for data of this size, whose sorted indexes have `sorted` bytes so far.
+fn memory_for(size: &DataSize, sorted: u64) -> u64 {
+    crate::index::bytes_for(size.objects.objects).saturating_add(size.sorted.max(sorted))
+}
+
+/// The followed masters.
+#[derive(Debug, Default)]
+pub(crate) struct Following {
+    masters: Mutex<BTreeMap<ServerId, Followed>>,
+}
+
+impl Following {
+    /// Refuses `master` if this server follows one of its `neighbours`, because it could take over from
+    /// only one of them. If it follows both, it keeps the older one.
+    pub(crate) fn check_neighbours(
+        &self,
+        master: ServerId,
+        neighbours: &[ServerId],
+    ) -> Result<(), String> {
+        let masters = self.masters.lock();
+        let is_new = !masters.contains_key(&master);
+        match neighbours
+            .iter()
+            .find(|other| masters.contains_key(other) && (is_new || **other < master))
+        {
+            Some(other) => {
+                Err(format!("it stands by for server {other} of the same failure domain"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The segments of a listing whose replicas the backup should lend.
+    ///
+    /// # Errors
+    /// Why this server does not stand by for that master. It no longer does then.
+    pub(crate) fn wanted(
+        &self,
+        store: &Store,
+        master: ServerId,
+        listing: &Listing,
+    ) -> Result<Vec<SegmentId>, String> {
+        let mut masters = self.masters.lock();
+        let others =
+            || masters.iter().filter(|(id, _)| **id != master).map(|(_, followed)| followed);
+        let limit = if listing.may_share { MAX_FOLLOWED } else { 1 };
+        if !masters.contains_key(&master) && others().count() >= limit {
+            return Err(format!("it stands by for {} already", others().count()));
+        }
+        let own =
+            memory_for(&listing.size, masters.get(&master).map_or(0, |followed| followed.sorted));
+        let all = others().map(|followed| memory_for(&followed.log.size, followed.sorted));
+        if all.fold(own, u64::saturating_add) > store.room_for_followers() {
+            masters.remove(&master);
+            return Err("it has no free memory for another index".to_owned());
+        }
+        let known = masters.get(&master);
+        let is_wanted = |position: u64, id: SegmentId| {
+            known.is_none_or(|known| {
+                let is_held = matches!(known.log.segments.get(&id), Some(Some(_)));
+                let is_due = (position + known.listings).is_multiple_of(LISTINGS_PER_LOAN);
+                known.damaged != Some(id) && (!is_held || is_due)
+            })
+        };
+        let all = (0..).zip(&listing.segments);
+        let wanted =
+            all.filter(|(position, segment)| segment.is_ready && is_wanted(*position, segment.id));
+        Ok(wanted.map(|(_, segment)| segment.id).collect())
+    }
+
+    /// Takes a listing, with the replicas that were [wanted](Self::wanted).
+    pub(crate) fn take_listing(
+        &self,
+        now: Micros,
+        store: &Store,
+        master: ServerId,
+        listing: Listing,
+        mut lent: BTreeMap<SegmentId, LentReplica>,
+        indexes: Indexes,
+    ) -> FollowProgress {
+        let mut masters = self.masters.lock();
+        let followed = masters.entry(master).or_default();
+        let mut known = std::mem::take(&mut followed.log.segments);
+        let ids = listing.segments.iter().map(|segment| segment.id).filter(|id| !id.is_adopted());
+        let segments = ids.map(|id| (id, lent.remove(&id).or_else(|| known.remove(&id).flatten())));
+        let Listing { tablets, size, .. } = listing;
+        followed.log = FollowedLog { segments: segments.collect(), tablets, size, indexes };
+        followed.last_listing = now;
+        followed.listings += 1;
+        followed.has_update = true;
+        followed.has_work = true;
+        FollowProgress {
+            behind: followed.unindexed_segments() as u32,
+            readiness: followed.readiness(store),
+            damaged: followed.damaged.take(),
+        }
+    }
+
+    /// Stops following the masters that `is_over` selects. Its second argument is whether the
+    /// master's listings have timed out.
+    pub(crate) fn dismiss(&self, now: Micros, is_over: impl Fn(ServerId, bool) -> bool) {
+        self.masters.lock().retain(|id, followed| {
+            !is_over(*id, now.since(followed.last_listing) >= LISTING_TIMEOUT)
+        });
+    }
+
+    /// Whether a follower has work.
+    pub(crate) fn has_work(&self) -> bool {
+        self.masters.lock().values().any(|followed| followed.has_work)
+    }
+
+    /// The most segments that a takeover would have to index first.
+    pub(crate) fn lag(&self) -> usize {
+        self.masters.lock().values().map(Followed::unindexed_segments).max().unwrap_or(0)
+    }
+
+    /// The masters that this server could take over from.
+    pub(crate) fn claims(&self, store: &Store) -> Vec<(ServerId, Readiness)> {
+        let masters = self.masters.lock();
+        masters
+            .iter()
+            .filter_map(|(id, followed)| Some((*id, followed.readiness(store)?)))
+            .collect()
+    }
+
+    /// Hands the follower of a crashed master to its takeover.
+    pub(crate) fn take(&self, master: ServerId) -> Option<Follower> {
+        let followed = self.masters.lock().remove(&master)?;
+        let mut follower = followed.follower.lock().take()?;
+        // The thread may have taken the last listing without applying it yet.
+        follower.follow(followed.log);
+        Some(follower)
+    }
+
+    /// Lets each follower do some steps. Returns whether one had work.
+    pub(crate) fn step(&self, store: &Store) -> bool {
+        let mut after = ServerId(0);
+        while let Some(master) = self.next_with_work(after) {
+            self.step_one(store, master);
+            after = master;
+        }
+        after != ServerId(0)
+    }
+
+    fn next_with_work(&self, after: ServerId) -> Option<ServerId> {
+        let masters = self.masters.lock();
+        masters.iter().find(|(id, followed)| **id > after && followed.has_work).map(|(id, _)| *id)
+    }
+
+    fn step_one(&self, store: &Store, master: ServerId) {
+        let mut masters = self.masters.lock();
+        let Some(followed) = masters.get_mut(&master) else {
+            return;
+        };
+        let update = std::mem::take(&mut followed.has_update).then(|| followed.log.clone());
+        let sweeps = update.is_some() && followed.listings.is_multiple_of(LISTINGS_PER_SWEEP);
+        let shared = Arc::clone(&followed.follower);
+        drop(masters);
+        let turn = FollowerTurn::run(store, master, &mut shared.lock(), update, sweeps);
+        let mut masters = self.masters.lock();
+        let Some(followed) = masters.get_mut(&master) else {
+            return;
+        };
+        followed.indexed = turn.indexed.unwrap_or(followed.indexed);
+        followed.sorted = turn.sorted;
+        followed.has_work = turn.has_more || followed.has_update;
+        if let Some(DamagedLoan(segment)) = turn.damaged {
+            tracing::warn!(%master, %segment, "a replica is damaged; its master is told");
+            followed.damaged = Some(segment);
+            followed.log.segments.entry(segment).and_modify(|replica| *replica = None);
+        }
+    }
+}
+
+/// The result of one turn of a follower.
+#[derive(Debug, Default)]
+struct FollowerTurn {
+    has_more: bool,
+    /// How many listed segments are indexed, if that may have changed.
+    indexed: Option<usize>,
+    /// Bytes of the sorted indexes.
+    sorted: u64,
+    damaged: Option<DamagedLoan>,
+}
+
+impl FollowerTurn {
+    /// Runs up to [`STEPS`] steps. An invalidated follower is dropped; the next listing replaces
+    /// it.
+    fn run(
+        store: &Store,
+        master: ServerId,
+        held: &mut Option<Follower>,
+        update: Option<FollowedLog>,
+        sweeps: bool,
+    ) -> Self {
+        if held.is_none() && update.is_some() {
+            let made = Follower::new(store, master);
+            *held = made.inspect_err(|error| tracing::warn!(%error, "cannot stand by")).ok();
+        }
+        let mut turn = Self::default();
+        let Some(follower) = held else {
+            return turn;
+        };
+        let mut has_changed = update.is_some();
+        if let Some(log) = update {
+            follower.follow(log);
+        }
+        if sweeps {
+            follower.forget_ended_clients(store);
+        }
+        for _ in 0..STEPS {
+            let stepped = follower.work();
+            turn.has_more = stepped == Ok(true);
+            turn.damaged = stepped.err();
+            has_changed |= follower.is_between_segments();
+            if !turn.has_more {
+                break;
+            }
+        }
+        turn.indexed = match held.take_if(|follower| follower.is_invalidated()) {
+            Some(_) => Some(0),
+            None => held.as_ref().filter(|_| has_changed).map(|follower| follower.progress().0),
+        };
+        turn.sorted = held.as_ref().map_or(0, Follower::sorted_bytes);
+        turn
+    }
+}

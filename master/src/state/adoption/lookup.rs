@@ -1,0 +1,129 @@
+//! Finds the entries of a key in the adopted segments.
+
+use bytes::Bytes;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::{Object, object_in_memory};
+use ramkeep_wire::{KeyHash, SegmentId, Version};
+
+use super::replicas::{DamagedLoan, KeyEntry};
+use super::{Adoption, Adoptions};
+use crate::index::Reference;
+use crate::state::answer::RefusedOp;
+use crate::state::quotas::Quotas;
+use crate::state::tablets::Owned;
+
+/// The refusal that fails a takeover. The damaged segment may be freed, and impossible to refetch.
+pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
+
+/// A verified object in an adopted segment.
+#[derive(Clone, Debug)]
+pub(crate) struct AdoptedObject {
+    /// The encoded log entry.
+    pub(crate) entry: Bytes,
+    pub(crate) hash: KeyHash,
+}
+
+impl AdoptedObject {
+    pub(crate) fn object(&self) -> Object<'_> {
+        object_in_memory(&self.entry).expect("it was verified as an object")
+    }
+}
+
+/// An adopted object that a removal must kill too.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AdoptedVictim(Reference);
+
+impl Adoption {
+    /// The newest entry of a key in the replicas, if its tablet is adopted.
+    fn newest(&self, owned: Owned<'_>) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+        match self.covers(owned.table(), owned.hash()) {
+            true => self.replicas.find(owned.table(), owned.key(), owned.hash()),
+            false => Ok(None),
+        }
+    }
+
+    fn is_adopted(&self, entry: &KeyEntry<'_>) -> bool {
+        let indexed = self.replicas.slots.at(entry.reference.slot());
+        indexed.is_some_and(|indexed| self.segments.contains(&indexed.id))
+    }
+
+    /// The object that a key has in the adopted segments.
+    pub(crate) fn object_of(&self, owned: Owned<'_>) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+        Ok(self.newest(owned)?.filter(|entry| !entry.is_tombstone && self.is_adopted(entry)))
+    }
+}
+
+impl Adoptions {
+    /// Runs a query on the adoption, if there is one. Records any damage for repair.
+    pub(crate) fn query<T>(
+        &mut self,
+        look: impl FnOnce(&Adoption) -> Result<Option<T>, DamagedLoan>,
+    ) -> Result<Option<T>, RefusedOp> {
+        let Some(adoption) = &mut self.active else {
+            return Ok(None);
+        };
+        look(adoption).map_err(|damaged| {
+            adoption.record_damage(damaged);
+            RefusedOp(Status::RetryLater)
+        })
+    }
+
+    /// The adopted object that would come back after a crash if this key were removed.
+    #[cold]
+    pub(crate) fn victim(
+        &mut self,
+        owned: Owned<'_>,
+        version: Version,
+    ) -> Result<Option<AdoptedVictim>, RefusedOp> {
+        self.query(|adoption| {
+            let dead = adoption.object_of(owned)?.filter(|entry| entry.version <= version);
+            Ok(dead.map(|entry| AdoptedVictim(entry.reference)))
+        })
+    }
+
+    /// Whether the replicas show that a replayed object is dead or already adopted. Entries in
+    /// freed segments still show that it is dead.
+    pub(crate) fn outdates(
+        &mut self,
+        owned: Owned<'_>,
+        version: Version,
+    ) -> Result<bool, RefusedOp> {
+        let outdates = self.query(|adoption| {
+            Ok(adoption.newest(owned)?.map(|known| {
+                let stays = known.is_tombstone || adoption.is_adopted(&known);
+                known.version > version || (known.version == version && stays)
+            }))
+        });
+        Ok(outdates.or(Err(DAMAGED))? == Some(true))
+    }
+
+    /// Whether this segment of the crashed master is adopted.
+    pub(crate) fn has_segment(&self, segment: SegmentId) -> bool {
+        self.active.as_ref().is_some_and(|adoption| adoption.segments.contains(&segment))
+    }
+
+    /// Subtracts an object that was copied into the log from the estimate of the remaining data.
+    pub(crate) fn count_copy(&mut self, quotas: &mut Quotas, object: &Object<'_>, hash: KeyHash) {
+        if let Some(adoption) = &mut self.active
+            && adoption.covers(object.table, hash)
+        {
+            let payload = object.key.len() + object.value.len();
+            let gone = adoption.remainder.copied(object.table, payload, object.lasting_len());
+            quotas.changed(object.table, gone as usize, 0);
+        }
+    }
+
+    /// Counts a tombstone of `len` bytes, and forgets its victim.
+    pub(crate) fn record_tombstone(
+        &mut self,
+        hash: KeyHash,
+        victim: Option<AdoptedVictim>,
+        len: usize,
+    ) {
+        let adoption = self.active.as_mut().expect("only an adoption has victims");
+        if let Some(AdoptedVictim(reference)) = victim {
+            adoption.replicas.forget(hash, reference);
+        }
+        adoption.tombstones += len as u64;
+    }
+}

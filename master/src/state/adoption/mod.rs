@@ -1,0 +1,339 @@
+//! The segments that this master has adopted from a crashed one, from the takeover until its own log
+//! has all their live objects.
+//!
+//! Replaying a log takes time in proportion to its size. But a standby has a replica of each segment in
+//! its backup's RAM, and has indexed them while their master lived. So it can serve from those replicas
+//! at once, and copy them later.
+//!
+//! Say that a master crashes with 1,000 segments, of which its standby has indexed 998:
+//!
+//! ```text
+//!  state                      what happens                                    until
+//!  active, replay running     2 segments are replayed; a digest names 998     the leader gives it the tablets
+//!  active, served             reads use the replicas; a thread copies them    a digest omits the 998
+//!  ended                      the crashed master's replicas still exist       the coordinators record the end
+//! ```
+//!
+//! Clients wait only for the first line. If the standby crashes during the second, its own digest names
+//! the 998 segments, so its recovery replays both logs as one.
+//!
+//! # Invariants
+//! 1. A key of an adopted tablet has the object of the master's own index, or else that of the
+//!    adopted segments. An adopted object is copied into the log before anything changes it
+//!    (`copying.rs`).
+//! 2. Each digest names the adopted segments until all their live objects are earlier in the log. So
+//!    every prefix of the log is complete (SAFETY 98).
+//! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
+
+mod lookup;
+mod remainder;
+mod replicas;
+mod sort_keys;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ramkeep_wire::entry::DigestItem;
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::standby::{Absorbing, TakeoverMark};
+use ramkeep_wire::{CertificateKey, KeyHash, LogPosition, Micros, SegmentId, ServerId, TableId};
+
+use crate::log::Log;
+use crate::mutants;
+use crate::state::memory::Account;
+use crate::state::quotas::Quotas;
+use crate::state::replays::{ReplayId, Replays};
+use crate::state::sorted::SortedIndexes;
+use crate::state::tablets::{Tablets, whole, width};
+
+pub(crate) use lookup::{AdoptedObject, AdoptedVictim, DAMAGED};
+pub(crate) use remainder::Remainder;
+pub use replicas::{DamagedLoan, LentReplica};
+pub(crate) use replicas::{IndexedReplica, KeyEntry, ReplicaIndex};
+pub(crate) use sort_keys::{adopted_set, forget_adopted_sort_key};
+
+/// The writer's adoption state.
+#[derive(Debug, Default)]
+pub(crate) struct Adoptions {
+    pub(crate) active: Option<Box<Adoption>>,
+    /// The last ended adoption, kept until nothing of its master is needed.
+    ended: Option<EndedAdoption>,
+    /// How long the copying waits for a crashed server to restart.
+    pub(crate) restart_grace: Duration,
+}
+
+/// An adoption whose segments the log no longer names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndedAdoption {
+    /// The crashed master.
+    pub master: ServerId,
+    /// The takeover of its tablets, if they were ever served.
+    pub takeover: Option<LogPosition>,
+    /// Where the first digest without its segments ends.
+    pub end: LogPosition,
+}
+
+/// The adopted segments of one crashed master.
+#[derive(Debug)]
+pub(crate) struct Adoption {
+    pub(crate) master: ServerId,
+    pub(crate) key: CertificateKey,
+    /// The replay that takes the tablets over. It is registered until they are served.
+    pub(crate) replay: ReplayId,
+    /// The takeover of the tablets, once that replay has finished.
+    takeover: Option<LogPosition>,
+    /// Whether a tablet was ever served.
+    was_served: bool,
+    /// The adopted ranges that have not left.
+    pub(crate) tablets: Tablets,
+    pub(crate) replicas: ReplicaIndex,
+    /// The adopted segments, by their original ids. Until the replay ends, the index has others
+    /// too.
+    pub(crate) segments: BTreeSet<SegmentId>,
+    /// Whether the takeover has appended a digest that lists the adopted segments.
+    pub(crate) is_named: bool,
+    pub(crate) remainder: Remainder,
+    /// Bytes of the tombstones that stay live until the end.
+    pub(super) tombstones: u64,
+    /// The segments that wait for an intact replica.
+    pub(crate) damaged: BTreeSet<SegmentId>,
+    /// The memory that is reserved for the copies, once they fit.
+    pub(crate) reservation: Option<ReplayId>,
+    /// The bytes that must move to other masters.
+    pub(crate) excess: u64,
+    /// When the wait for the next outgoing move began.
+    pub(crate) awaits_move: Option<Micros>,
+    /// The end of the wait for a restart, once that has begun.
+    grace_until: Option<Micros>,
+}
+
+/// An adopted segment that is to be fetched from another backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DamagedSegment {
+    pub(crate) master: ServerId,
+    pub(crate) segment: SegmentId,
+    pub(crate) length: usize,
+}
+
+impl Adoption {
+    pub(crate) fn new(
+        master: ServerId,
+        key: CertificateKey,
+        replay: ReplayId,
+        tablets: Tablets,
+        replicas: ReplicaIndex,
+        remainder: Remainder,
+    ) -> Self {
+        Self {
+            master,
+            key,
+            replay,
+            takeover: None,
+            was_served: false,
+            tablets,
+            replicas,
+            segments: BTreeSet::new(),
+            is_named: false,
+            remainder,
+            tombstones: 0,
+            damaged: BTreeSet::new(),
+            reservation: None,
+            excess: 0,
+            awaits_move: None,
+            grace_until: None,
+        }
+    }
+
+    /// Whether a key's tablet is adopted.
+    pub(crate) fn covers(&self, table: TableId, hash: KeyHash) -> bool {
+        self.tablets.tablet_of(table.base(), hash).is_some()
+    }
+
+    /// Marks a segment as damaged, so that another replica is fetched.
+    #[cold]
+    pub(crate) fn record_damage(&mut self, DamagedLoan(segment): DamagedLoan) {
+        if self.segments.contains(&segment) && self.damaged.insert(segment) {
+            let master = self.master;
+            tracing::warn!(%master, %segment, "an adopted replica is damaged; another is fetched");
+        }
+    }
+
+    fn hashes_of(&self, table: TableId) -> u128 {
+        let ranges = self.tablets.iter().map(|tablet| &tablet.range);
+        ranges.filter(|range| range.table == table).map(width).sum()
+    }
+
+    /// Whether a part of `range` is adopted.
+    pub(crate) fn overlaps(&self, range: &TabletGrant) -> bool {
+        self.tablets.overlapping(range).is_some()
+    }
+
+    pub(crate) fn remainder(&self) -> &Remainder {
+        &self.remainder
+    }
+}
+
+impl Adoptions {
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
+    /// Whether this master can currently adopt `segments` segments.
+    pub(crate) fn may_adopt(&self, log: &Log, segments: usize) -> bool {
+        self.active.is_none() && self.ended.is_none() && log.can_adopt(segments)
+    }
+
+    /// Adopts segments. The quotas count their objects from now on (SAFETY 97).
+    pub(crate) fn begin(
+        &mut self,
+        quotas: &mut Quotas,
+        mut adoption: Adoption,
+        segments: &[DigestItem],
+    ) {
+        adoption.segments = segments.iter().map(|item| item.segment).collect();
+        if mutants::ADOPT_GONE_SEGMENTS.is_planted() {
+            adoption.segments.extend(adoption.replicas.slots.iter().map(|(_, held)| held.id));
+        }
+        if mutants::ADOPT_FORGETS_QUOTA.is_planted() {
+            adoption.remainder = Remainder::default();
+        }
+        for (table, bytes) in adoption.remainder.tables() {
+            quotas.changed(table, 0, bytes as usize);
+        }
+        self.active = Some(Box::new(adoption));
+    }
+
+    /// Records the takeover of a finished replay, and whether one of its tablets `is_served`.
+    pub(crate) fn record_takeover(&mut self, id: ReplayId, at: LogPosition, is_served: bool) {
+        if let Some(adoption) = self.active.as_mut().filter(|adoption| adoption.replay == id) {
+            adoption.takeover = Some(at);
+            adoption.was_served |= is_served;
+        }
+    }
+
+    /// The mark that the log needs before it serves `grants`, if they have the first adopted tablet
+    /// (SAFETY 99).
+    pub(crate) fn missing_mark(&self, grants: &[TabletGrant]) -> Option<TakeoverMark> {
+        let adoption = self.active.as_ref().filter(|adoption| !adoption.was_served)?;
+        let is_needed = grants.iter().any(|grant| adoption.overlaps(grant))
+            && !mutants::TAKEOVER_UNMARKED.is_planted();
+        is_needed.then_some(TakeoverMark { master: adoption.master, takeover: adoption.takeover? })
+    }
+
+    /// The adoption, once all its tablets are served or given up.
+    pub(crate) fn served(&self, replays: &Replays) -> Option<&Adoption> {
+        self.active.as_deref().filter(|adoption| !replays.has(adoption.replay))
+    }
+
+    /// The sorted indexes of the adopted segments.
+    pub(crate) fn sorted(&self) -> Option<&SortedIndexes> {
+        Some(&self.active.as_ref()?.replicas.sorted)
+    }
+
+    pub(crate) fn sorted_mut(&mut self) -> Option<&mut SortedIndexes> {
+        Some(&mut self.active.as_mut()?.replicas.sorted)
+    }
+
+    /// Whether some objects of a table may be only in adopted segments.
+    pub(crate) fn has_table(&self, table: TableId) -> bool {
+        self.active.as_ref().is_some_and(|adoption| adoption.overlaps(&whole(&table)))
+    }
+
+    /// Whether the crashed server still has time to restart, and to get its tablets back.
+    pub(crate) fn awaits_restart(&mut self, now: Micros) -> bool {
+        let until = now + self.restart_grace;
+        self.active
+            .as_mut()
+            .is_some_and(|adoption| now < *adoption.grace_until.get_or_insert(until))
+    }
+
+    /// Ends that wait, because something needs the copies.
+    pub(crate) fn end_grace(&mut self) {
+        if let Some(adoption) = &mut self.active {
+            adoption.grace_until = Some(Micros(0));
+        }
+    }
+
+    /// Whether moves must make room before the adopted data can be copied.
+    pub(crate) fn has_excess(&self) -> bool {
+        self.active.as_ref().is_some_and(|adoption| adoption.excess > 0)
+    }
+
+    /// Removes ranges from the adoption that have moved away, were dropped, or will not be served.
+    pub(crate) fn disown(&mut self, quotas: &mut Quotas, ranges: &[TabletGrant]) {
+        let Some(adoption) = &mut self.active else {
+            return;
+        };
+        for of_table in ranges.chunk_by(|range, next| range.table == next.table) {
+            let table = of_table[0].table;
+            let all = adoption.hashes_of(table);
+            of_table.iter().for_each(|range| adoption.tablets.cut_out(range));
+            let kept = adoption.hashes_of(table);
+            let gone = adoption.remainder.keep_part(table, kept, all);
+            quotas.changed(table, gone as usize, 0);
+        }
+    }
+
+    /// Ends the adoption at the digest that ends at `end`. Returns it with the replay that holds its
+    /// reserved memory.
+    pub(crate) fn end(
+        &mut self,
+        quotas: &mut Quotas,
+        account: &mut Account,
+        end: LogPosition,
+    ) -> (Option<ReplayId>, Box<Adoption>) {
+        let adoption = self.active.take().expect("only an adoption ends");
+        for (table, bytes) in adoption.remainder.tables() {
+            quotas.changed(table, bytes as usize, 0);
+        }
+        account.reserved -= adoption.tombstones;
+        let takeover = adoption.takeover.filter(|_| adoption.was_served);
+        self.ended = Some(EndedAdoption { master: adoption.master, takeover, end });
+        (adoption.reservation, adoption)
+    }
+
+    pub(crate) fn progress(&self) -> Option<(ServerId, Absorbing)> {
+        let adoption = self.active.as_ref()?;
+        let progress = Absorbing {
+            left: adoption.remainder.live(),
+            excess: adoption.excess,
+            damaged: adoption.damaged.first().copied(),
+        };
+        Some((adoption.master, progress))
+    }
+
+    pub(crate) fn has_takeover(&self, master: ServerId, takeover: LogPosition) -> bool {
+        self.active.as_ref().is_some_and(|adoption| {
+            adoption.master == master && adoption.takeover == Some(takeover)
+        })
+    }
+
+    pub(crate) fn ended(&self) -> Option<EndedAdoption> {
+        self.ended
+    }
+
+    pub(crate) fn taken_over_from(&self) -> Option<ServerId> {
+        let Adoptions { active, ended, .. } = self;
+        let active = active.as_ref().filter(|active| active.was_served).map(|active| active.master);
+        active.or(ended.filter(|ended| ended.takeover.is_some()).map(|ended| ended.master))
+    }
+
+    pub(crate) fn next_damaged(&self, last: SegmentId) -> Option<DamagedSegment> {
+        let adoption = self.active.as_ref()?;
+        let later = adoption.damaged.iter().find(|id| **id > last);
+        let segment = *later.or(adoption.damaged.first())?;
+        let (_, held) = adoption.replicas.slots.iter().find(|(_, held)| held.id == segment)?;
+        let length = held.replica.contents.len();
+        Some(DamagedSegment { master: adoption.master, segment, length })
+    }
+
+    /// Forgets the ended adoption if its master `is_over`. Returns whether it did.
+    pub(crate) fn forget(&mut self, is_over: impl Fn(ServerId) -> bool) -> bool {
+        self.ended.take_if(|ended| is_over(ended.master)).is_some()
+    }
+
+    pub(crate) fn flip(&mut self, segment: SegmentId, offset: usize) -> Option<()> {
+        self.active.as_mut()?.replicas.slots.flip(segment, offset)
+    }
+}

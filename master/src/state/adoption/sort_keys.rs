@@ -1,0 +1,57 @@
+//! The sorted indexes of adopted segments. The standby has built them while it followed their master.
+//!
+//! # Invariants
+//! 1. A built index has the sort key of each adopted object that is not in the log. A range reads
+//!    it together with the master's own index, or waits until the copying ends (SAFETY 97).
+//! 2. It may have stale sort keys. A range checks each against its object, and removes stale ones.
+
+use ramkeep_wire::TableId;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::indexes::SortedBy;
+
+use super::Adoptions;
+use crate::mutants;
+use crate::state::answer::RefusedOp;
+use crate::state::sorted::{BuildState, SortedIndex, SortedIndexes, SortedSet};
+
+impl Adoptions {
+    /// Whether the ranges of some index wait until the adopted objects are copied.
+    pub(crate) fn ranges_await_copies(&self, own: &SortedIndexes) -> bool {
+        own.tables.iter().any(|(table, all)| {
+            all.iter().any(|index| adopted_set(self, *table, &index.by).is_err())
+        })
+    }
+}
+
+/// The sort keys of a table's adopted objects, if it has any. Fails unless they are complete.
+pub(crate) fn adopted_set<'a>(
+    adoptions: &'a Adoptions,
+    table: TableId,
+    by: &SortedBy,
+) -> Result<Option<&'a SortedSet>, RefusedOp> {
+    let is_read = adoptions.has_table(table) && !mutants::RANGE_SKIPS_ADOPTED.is_planted();
+    let Some(sorted) = adoptions.sorted().filter(|_| is_read) else {
+        return Ok(None);
+    };
+    let is_complete = |index: &SortedIndex| {
+        index.state == BuildState::Built || mutants::RANGE_OF_UNSORTED_ADOPTED.is_planted()
+    };
+    let mut all = sorted.tables.get(&table).into_iter().flatten();
+    let index = all.find(|index| index.by == *by && is_complete(index));
+    Ok(Some(&index.ok_or(RefusedOp(Status::RetryLater))?.set))
+}
+
+/// Removes a stale sort key, so that later ranges do not visit it.
+pub(crate) fn forget_adopted_sort_key(
+    adoptions: &mut Adoptions,
+    table: TableId,
+    by: &SortedBy,
+    sort_key: &[u8],
+) {
+    if let Some(sorted) = adoptions.sorted_mut() {
+        let all = sorted.tables.get_mut(&table).into_iter().flatten();
+        for index in all.filter(|index| index.by == *by) {
+            index.change(&mut sorted.bytes, |set| set.remove(sort_key));
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Measures the log's growth. A busy master prepares memory ahead, and an idle one packs its log.
+
+use std::time::Duration;
+
+use ramkeep_memory::WriteActivity;
+use ramkeep_wire::Micros;
+
+/// A master is quiet once less than a segment was written to it in this time.
+const QUIET_AFTER: Duration = Duration::from_secs(10);
+/// Writes are *fast* from 10 MiB a second on. Work that pauses between slices keeps up with less.
+const FAST_BYTES: u64 = 1 << 20;
+const FAST_PERIOD: Duration = Duration::from_millis(100);
+/// Writes are *light* below 512 KiB a second, which work with long pauses keeps up with.
+const LIGHT_BYTES: u64 = 128 << 10;
+const LIGHT_PERIOD: Duration = Duration::from_millis(250);
+
+/// The start of a period over which the growth of a count is measured.
+#[derive(Clone, Copy, Debug, Default)]
+struct PeriodStart {
+    time: Micros,
+    count: u64,
+}
+
+impl PeriodStart {
+    /// Begins a new period at `present` once the count has grown by `enough`, or `length` has passed.
+    /// Returns whether it grew enough, if the period has ended.
+    fn renew(&mut self, present: Self, enough: u64, length: Duration) -> Option<bool> {
+        let is_busy = present.count - self.count >= enough;
+        let has_ended = is_busy || present.time.since(self.time) >= length;
+        if has_ended {
+            *self = present;
+        }
+        has_ended.then_some(is_busy)
+    }
+}
+
+/// The growth of the log over periods of several lengths.
+#[derive(Debug, Default)]
+pub(crate) struct WriteRate {
+    /// Counts written bytes. The cleaner's do not count, because a quiet master cleans.
+    long: Option<PeriodStart>,
+    is_quiet: bool,
+    activity: WriteActivity,
+    is_writing: bool,
+    burst: PeriodStart,
+    is_fast: bool,
+    trickle: PeriodStart,
+    is_light: bool,
+    /// Counts filled segments, the cleaner's too.
+    short: PeriodStart,
+    /// The segments that were filled in the last short period.
+    recently_filled: u64,
+}
+
+impl WriteRate {
+    /// Updates the quiet and paused states from the total bytes `written` until `now`.
+    pub(super) fn record_written(&mut self, now: Micros, written: u64, segment_size: u64) {
+        let present = PeriodStart { time: now, count: written };
+        let start = self.long.get_or_insert(present);
+        if let Some(is_busy) = start.renew(present, segment_size, QUIET_AFTER) {
+            self.is_quiet = !is_busy;
+        }
+        self.is_writing = self.activity.record(now.since(Micros(0)), written, segment_size);
+    }
+
+    /// Updates the fast and light states from the total bytes that clients have `written` until `now`.
+    pub(super) fn record_client_writes(&mut self, now: Micros, written: u64) {
+        let present = PeriodStart { time: now, count: written };
+        if let Some(is_busy) = self.burst.renew(present, FAST_BYTES, FAST_PERIOD) {
+            self.is_fast = is_busy;
+        }
+        if let Some(is_busy) = self.trickle.renew(present, LIGHT_BYTES, LIGHT_PERIOD) {
+            self.is_light = !is_busy;
+        }
+    }
+
+    pub(crate) fn is_light(&self) -> bool {
+        self.is_light
+    }
+
+    pub(super) fn is_fast(&self) -> bool {
+        self.is_fast
+    }
+
+    /// False while the writes pause, and before they begin.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.is_writing
+    }
+
+    /// When the present long period began, if the master is quiet.
+    pub(crate) fn quiet_period(&self) -> Option<Micros> {
+        self.long.filter(|_| self.is_quiet && !self.is_writing).map(|start| start.time)
+    }
+
+    /// Records the total of `filled` segments. Returns the number filled in the last `period`.
+    pub(crate) fn record_filled(&mut self, now: Micros, filled: u64, period: Duration) -> u64 {
+        if now.since(self.short.time) >= period {
+            self.recently_filled = filled - self.short.count;
+            self.short = PeriodStart { time: now, count: filled };
+        }
+        self.recently_filled
+    }
+}

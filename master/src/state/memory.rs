@@ -1,0 +1,142 @@
+//! The account of a master's memory: the budget, the live data, and the cleaner's reserve.
+//!
+//! # Invariants
+//! 1. Segments, index and the state of replays together stay within the budget.
+//! 2. Live data and the reservations of replays never fill the log. So the cleaner can always gain
+//!    space, and waiting writers always make progress.
+//! 3. [`CLEANER_RESERVE`] segments are reserved for the cleaner.
+//! 4. After cleaning, a removal never uses more memory than it frees.
+
+use ramkeep_wire::coordinator::CleaningStats;
+use ramkeep_wire::entry::{completion_len, tombstone_len};
+
+use crate::log::{LargeObjects, Log, OVERHEAD_SEGMENTS};
+
+/// Maximum bytes that one insert adds to the index: two splits, their overflow buckets, and one
+/// more.
+const INDEX_GROWTH: u64 = 4 << 10;
+
+/// `1 / HEADROOM_DIVISOR` of the capacity stays free, because cleaning a full log costs too much.
+const HEADROOM_DIVISOR: u64 = 32;
+
+/// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
+#[inline]
+pub(crate) fn charged_len(key_len: usize, entry_len: usize) -> u64 {
+    entry_len.max(tombstone_len(key_len)) as u64
+}
+
+/// The memory accounting of one master. Fields are in bytes unless stated otherwise.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Account {
+    budget: u64,
+    /// Space reserved for tombstones that will be longer than their objects' entries.
+    pub(crate) reserved: u64,
+    /// Entries of all live objects.
+    pub(crate) live: u64,
+    /// Number of live objects.
+    pub(crate) objects: u64,
+    /// Keys and values of all live objects.
+    pub(crate) payload: u64,
+    /// Temporary memory outside log and index: tombstones and completions that replays remember.
+    pub(crate) kept: u64,
+    /// Memory reserved for all admitted replays.
+    pub(crate) promised: MemoryNeed,
+    /// The cleaner's statistics.
+    pub(crate) cleaning: CleaningStats,
+}
+
+impl Account {
+    pub(crate) fn new(budget: u64) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    pub(crate) fn budget(&self) -> u64 {
+        self.budget
+    }
+
+    /// Segments that the log may have if `off_log` bytes are used outside the log.
+    #[inline]
+    pub(crate) fn segments(&self, log: &Log, off_log: u64) -> usize {
+        let left = self.budget.saturating_sub(off_log + INDEX_GROWTH);
+        let affordable = left / log.segment_size() as u64;
+        log.max_segments().min(affordable as usize)
+    }
+
+    /// The log's capacity for objects, given the index's size and a next object of `next` bytes.
+    pub(crate) fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
+        let segments = self.segments(log, index_bytes + self.kept);
+        let usable = segments.saturating_sub(OVERHEAD_SEGMENTS) * log.new_head_capacity(segments);
+        let usable = usable as u64 - usable as u64 / HEADROOM_DIVISOR;
+        let MemoryNeed { large, small, .. } = &self.promised;
+        usable.saturating_sub(log.usage().waste_with(segments, large, *small, next))
+    }
+
+    /// How many results may be saved. Their completions fill three quarters of the free margin.
+    pub(crate) fn results(&self) -> usize {
+        let part = self.budget / HEADROOM_DIVISOR * 3 / 4;
+        usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
+    }
+
+    /// Log bytes left for objects, if the next object has `next` bytes.
+    #[inline]
+    pub(crate) fn room(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
+        let taken = self.live + self.reserved + self.promised.bytes + self.promised.ends;
+        let capacity = self.capacity(log, index_bytes + self.promised.off_log, next);
+        capacity.saturating_sub(taken)
+    }
+
+    /// Counts a new object.
+    #[inline]
+    pub(crate) fn added(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+        self.reserved += charged_len(key_len, entry_len) - entry_len as u64;
+        self.live += entry_len as u64;
+        self.payload += (key_len + value_len) as u64;
+        self.objects += 1;
+    }
+
+    /// Stops counting an object.
+    #[inline]
+    pub(crate) fn removed(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+        self.reserved -= charged_len(key_len, entry_len) - entry_len as u64;
+        self.live -= entry_len as u64;
+        self.payload -= (key_len + value_len) as u64;
+        self.objects -= 1;
+    }
+}
+
+/// The memory that an admitted replay may still use (SAFETY 26).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemoryNeed {
+    /// Bytes of the log that stay in use.
+    pub(crate) bytes: u64,
+    /// The large objects among these bytes; `small` is the length of the longest other object.
+    pub(crate) large: LargeObjects,
+    pub(crate) small: u64,
+    /// Bytes that may be unused at the ends of segments, if object sizes are unknown.
+    pub(crate) ends: u64,
+    /// Bytes outside the log: index growth and the replay's own state.
+    pub(crate) off_log: u64,
+}
+
+impl MemoryNeed {
+    /// The total in bytes, for messages and for the coordinator's choice of a recovery master.
+    pub(crate) fn total(&self) -> u64 {
+        self.bytes + self.ends + self.off_log
+    }
+
+    /// The same need without its log bytes.
+    pub(crate) fn overhead(self) -> Self {
+        Self { bytes: 0, ends: 0, ..self }
+    }
+
+    /// The sum of two needs.
+    pub(crate) fn and(self, other: &Self) -> Self {
+        Self {
+            bytes: self.bytes + other.bytes,
+            large: self.large.and(&other.large),
+            small: self.small.max(other.small),
+            ends: self.ends + other.ends,
+            off_log: self.off_log + other.off_log,
+        }
+    }
+}

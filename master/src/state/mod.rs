@@ -1,0 +1,72 @@
+//! The state of each feature.
+
+mod adoption;
+mod answer;
+mod cleaner_pace;
+mod clock;
+mod completions;
+mod counts;
+mod deadlines;
+mod departures;
+mod entries;
+mod evictor;
+mod memory;
+mod outgoing;
+mod quotas;
+mod redis_garbage;
+mod removals;
+mod replays;
+mod samples;
+mod small_tables;
+mod sorted;
+mod tablets;
+mod transactions;
+mod waits;
+pub(crate) mod work;
+
+pub use adoption::{DamagedLoan, EndedAdoption, LentReplica};
+pub use answer::MutationAnswer;
+pub use clock::WallClock;
+pub use completions::{MAX_CLIENTS, MAX_SAVED};
+pub use replays::{ReplayError, ReplayId};
+pub use small_tables::MAX_SMALL_TABLE;
+pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
+pub use work::{ExpiryStep, WorkBudget};
+
+pub(crate) use adoption::{
+    AdoptedObject, AdoptedVictim, Adoption, Adoptions, DAMAGED, DamagedSegment, IndexedReplica,
+    KeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
+};
+pub(crate) use answer::RefusedOp;
+pub(crate) use cleaner_pace::{
+    ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, WHILE_PAUSED, WHILE_WRITING, free_target,
+    surplus_segments,
+};
+pub(crate) use clock::WallTimer;
+pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
+pub(crate) use counts::{BatchCounts, OperationCounts};
+pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, without_expiry_if};
+pub(crate) use departures::{Departures, cause_of_expiry};
+pub(crate) use entries::{Entries, LocatedObject};
+pub(crate) use evictor::{
+    AccessTimes, EvictionScope, Evictor, SampledKey, VictimSearch, headroom_divisor,
+    is_mostly_parts,
+};
+pub(crate) use memory::{Account, MemoryNeed, charged_len};
+pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};
+pub(crate) use quotas::{CountedObject, Quotas, WriteId};
+pub(crate) use redis_garbage::{Orphans, PartsOwner};
+pub(crate) use removals::Removals;
+pub(crate) use replays::{ReplayPhase, Replays, retry_or_fail};
+pub(crate) use samples::{Sample, Sampler, Samples};
+pub(crate) use small_tables::{OccupiedSpots, SmallTables};
+pub(crate) use sorted::{
+    BuildState, Interval, RebuildCondition, SortKeys, SortedIndex, SortedIndexes, SortedSet,
+    build_headroom, cost_of_sort_keys, intervals, split, union,
+};
+pub(crate) use tablets::{are_valid_ranges, first_overlap, overlap, single_hash, whole, width};
+pub(crate) use transactions::{
+    LockFilter, ParkedRead, ReaderKind, Transactions, WatchedKey, weight_added,
+};
+pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox};
+pub(crate) use work::{CountedHashes, SLICE_WORK};

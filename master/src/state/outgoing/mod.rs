@@ -1,0 +1,123 @@
+//! The store's part in moves of tablets (`docs/design/moves.md`): which ranges it offers, how they
+//! leave, and what it remembers of them. Ranges arrive by a replay.
+
+mod outflow;
+mod shedding;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ramkeep_wire::entry::Completion;
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{EndedClients, KeyHash, LogPosition, Micros, SegmentId, TableId, Version};
+
+use crate::mutants;
+use crate::state::tablets::{OwnedTablet, Tablets, overlap};
+use shedding::Shedding;
+
+pub(crate) use outflow::{MAX_BACKLOG, Outflow};
+
+/// The state of the ranges that are moving or have moved away from this master.
+#[derive(Debug, Default)]
+pub(crate) struct OutgoingMoves {
+    pub(crate) outflow: Option<Box<Outflow>>,
+    /// The tables of which ranges have moved away.
+    released: BTreeSet<TableId>,
+    /// The ranges that have moved away, or whose replay was abandoned. The log may have stale
+    /// entries of them.
+    discarded: BTreeSet<TabletGrant>,
+    shedding: Shedding,
+}
+
+impl OutgoingMoves {
+    /// Advances the timeout of the writers that wait for a move.
+    pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
+        self.shedding.handle_tick(now, timeout, self.outflow.is_some());
+    }
+
+    /// Sets whether the leader would move data away if this master were full.
+    pub(crate) fn set_can_shed(&mut self, can_shed: bool) {
+        self.shedding = if can_shed { Shedding::Possible } else { Shedding::Impossible };
+    }
+
+    /// Records that a write has found no memory. Returns whether it should wait for a move.
+    pub(crate) fn await_room(&mut self) -> bool {
+        if self.shedding == Shedding::Possible {
+            self.shedding = Shedding::Wanted;
+        }
+        matches!(self.shedding, Shedding::Wanted | Shedding::Awaited(_))
+    }
+
+    /// Begins to track changes in `ranges`. Returns false unless all of them are `served`.
+    pub(crate) fn begin(&mut self, ranges: &[TabletGrant], served: &Tablets) -> bool {
+        let mut leaving = Tablets::new(*served.hasher());
+        let are_served = ranges.iter().all(|range| {
+            served.owns_range(range.table, range.first, range.last)
+                && leaving.take(*range, LogPosition::ZERO).is_ok()
+        });
+        self.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
+        self.shedding.renew();
+        are_served
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.outflow.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn outflow_mut(&mut self) -> Option<&mut Outflow> {
+        self.outflow.as_deref_mut()
+    }
+
+    /// Ends a move that has failed. Returns its state, so that the caller frees it without the lock.
+    pub(crate) fn abort(&mut self) -> Option<Box<Outflow>> {
+        self.outflow.take()
+    }
+
+    /// Ends a move whose `ranges` belong to its target.
+    pub(crate) fn commit(&mut self, ranges: &[TabletGrant]) {
+        self.outflow = None;
+        self.shedding.renew();
+        self.released.extend(ranges.iter().map(|range| range.table));
+        self.discard(ranges);
+    }
+
+    /// Records that the log may have stale entries of `ranges`.
+    pub(crate) fn discard(&mut self, ranges: &[TabletGrant]) {
+        self.discarded.extend(ranges);
+    }
+
+    pub(crate) fn has_released(&self, table: TableId) -> bool {
+        self.released.contains(&table)
+    }
+
+    /// Forgets dropped tables. If the drop `frees_memory`, writers may wait for a move again.
+    pub(crate) fn drop_tables(&mut self, tables: &[TableId], frees_memory: bool) {
+        let gone = BTreeSet::from_iter(tables);
+        self.released.retain(|table| !gone.contains(table));
+        self.discarded.retain(|range| !gone.contains(&range.table));
+        if frees_memory {
+            self.shedding.renew();
+        }
+    }
+
+    /// Whether a recovery may find entries of a tablet from before its takeover, if it can find
+    /// segments from `oldest` on.
+    pub(crate) fn has_stale(&self, tablet: &OwnedTablet, oldest: SegmentId) -> bool {
+        let range = tablet.range;
+        let start = TabletGrant { first: KeyHash(0), last: KeyHash(0), ..range };
+        let mut of_table =
+            self.discarded.range(start..).take_while(|stale| stale.table == range.table);
+        of_table.any(|stale| overlap(stale, &range))
+            && oldest <= tablet.takeover.segment()
+            && !mutants::MERGE_STALE.is_planted()
+    }
+}
+
+/// The state that the target needs in addition to the objects, as of the freeze.
+#[derive(Debug)]
+pub(crate) struct Handover {
+    pub(crate) calls: Vec<Completion>,
+    pub(crate) ended: Vec<EndedClients>,
+    pub(crate) safe: Version,
+}

@@ -1,0 +1,69 @@
+//! Tracks the keys that the source of a move has yet to send. `source.rs` encodes them.
+//!
+//! # Invariants
+//! 1. Each key of the ranges is ahead of the cursor, is marked dirty, or was sent in its current
+//!    state (SAFETY 57).
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::{Spot, TableId, Version};
+
+use crate::mutants;
+use crate::state::tablets::{Owned, Tablets};
+
+/// Maximum memory for dirty keys, which have changed since they were sent. Beyond it the move
+/// fails, so that clients never wait for it.
+pub(crate) const MAX_BACKLOG: usize = 32 << 20;
+/// Bytes of memory per dirty key, in addition to the key itself.
+const DIRTY_KEY_OVERHEAD: usize = 96;
+
+/// The ranges that leave this master.
+#[derive(Debug)]
+pub(crate) struct Outflow {
+    pub(crate) ranges: Tablets,
+    /// The next spot of the walk through the index; `None` after the last.
+    pub(crate) cursor: Option<Spot>,
+    /// The dirty keys, each with its highest removed version.
+    changed: BTreeMap<(TableId, Vec<u8>), Version>,
+    /// Bytes of memory for `changed`. Once above [`MAX_BACKLOG`], it never falls.
+    pub(crate) behind: usize,
+    /// Number of parts built.
+    pub(crate) parts: u64,
+}
+
+impl Outflow {
+    pub(crate) fn new(ranges: Tablets) -> Self {
+        Self { ranges, cursor: Some(Spot(0)), changed: BTreeMap::new(), behind: 0, parts: 0 }
+    }
+
+    /// Records a write to a key, or the removal of its version `removed`.
+    #[inline(never)]
+    pub(crate) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
+        let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
+        let is_missed = removed > Version(0) && mutants::MOVE_MISSES_REMOVALS.is_planted();
+        let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
+        if is_sent && !is_missed && tablet.is_some() {
+            self.mark_dirty(owned.table(), owned.key(), removed);
+        }
+    }
+
+    pub(crate) fn mark_dirty(&mut self, table: TableId, key: &[u8], removed: Version) {
+        if self.behind <= MAX_BACKLOG {
+            let known = self.changed.entry((table, key.to_vec())).or_insert_with(|| {
+                self.behind += DIRTY_KEY_OVERHEAD + key.len();
+                removed
+            });
+            *known = removed.max(*known);
+        }
+    }
+
+    /// Takes one of the keys to send.
+    pub(crate) fn pop(&mut self) -> Option<(TableId, Vec<u8>, Version)> {
+        if self.behind > MAX_BACKLOG {
+            return None;
+        }
+        let ((table, key), removed) = self.changed.pop_first()?;
+        self.behind -= DIRTY_KEY_OVERHEAD + key.len();
+        Some((table, key, removed))
+    }
+}

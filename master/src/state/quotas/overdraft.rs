@@ -1,0 +1,26 @@
+//! A bounded debt, by which a transaction may exceed the memory or a quota (SAFETY 80).
+
+use crate::mutants;
+
+/// The amount by which usage has exceeded its limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Overdraft {
+    debt: u64,
+    /// The usage after the last request.
+    size: u64,
+}
+
+impl Overdraft {
+    /// Whether a usage of `size` may grow by `more`, with a debt of at most `limit`. Any shrinkage
+    /// since the last request repays the debt, as does admitted growth that did not happen.
+    pub(crate) fn take(&mut self, size: u64, more: u64, limit: u64) -> bool {
+        self.debt = self.debt.saturating_sub(self.size.saturating_sub(size));
+        self.size = size;
+        let fits = self.debt + more <= limit || mutants::OVERDRAW_WITHOUT_END.is_planted();
+        if fits {
+            self.debt += more;
+            self.size += more;
+        }
+        fits
+    }
+}

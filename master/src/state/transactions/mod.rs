@@ -1,0 +1,80 @@
+//! A master's part in transactions (`docs/design/transactions.md`). The prepare is in `ops/`.
+//!
+//! # Invariants
+//! 1. A key stays locked from its yes vote until its decision is applied. Nothing else changes a
+//!    locked key, and nothing reads a key that is locked for a change (SAFETY 66).
+//! 2. Locks and commit records are objects in the log. [`Records`] only mirrors the index.
+
+mod parked;
+mod readers;
+mod records;
+mod reservations;
+mod validation;
+
+use std::sync::Arc;
+
+use ramkeep_wire::transaction::{Change, Priority};
+use ramkeep_wire::{KeyHash, TableId};
+
+use crate::state::clock::WallClock;
+use crate::state::quotas::Overdraft;
+use readers::WaitingReaders;
+use records::Records;
+use reservations::Reservations;
+use validation::Absences;
+
+pub(crate) use parked::ParkedRead;
+pub(crate) use readers::ReaderKind;
+pub(crate) use records::{LockFilter, weight_added};
+pub(crate) use validation::WatchedKey;
+
+/// The unit of locking: a table and a key hash.
+pub(crate) type KeyLocation = (TableId, KeyHash);
+
+/// The writer's transaction state.
+#[derive(Debug)]
+pub(crate) struct Transactions {
+    pub(crate) records: Records,
+    pub(crate) reservations: Reservations,
+    readers: WaitingReaders,
+    pub(crate) absences: Absences,
+    /// The data that transactions have added beyond the memory's capacity.
+    pub(crate) overdraft: Overdraft,
+}
+
+impl Transactions {
+    pub(crate) fn new(filter: Arc<LockFilter>) -> Self {
+        Self {
+            records: Records::new(filter.clone()),
+            reservations: Reservations::default(),
+            readers: WaitingReaders::new(filter),
+            absences: Absences::default(),
+            overdraft: Overdraft::default(),
+        }
+    }
+
+    /// Whether no key is locked or reserved.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.records.is_empty() && self.reservations.is_empty()
+    }
+
+    /// Whether no lock, reader or reservation has priority. If so, ends the caller's reservation.
+    pub(crate) fn takes_turn(
+        &mut self,
+        location: KeyLocation,
+        change: Change,
+        priority: Priority,
+        wall: WallClock<'_>,
+    ) -> bool {
+        self.records.admits(location, change)
+            && (change == Change::Read || !self.readers.pause(location, wall))
+            && (self.reservations.is_empty()
+                || self.reservations.take_turn(location, priority, change, wall.now()))
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        self.records.check_invariants();
+        self.reservations.check_invariants();
+    }
+}

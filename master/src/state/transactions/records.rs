@@ -1,0 +1,303 @@
+//! The lock table: the locks and commit records in the index, by the key that they cover.
+//!
+//! # Invariants
+//! 1. The filter counts every write lock. A reader whose key has a count of zero skips the table.
+//! 2. A count falls only after the change is in the index, so such a reader sees the change.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use ramkeep_wire::entry::Object;
+use ramkeep_wire::limits::MAX_COMMIT_GRACE_PERIOD;
+use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId, weight};
+use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
+
+use super::KeyLocation;
+use crate::state::quotas::Quotas;
+use crate::state::tablets::Tablets;
+
+/// Maximum records per key. They share a chain of the index, which must stay short.
+const MAX_RECORDS_PER_KEY: usize = 24;
+/// Number of counters in the filter. Keys share them by hash.
+const STRIPES: usize = 4_096;
+
+/// A counting filter with which lock-free readers rule out a write lock on their key.
+#[derive(Debug)]
+pub(crate) struct LockFilter {
+    all: AtomicU32,
+    stripes: [AtomicU32; STRIPES],
+}
+
+impl Default for LockFilter {
+    fn default() -> Self {
+        Self { all: AtomicU32::new(0), stripes: [const { AtomicU32::new(0) }; STRIPES] }
+    }
+}
+
+impl LockFilter {
+    /// Whether any key has a write lock or a waiting reader.
+    #[inline]
+    pub(crate) fn has_any(&self) -> bool {
+        self.all.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether a key with this hash may have a write lock. Call it before the lookup.
+    #[inline]
+    pub(crate) fn may_have(&self, hash: KeyHash) -> bool {
+        self.has_any() && self.stripes[hash.0 as usize % STRIPES].load(Ordering::Acquire) != 0
+    }
+
+    /// Adjusts the count of a hash. Only the writer calls it, so a load and a store suffice.
+    pub(crate) fn add(&self, hash: KeyHash, more: i32) {
+        for count in [&self.stripes[hash.0 as usize % STRIPES], &self.all] {
+            let sum = count.load(Ordering::Relaxed).wrapping_add_signed(more);
+            count.store(sum, Ordering::Release);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct KnownRecord {
+    /// The sequence number, which orders records by age.
+    number: u64,
+    /// Whether the record is a write lock.
+    changes: bool,
+    /// The bytes that it holds of its table's quota.
+    growth: u32,
+    bytes: u32,
+    /// Its own [`weight`], and the weight that its commit adds.
+    weight: u32,
+    adds: u32,
+}
+
+/// Identifies a lock or commit record.
+pub(crate) type RecordId = (Participant, RecordKind);
+
+/// The locks and commit records in the index, ordered by the key that they cover.
+#[derive(Debug)]
+pub(crate) struct Records {
+    known: BTreeMap<RecordId, KnownRecord>,
+    filter: Arc<LockFilter>,
+    /// The number of the next record.
+    next: u64,
+    /// Total bytes of the records' entries.
+    pub(crate) bytes: u64,
+    /// Bytes of entries per transaction.
+    by_transaction: BTreeMap<TransactionId, u64>,
+    /// The time that large commits have left before their records count as old.
+    grace_periods: BTreeMap<TransactionId, Duration>,
+    /// The [`weight`] of all records, and the weight that their commits add.
+    pub(crate) weight: u64,
+    pub(crate) adds: u64,
+    /// The tables that take no new locks, because they are being dropped.
+    closing: BTreeSet<TableId>,
+}
+
+/// All records of the keys from `first` to `last` of a table.
+fn span(table: TableId, first: KeyHash, last: KeyHash) -> RangeInclusive<RecordId> {
+    let of = |hash, id: u64| Participant {
+        table,
+        hash,
+        transaction: TransactionId { client: ClientId(id), first: RpcId(id) },
+        index: id as u16,
+    };
+    (of(first, 0), RecordKind::Lock)..=(of(last, u64::MAX), RecordKind::Commit)
+}
+
+/// The [`weight`] that the commit of a lock adds.
+pub(crate) fn weight_added(lock: &Lock<'_>) -> u64 {
+    let is_new = lock.seen == Version(0) && lock.growth > 0;
+    weight(is_new.into(), lock.growth.into())
+}
+
+impl Records {
+    pub(super) fn new(filter: Arc<LockFilter>) -> Self {
+        Self {
+            known: BTreeMap::new(),
+            filter,
+            next: 0,
+            bytes: 0,
+            by_transaction: BTreeMap::new(),
+            grace_periods: BTreeMap::new(),
+            weight: 0,
+            adds: 0,
+            closing: BTreeSet::new(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
+    /// Registers a record that was added to the index.
+    pub(crate) fn added(&mut self, record: &Object<'_>, quotas: &mut Quotas) {
+        let Some(id @ (participant, kind)) = Participant::of_key(record.table, record.key) else {
+            return;
+        };
+        let lock = Lock::read(record.value).filter(|_| kind == RecordKind::Lock);
+        let known = KnownRecord {
+            number: self.next,
+            changes: lock.is_some_and(|lock| lock.intent.change != Change::Read),
+            growth: lock.map_or(0, |lock| lock.growth),
+            bytes: record.entry_len() as u32,
+            weight: weight(1, (record.key.len() + record.value.len()) as u64) as u32,
+            adds: lock.as_ref().map_or(0, weight_added) as u32,
+        };
+        self.known.insert(id, known);
+        self.next += 1;
+        self.bytes += u64::from(known.bytes);
+        *self.by_transaction.entry(participant.transaction).or_default() += u64::from(known.bytes);
+        self.weight += u64::from(known.weight);
+        self.adds += u64::from(known.adds);
+        self.filter.add(participant.hash, known.changes.into());
+        if known.growth > 0 {
+            quotas.changed(participant.table, 0, known.growth as usize);
+        }
+    }
+
+    /// Unregisters a record that was removed from the index.
+    pub(crate) fn removed(&mut self, record: &Object<'_>, quotas: &mut Quotas) {
+        let id = Participant::of_key(record.table, record.key);
+        let Some(((participant, _), known)) = id.and_then(|id| self.known.remove_entry(&id)) else {
+            return;
+        };
+        self.bytes -= u64::from(known.bytes);
+        if let Entry::Occupied(mut own) = self.by_transaction.entry(participant.transaction) {
+            *own.get_mut() -= u64::from(known.bytes);
+            if *own.get() == 0 {
+                own.remove();
+                self.grace_periods.remove(&participant.transaction);
+            }
+        }
+        self.weight -= u64::from(known.weight);
+        self.adds -= u64::from(known.adds);
+        self.filter.add(participant.hash, -i32::from(known.changes));
+        if known.growth > 0 {
+            quotas.changed(participant.table, known.growth as usize, 0);
+        }
+    }
+
+    /// The bytes of the records of one transaction.
+    pub(crate) fn bytes_of(&self, transaction: TransactionId) -> u64 {
+        self.by_transaction.get(&transaction).copied().unwrap_or(0)
+    }
+
+    fn of(&self, location: KeyLocation) -> impl Iterator<Item = (&RecordId, &KnownRecord)> {
+        let (table, hash) = location;
+        self.known.range(span(table, hash, hash))
+    }
+
+    pub(crate) fn has(&self, participant: &Participant, kind: RecordKind) -> bool {
+        self.known.contains_key(&(*participant, kind))
+    }
+
+    /// Whether a key has a record of any kind.
+    pub(crate) fn has_any(&self, location: KeyLocation) -> bool {
+        self.of(location).next().is_some()
+    }
+
+    /// Whether a key has a lock.
+    pub(crate) fn is_locked(&self, location: KeyLocation) -> bool {
+        self.of(location).any(|(id, _)| id.1 == RecordKind::Lock)
+    }
+
+    /// Whether a key has a write lock.
+    pub(crate) fn is_changing(&self, location: KeyLocation) -> bool {
+        self.changing_lock(location).is_some()
+    }
+
+    /// The number of a key's write lock.
+    pub(super) fn changing_lock(&self, location: KeyLocation) -> Option<u64> {
+        let mut all = self.filter.may_have(location.1).then(|| self.of(location))?;
+        all.find_map(|(_, known)| known.changes.then_some(known.number))
+    }
+
+    /// The lowest number of a write lock in a table.
+    pub(crate) fn oldest_changing_lock(&self, table: TableId) -> Option<u64> {
+        let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
+        let numbers = all.filter_map(|(_, known)| known.changes.then_some(known.number));
+        numbers.min()
+    }
+
+    /// Whether a key can get a lock for this change.
+    pub(super) fn admits(&self, location: KeyLocation, change: Change) -> bool {
+        let is_shared = |(count, ((_, kind), known)): (usize, (&RecordId, &KnownRecord))| {
+            count < MAX_RECORDS_PER_KEY
+                && (*kind == RecordKind::Commit || (change == Change::Read && !known.changes))
+        };
+        !self.closing.contains(&location.0) && (1..).zip(self.of(location)).all(is_shared)
+    }
+
+    /// The write locks in a table.
+    pub(crate) fn changing(&self, table: TableId) -> impl Iterator<Item = &Participant> {
+        let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
+        all.filter(|(_, known)| known.changes).map(|(id, _)| &id.0)
+    }
+
+    /// Grants a grace period to a transaction that has records. Only the first grant counts.
+    pub(crate) fn grant_grace_period(&mut self, transaction: TransactionId, time: Duration) {
+        if self.by_transaction.contains_key(&transaction) {
+            self.grace_periods.entry(transaction).or_insert(time.min(MAX_COMMIT_GRACE_PERIOD));
+        }
+    }
+
+    pub(crate) fn spend_grace_periods(&mut self, time: Duration) {
+        self.grace_periods.values_mut().for_each(|left| *left = left.saturating_sub(time));
+    }
+
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next
+    }
+
+    /// The records with numbers below `number`, except those in a grace period.
+    pub(crate) fn overdue(&self, number: u64) -> impl Iterator<Item = RecordId> {
+        let old = self.known.iter().filter(move |(_, record)| record.number < number);
+        old.map(|(id, _)| *id).filter(|(participant, _)| {
+            self.grace_periods.get(&participant.transaction).is_none_or(Duration::is_zero)
+        })
+    }
+
+    /// Returns whether no owned key of these tables has a record. If one has, blocks new locks.
+    pub(crate) fn close_tables(&mut self, tables: &[TableId], owned: &Tablets) -> bool {
+        let are_left = self.known.keys().any(|(key, _)| {
+            tables.contains(&key.table) && owned.tablet_of(key.table, key.hash).is_some()
+        });
+        if are_left {
+            self.closing.extend(tables);
+        }
+        !are_left
+    }
+
+    pub(crate) fn drop_table(&mut self, table: TableId) {
+        self.closing.remove(&table);
+    }
+
+    /// Panics unless the totals and the filter cover all records. They may count more: corrupt memory
+    /// can hide the removal of a record, which a move then adds again.
+    pub(super) fn check_invariants(&self) {
+        let sum = |of: fn(&KnownRecord) -> u32| self.known.values().map(of).map(u64::from).sum();
+        assert!(self.bytes >= sum(|known| known.bytes), "the total bytes miss a record");
+        assert!(self.weight >= sum(|known| known.weight), "the total weight misses a record");
+        assert!(self.adds >= sum(|known| known.adds), "the added weight misses a lock");
+        let of_transactions: u64 = self.by_transaction.values().sum();
+        assert_eq!(of_transactions, self.bytes, "the bytes of the transactions do not add up");
+        let filtered = u64::from(self.filter.all.load(Ordering::Relaxed));
+        assert!(filtered >= sum(|known| known.changes.into()), "the filter misses a write lock");
+        for ((key, kind), known) in &self.known {
+            assert!(known.number < self.next, "{key:?} has a number from the future");
+            assert!(self.bytes_of(key.transaction) >= known.bytes.into(), "{key:?} is not counted");
+            if known.changes {
+                assert_eq!(*kind, RecordKind::Lock, "the commit record of {key:?} blocks readers");
+                assert!(self.filter.may_have(key.hash), "readers do not see the lock of {key:?}");
+            }
+        }
+        for id in self.grace_periods.keys() {
+            assert!(self.bytes_of(*id) > 0, "{id:?} has a grace period, but no record");
+        }
+    }
+}

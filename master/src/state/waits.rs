@@ -1,0 +1,220 @@
+//! The waits for changes of keys (`docs/design/waiting.md`). They are never logged: after a crash or a
+//! move, their clients send them again.
+//!
+//! # Invariants
+//! 1. A wait is parked under the hold of the writer's lock in which its version was compared, and each
+//!    change of its key ends it (SAFETY 106).
+//! 2. Ending a wait only hands it to its connection, which reads the key as for any other request.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_wire::data::KeyWait;
+use ramkeep_wire::envelope::Header;
+use ramkeep_wire::limits::{
+    MAX_IN_FLIGHT_ITEMS, MAX_WAIT_BYTES, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT,
+};
+use ramkeep_wire::{KeyHash, Micros, TableId};
+
+use crate::mutants;
+use crate::state::tablets::Tablets;
+
+/// Minimum interval between two scans of all waits.
+const TICK: Duration = Duration::from_millis(WAIT_HEARTBEAT.as_millis() as u64 * 9 / 20);
+/// Maximum number of competing waits whose times the reply to a queued wait lists.
+const MAX_COMPETITORS: usize = 8;
+/// Maximum parked reads per connection. They count as in flight, and must leave room for other
+/// items.
+const MAX_PARKED_READS: usize = MAX_IN_FLIGHT_ITEMS / 4 * 3;
+
+/// A wait that has no answer yet.
+#[derive(Debug)]
+pub(crate) struct OpenWait {
+    pub(crate) reply: Header,
+    pub(crate) id: u32,
+    pub(crate) table: TableId,
+    pub(crate) hash: KeyHash,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) wait: KeyWait,
+    /// The encoded queue times of competing waits. A queued wait returns them as its value.
+    pub(crate) competitors: Vec<u8>,
+}
+
+/// A request that was parked, and that its connection must answer.
+#[derive(Debug)]
+pub(crate) enum EndedWait {
+    /// A wait for a change.
+    Change(OpenWait),
+    /// A transaction's read, which its client must retry.
+    Read { reply: Header, id: u32 },
+}
+
+/// The queue of one connection's ended waits.
+pub(crate) struct WaitInbox {
+    ended: Mutex<VecDeque<EndedWait>>,
+    has_ended: AtomicBool,
+    /// Number of waits that are parked or in this queue.
+    open: AtomicUsize,
+    /// Number of transaction reads that are parked or in this queue.
+    reads: AtomicUsize,
+    /// The last tick that ended one of the connection's waits as a heartbeat.
+    beat: AtomicU64,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
+
+impl fmt::Debug for WaitInbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WaitInbox").field("open", &self.open).finish_non_exhaustive()
+    }
+}
+
+impl WaitInbox {
+    pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            ended: Mutex::default(),
+            has_ended: AtomicBool::new(false),
+            open: AtomicUsize::new(0),
+            reads: AtomicUsize::new(0),
+            beat: AtomicU64::new(0),
+            wake: Box::new(wake),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Relaxed)
+    }
+
+    /// Counts a further parked read. Returns false if the limit forbids that.
+    pub(crate) fn admit_read(&self) -> bool {
+        let fits = self.reads.load(Relaxed) < MAX_PARKED_READS;
+        self.reads.fetch_add(fits.into(), Relaxed);
+        fits
+    }
+
+    pub(crate) fn push(&self, wait: EndedWait) {
+        let mut ended = self.ended.lock();
+        ended.push_back(wait);
+        self.has_ended.store(true, Relaxed);
+        (self.wake)();
+    }
+
+    pub(crate) fn pop(&self) -> Option<EndedWait> {
+        let mut ended = self.ended.lock();
+        let first = ended.pop_front()?;
+        self.has_ended.store(!ended.is_empty(), Relaxed);
+        match first {
+            EndedWait::Change(_) => self.open.fetch_sub(1, Relaxed),
+            EndedWait::Read { .. } => self.reads.fetch_sub(1, Relaxed),
+        };
+        Some(first)
+    }
+}
+
+#[derive(Debug)]
+struct ParkedWait {
+    wait: OpenWait,
+    inbox: Weak<WaitInbox>,
+    /// The time of the first tick after the wait was parked.
+    since: Option<Micros>,
+}
+
+impl ParkedWait {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() * 3 / 2 + self.wait.key.len()
+    }
+}
+
+/// The parked waits of a master, by their keys and in the order in which they came.
+#[derive(Debug, Default)]
+pub(crate) struct ParkedWaits {
+    all: BTreeMap<(TableId, KeyHash, u64), ParkedWait>,
+    next: u64,
+    bytes: usize,
+    ticked: Micros,
+}
+
+impl ParkedWaits {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Parks a wait. Returns false if that would exceed a limit.
+    pub(crate) fn park(&mut self, wait: OpenWait, inbox: &Arc<WaitInbox>) -> bool {
+        let parked = ParkedWait { wait, inbox: Arc::downgrade(inbox), since: None };
+        let fits =
+            inbox.open.load(Relaxed) < MAX_WAITS && self.bytes + parked.bytes() <= MAX_WAIT_BYTES;
+        if fits {
+            inbox.open.fetch_add(1, Relaxed);
+            self.bytes += parked.bytes();
+            self.next += 1;
+            self.all.insert((parked.wait.table, parked.wait.hash, self.next), parked);
+        }
+        fits
+    }
+
+    fn hand_over(&mut self, parked: ParkedWait) {
+        self.bytes -= parked.bytes();
+        if let Some(inbox) = parked.inbox.upgrade() {
+            inbox.push(EndedWait::Change(parked.wait));
+        }
+    }
+
+    /// Ends the waits for a key that has changed.
+    #[inline(never)]
+    pub(crate) fn changed(&mut self, table: TableId, hash: KeyHash) {
+        let ended = self.all.extract_if((table, hash, 0)..=(table, hash, u64::MAX), |_, _| true);
+        let ended = Vec::from_iter(ended.map(|(_, parked)| parked));
+        let queued = ended.iter().enumerate().filter(|(_, parked)| parked.inbox.strong_count() > 0);
+        let mut times = Vec::from_iter(
+            queued.filter_map(|(at, parked)| Some((parked.wait.wait.queued_since?, at))),
+        );
+        times.sort_unstable();
+        for (own, mut parked) in ended.into_iter().enumerate() {
+            let others = times.iter().filter(|(_, at)| *at != own).take(MAX_COMPETITORS);
+            parked.wait.competitors.extend(others.flat_map(|(time, _)| time.0.to_le_bytes()));
+            self.hand_over(parked);
+        }
+    }
+
+    fn end_where(&mut self, mut is_over: impl FnMut(&mut ParkedWait) -> bool) {
+        for (_, parked) in Vec::from_iter(self.all.extract_if(.., |_, parked| is_over(parked))) {
+            self.hand_over(parked);
+        }
+    }
+
+    /// Ends the waits for keys that this master does not serve with these tablets.
+    pub(crate) fn follow_tablets(&mut self, tablets: &Tablets) {
+        if !mutants::WAIT_SURVIVES_TABLET.is_planted() {
+            self.end_where(|parked| {
+                tablets.owned_at(parked.wait.table, &[], parked.wait.hash).is_none()
+            });
+        }
+    }
+
+    /// Ends all waits, because their rights must be checked again.
+    pub(crate) fn end_all(&mut self) {
+        self.end_where(|_| true);
+    }
+
+    /// Ends the waits that are old, and one wait of each connection as a heartbeat.
+    pub(crate) fn handle_tick(&mut self, now: Micros) {
+        if now.since(self.ticked) < TICK {
+            return;
+        }
+        self.ticked = now;
+        self.end_where(|parked| {
+            let age = now.since(*parked.since.get_or_insert(now));
+            let is_first = |inbox: Arc<WaitInbox>| inbox.beat.swap(now.0, Relaxed) != now.0;
+            !age.is_zero()
+                && (parked.inbox.upgrade().is_none_or(is_first)
+                    || age + 2 * WAIT_HEARTBEAT >= MAX_WAIT_TIME)
+        });
+    }
+}

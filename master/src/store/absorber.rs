@@ -1,0 +1,241 @@
+//! Copies the live objects of the adopted segments into the log, while clients use them.
+//!
+//! # Invariants
+//! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved.
+//!    Until then the leader moves ranges away (SAFETY 26). If it does not, sorted indexes are
+//!    evicted.
+//! 2. Copying pauses during an outgoing move, because a frozen range must not change (SAFETY 58).
+//! 3. A segment counts as copied only if each of its entries was verified.
+//! 4. At first, copying and relief wait for a restart of the crashed server, unless writes, a snapshot or
+//!    an index need them.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_memory::Slot;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::{self, Entry, object_in_memory};
+use ramkeep_wire::{KeyHash, Micros, SegmentId};
+
+use crate::index::Reference;
+use crate::state::{DamagedLoan, Owned, RefusedOp};
+use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_with_indexes};
+use crate::store::replay::{IndexGrowth, Replay, ReplayLead};
+
+/// Maximum entries and bytes copied under one hold of the writer's lock.
+const BATCH_ENTRIES: usize = 64;
+const BATCH_BYTES: usize = 64 << 10;
+/// Time to wait for a move to free memory before sorted indexes are evicted.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait for a restart ends when less than `1 / GRACE_HEADROOM_DIVISOR` of the memory is free.
+const GRACE_HEADROOM_DIVISOR: u64 = 6;
+
+/// The progress of copying adopted segments.
+#[derive(Debug)]
+pub(crate) struct Absorber {
+    /// A replay without tablets, which holds the reserved memory.
+    reservation: Replay,
+    /// The segments that are left. The first is copied up to `at`.
+    slots: VecDeque<Slot>,
+    at: usize,
+    lead: ReplayLead,
+}
+
+/// An object of the segment that is being copied.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    at: usize,
+    len: usize,
+    hash: KeyHash,
+}
+
+/// Does one step of copying. Creates the `absorber` at the first, and drops it after the last.
+fn absorb(absorber: &mut Option<Absorber>, store: &Store, now: Micros) -> StandbyStep {
+    let mut writer = store.writer();
+    let Some(adoption) = writer.adoptions().served(writer.replays()) else {
+        return StandbyStep::Idle;
+    };
+    let is_copied = absorber.as_ref().is_some_and(|absorber| absorber.slots.is_empty());
+    if is_copied || adoption.tablets.iter().next().is_none() {
+        let Some(ended) = writer.end_adoption(store) else {
+            return StandbyStep::Waits;
+        };
+        drop(writer);
+        tracing::info!(master = %ended.master, "the adopted segments are no longer needed");
+        *absorber = None;
+        return StandbyStep::Absorbed { is_urgent: false };
+    }
+    if writer.moves_mut().is_active() || store.write_refusal().is_some() {
+        if let Some(adoption) = &mut writer.adoptions_mut().active {
+            adoption.awaits_move = None;
+        }
+        return StandbyStep::Waits;
+    }
+    let is_urgent = writer.adoptions().ranges_await_copies(writer.indexes());
+    if is_urgent || writer.room(0) < writer.account().budget() / GRACE_HEADROOM_DIVISOR {
+        writer.adoptions_mut().end_grace();
+    }
+    if writer.adoptions_mut().awaits_restart(now) {
+        return StandbyStep::Waits;
+    }
+    drop(writer);
+    if absorber.is_none() {
+        *absorber = Absorber::begin(now, store);
+    }
+    match absorber.as_mut().is_some_and(|absorber| absorber.step(now, store)) {
+        true => StandbyStep::Absorbed { is_urgent },
+        false => StandbyStep::Waits,
+    }
+}
+
+impl Absorber {
+    /// Reserves memory for the remaining data. If it does not fit, records the excess.
+    fn begin(now: Micros, store: &Store) -> Option<Self> {
+        let mut writer = store.writer();
+        let adoption = writer.adoptions().active.as_ref()?;
+        let need = adoption.remainder.need();
+        let objects = adoption.remainder.objects();
+        let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
+        let since = adoption.awaits_move.unwrap_or(now);
+        let excess = match now.since(since) < MOVE_TIMEOUT {
+            true => excess_with_indexes(&writer, &adoption.remainder),
+            false => excess_of(&writer, &need),
+        };
+        let adoption = writer.adoptions_mut().active.as_mut()?;
+        adoption.excess = excess;
+        adoption.awaits_move = Some(since);
+        drop(writer);
+        if excess > 0 {
+            return None;
+        }
+        let mut reservation = store.reserve(need).ok()?;
+        reservation.expect(store, objects);
+        store.writer().adoptions_mut().active.as_mut()?.reservation = Some(reservation.id());
+        Some(Self { reservation, slots, at: 0, lead: ReplayLead::new() })
+    }
+
+    /// Copies a batch. Returns false if it must wait.
+    fn step(&mut self, now: Micros, store: &Store) -> bool {
+        let appended = || store.writer().log().appended_position();
+        if self.lead.must_wait(now, store.durability().position(), appended) {
+            return false;
+        }
+        match self.reservation.grow_index(store) {
+            Ok(IndexGrowth::Worked) => return true,
+            Ok(IndexGrowth::Waits) => return false,
+            Ok(IndexGrowth::Done) | Err(_) => {}
+        }
+        let Some((slot, id, contents)) = self.intact_segment(store) else {
+            return false;
+        };
+        let Some((batch, next)) = collect(store, &contents, self.at) else {
+            if let Some(adoption) = &mut store.writer().adoptions_mut().active {
+                adoption.record_damage(DamagedLoan(id));
+            }
+            return true;
+        };
+        let mut writer = store.writer();
+        let copied = absorb_batch(&mut writer, store, slot, &contents, &batch);
+        parking_lot::MutexGuard::unlock_fair(writer);
+        let reached = copied.err().unwrap_or(next);
+        self.lead.replayed(reached - self.at);
+        self.at = reached;
+        if self.at == contents.len() {
+            self.slots.pop_front();
+            self.at = 0;
+        }
+        copied.is_ok()
+    }
+
+    /// The next segment to copy. Segments that wait for a repair come last.
+    fn intact_segment(&mut self, store: &Store) -> Option<(Slot, SegmentId, Bytes)> {
+        let writer = store.writer();
+        let adoption = writer.adoptions().active.as_ref()?;
+        for _ in 0..self.slots.len() {
+            let slot = *self.slots.front()?;
+            let indexed = adoption.replicas.slots.at(slot)?;
+            if !adoption.damaged.contains(&indexed.id) {
+                return Some((slot, indexed.id, indexed.replica.contents.clone()));
+            }
+            self.slots.rotate_left(1);
+            self.at = 0;
+        }
+        None
+    }
+}
+
+/// Verifies the next entries from `first` on, without a lock. Returns their objects and where they
+/// end; `None` if one is damaged.
+fn collect(store: &Store, contents: &[u8], first: usize) -> Option<(Vec<Candidate>, usize)> {
+    let mut batch = Vec::with_capacity(BATCH_ENTRIES);
+    let mut at = first;
+    while at < contents.len().min(first + BATCH_BYTES) && batch.len() < BATCH_ENTRIES {
+        let (entry, len) = entry::read(&contents[at..]).ok()?;
+        if let Entry::Object(object) = entry {
+            let hash = store.hasher().hash(object.table, object.key);
+            store.index().prefetch(hash);
+            batch.push(Candidate { at, len, hash });
+        }
+        at += len;
+    }
+    Some((batch, at))
+}
+
+/// Copies those objects of a batch that are live and not in the log. If it must wait, the error is
+/// the offset of the first object that it has not copied.
+fn absorb_batch(
+    writer: &mut Writer,
+    store: &Store,
+    slot: Slot,
+    contents: &[u8],
+    batch: &[Candidate],
+) -> Result<(), usize> {
+    let guard = store.pin();
+    if let Some(adoption) = &writer.adoptions().active {
+        batch.iter().for_each(|candidate| adoption.replicas.index().prefetch(candidate.hash));
+    }
+    for &Candidate { at, len, hash } in batch {
+        let entry = &contents[at..at + len];
+        let object = object_in_memory(entry).ok_or(at)?;
+        // A move may have begun since the last check.
+        let may_copy = !writer.moves_mut().is_active() && !writer.indexes_mut().free_unused();
+        let adoption = writer.adoptions().active.as_ref().filter(|_| may_copy).ok_or(at)?;
+        let is_wanted = adoption.replicas.has(hash, Reference::new(slot, at))
+            && adoption.covers(object.table, hash)
+            && writer.current(&guard, Owned::adopted(&object, hash)).is_none();
+        if !is_wanted {
+            continue;
+        }
+        let copied = copy_adopted(writer, &guard, entry, hash, false);
+        let lacks_room = copied == Err(RefusedOp(Status::OutOfMemory));
+        let segment = writer.log().segment_size() as u64;
+        // The estimate was too low, so moves must make room for the rest.
+        writer.adoptions_mut().active.as_mut().ok_or(at)?.excess = u64::from(lacks_room) * segment;
+        copied.or(Err(at))?;
+    }
+    Ok(())
+}
+
+/// The outcome of one step of a standby's background work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StandbyStep {
+    /// Replicas were indexed. There is more to do.
+    Followed,
+    /// Adopted objects were copied, and need replication. There is more to do.
+    Absorbed {
+        /// Whether ranges wait for the end of the copying.
+        is_urgent: bool,
+    },
+    /// The copying waits for backups, a move or a repair.
+    Waits,
+    /// There is nothing to do.
+    Idle,
+}
+
+impl Store {
+    /// Does one step of copying adopted objects, and ends the adoption after the last.
+    pub fn absorb(&self, now: Micros) -> StandbyStep {
+        absorb(&mut self.absorber.lock(), self, now)
+    }
+}

@@ -1,0 +1,206 @@
+//! Finds adopted objects, copies them into the log, and removes them.
+//!
+//! # Invariants
+//! 1. Nothing can be appended to an adopted segment, and none is cleaned. So a key whose adopted object
+//!    dies gets a tombstone that names [`SegmentId::ADOPTED`], which stays until the adoption ends
+//!    (SAFETY 95).
+//! 2. An operation that meets a damaged entry waits until another replica has been fetched.
+
+use ramkeep_memory::Guard;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
+use ramkeep_wire::{KeyHash, Spot, TableId};
+
+use super::objects::PendingObject;
+use super::{Store, Writer};
+use crate::mutants;
+use crate::state::{AdoptedObject, Owned, RefusedOp, ReplayError, charged_len};
+
+const RETRY_LATER: RefusedOp = RefusedOp(Status::RetryLater);
+/// While adopted data does not fit, scans leave `1 / SCAN_HEADROOM_DIVISOR` of the memory free.
+const SCAN_HEADROOM_DIVISOR: u64 = 8;
+
+/// The object of a key, if it is only in the adopted segments.
+pub(crate) fn uncopied(
+    writer: &mut Writer,
+    guard: &Guard,
+    owned: Owned<'_>,
+) -> Result<Option<AdoptedObject>, RefusedOp> {
+    if !writer.adoptions().is_active() || writer.current(guard, owned).is_some() {
+        return Ok(None);
+    }
+    let found = writer.adoptions_mut().query(|adoption| {
+        let found = adoption.object_of(owned)?;
+        Ok(found.map(|entry| adoption.replicas.slots.bytes_of(&entry)))
+    })?;
+    writer.charge(found.as_ref().map_or(0, |entry| entry.len() as u64));
+    Ok(found.map(|entry| AdoptedObject { entry, hash: owned.hash() }))
+}
+
+/// The objects that are only in the adopted segments, from the spot `at` to the end of its bucket.
+/// Returns that end too; `None` if nothing is adopted.
+pub(crate) fn uncopied_at(
+    writer: &mut Writer,
+    guard: &Guard,
+    at: Spot,
+) -> Result<Option<(Vec<AdoptedObject>, Spot)>, RefusedOp> {
+    let hasher = writer.hasher();
+    let mut found = writer.adoptions_mut().query(|adoption| {
+        let mut bucket = Vec::new();
+        let spots = adoption.replicas.index().bucket_at(at, &mut bucket);
+        let mut objects = Vec::new();
+        for reference in bucket {
+            let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
+            let hash = hasher.hash(entry.table, entry.key);
+            if !entry.is_tombstone && hash.spot() >= at && adoption.covers(entry.table, hash) {
+                let entry = adoption.replicas.slots.bytes_of(&entry);
+                objects.push(AdoptedObject { entry, hash });
+            }
+        }
+        Ok(Some((objects, *spots.end())))
+    })?;
+    if let Some((objects, _)) = &mut found {
+        writer.charge(objects.iter().map(|adopted| adopted.entry.len() as u64).sum());
+        objects.retain(|adopted| {
+            let object = adopted.object();
+            writer.current(guard, Owned::adopted(&object, adopted.hash)).is_none()
+        });
+    }
+    Ok(found)
+}
+
+/// Copies a key's adopted object into the log, unless that has happened. With `is_forced` it skips
+/// the check for free space, as a commit must (SAFETY 70).
+#[cold]
+pub(crate) fn copy_if_adopted(
+    writer: &mut Writer,
+    guard: &Guard,
+    owned: Owned<'_>,
+    is_forced: bool,
+) -> Result<(), RefusedOp> {
+    match uncopied(writer, guard, owned)? {
+        // Moves will make room.
+        Some(found) => {
+            copy_adopted(writer, guard, &found.entry, found.hash, is_forced).or(Err(RETRY_LATER))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Appends a verified adopted object whose key has none in the log.
+pub(crate) fn copy_adopted(
+    writer: &mut Writer,
+    guard: &Guard,
+    entry: &[u8],
+    hash: KeyHash,
+    is_forced: bool,
+) -> Result<(), RefusedOp> {
+    let object = object_in_memory(entry).expect("it was verified as an object");
+    let owned = Owned::adopted(&object, hash);
+    let takes = charged_len(object.key.len(), entry.len());
+    let copy = match object.replaces {
+        None => NewEntry::Verbatim(entry),
+        Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
+    };
+    let append = |writer: &mut Writer| {
+        if !is_forced && takes > writer.room_for_replays(takes) {
+            return Err(RefusedOp(Status::OutOfMemory));
+        }
+        let new = PendingObject::copy_of(&object, copy);
+        writer.append_object(guard, owned, new, None, None).map(|_| true)
+    };
+    match writer.adoptions().active.as_ref().and_then(|adoption| adoption.reservation) {
+        Some(reservation) => writer.spend(reservation, takes, append)?,
+        None => _ = append(writer)?,
+    }
+    writer.count_copy(&object, hash);
+    if let Some(adoption) = &mut writer.adoptions_mut().active
+        && adoption.replicas.sorted.covers(object.table)
+    {
+        let work = adoption.replicas.sorted.changed(object.table, Some(&object), None);
+        writer.charge(work);
+    }
+    Ok(())
+}
+
+/// Whether a scan must wait for moves, because its copies would use the writers' headroom.
+fn keeps_room_from_scans(writer: &Writer) -> bool {
+    writer.adoptions().has_excess()
+        && writer.room(0) < writer.account().budget() / SCAN_HEADROOM_DIVISOR
+}
+
+/// Ends the replay of a takeover. Releases the freed segments, and copies the locks and commit
+/// records, which only the log's own index tracks (SAFETY 92, 97). Returns false if the caller
+/// must call again.
+pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool, ReplayError> {
+    let adoption = writer.adoptions_mut().active.as_mut().ok_or(ReplayError::Ended)?;
+    let slots = &mut adoption.replicas.slots;
+    let gone = slots.iter().filter(|(_, held)| !adoption.segments.contains(&held.id));
+    for slot in Vec::from_iter(gone.map(|(slot, _)| slot)) {
+        slots.release(slot);
+    }
+    let budget = writer.budget();
+    while !mutants::ADOPT_FORGETS_RECORDS.is_planted()
+        && let Some(adoption) = &writer.adoptions().active
+        && let Some(&reference) = adoption.replicas.records.first()
+    {
+        let slots = &adoption.replicas.slots;
+        let record = slots.entry(reference).or(Err(ReplayError::Damaged))?;
+        if let Some(record) = record.map(|record| slots.bytes_of(&record)) {
+            let object = object_in_memory(&record).ok_or(ReplayError::Damaged)?;
+            let hash = writer.hasher().hash(object.table, object.key);
+            let is_wanted = adoption.covers(object.table, hash)
+                && writer.current(guard, Owned::adopted(&object, hash)).is_none();
+            match is_wanted.then(|| copy_adopted(writer, guard, &record, hash, false)) {
+                Some(Err(RETRY_LATER)) => return Ok(false),
+                Some(Err(_)) => return Err(ReplayError::OutOfMemory),
+                Some(Ok(())) | None => {}
+            }
+        }
+        if let Some(adoption) = &mut writer.adoptions_mut().active {
+            adoption.replicas.records.remove(&reference);
+        }
+        if writer.has_spent(budget) {
+            return Ok(false);
+        }
+    }
+    // Only once: a new head may take a segment of the cleaner, which a waiting replay needs.
+    let segments = writer.cleaner_segment_limit();
+    let is_named = writer.adoptions().active.as_ref().ok_or(ReplayError::Ended)?.is_named
+        || writer.log_mut().append_digest(segments).is_some();
+    writer.adoptions_mut().active.as_mut().ok_or(ReplayError::Ended)?.is_named = is_named;
+    Ok(is_named)
+}
+
+/// Copies the adopted objects of a table from the spot `at` on, for a scan. Returns the last spot
+/// whose objects are all in the log, and the work that this took.
+#[cold]
+pub(crate) fn claim_spots(
+    store: &Store,
+    guard: &Guard,
+    table: TableId,
+    at: Spot,
+) -> Result<(Spot, u64), RefusedOp> {
+    let writer = &mut *store.writer();
+    let before = writer.work();
+    let found =
+        match writer.adoptions().has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted() {
+            true => uncopied_at(writer, guard, at)?,
+            false => None,
+        };
+    let Some((objects, end)) = found else {
+        return Ok((Spot(u64::MAX), 0));
+    };
+    // Nothing in a frozen range may change, and a scan of it is refused anyway.
+    let tablets = store.tablets();
+    let is_served = |adopted: &AdoptedObject| tablets.owned_at(table, &[], adopted.hash).is_some();
+    for adopted in
+        objects.iter().filter(|adopted| adopted.object().table == table && is_served(adopted))
+    {
+        if store.write_refusal().is_some() || keeps_room_from_scans(writer) {
+            return Err(RETRY_LATER);
+        }
+        copy_adopted(writer, guard, &adopted.entry, adopted.hash, false).or(Err(RETRY_LATER))?;
+    }
+    Ok((end, writer.work() - before))
+}

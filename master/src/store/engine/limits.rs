@@ -1,0 +1,195 @@
+//! The limits that follow from the account: bytes for objects, and segments for the log.
+
+use ramkeep_memory::Slot;
+use ramkeep_wire::TableId;
+use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
+use ramkeep_wire::order::TabletGrant;
+
+use super::Writer;
+use crate::log::CLEANER_RESERVE;
+use crate::mutants;
+use crate::state::{RefusedOp, whole};
+
+impl Writer {
+    /// The memory statistics of this master.
+    #[must_use]
+    pub fn stats(&self) -> MasterStats {
+        let index = self.index_bytes();
+        let segments = self.log.segment_count();
+        let mut stats = MasterStats {
+            memory: self.account.budget(),
+            used: segments as u64 * self.log.segment_size() as u64 + index + self.account.kept,
+            live: self.account.live,
+            reserved: self.account.reserved,
+            index,
+            objects: self.account.objects,
+            payload: self.account.payload,
+            segments: segments as u32,
+            under_replicated: 0,
+            room: self.room_for_data(0),
+            unused: self.log.unused_ends(self.account.live),
+            tombstones: self.log.usage().all_tombstones(),
+            results: self.completions.bytes(),
+            rotten: self.log.corrupt().len() as u32,
+            cleaning: self.account.cleaning,
+        };
+        if let Some(adoption) = self.adoptions.served(&self.replays) {
+            adoption.remainder().add_to(&mut stats);
+        }
+        stats
+    }
+
+    /// Number of times that a mutation had to wait for the cleaner.
+    pub(crate) fn waits(&self) -> u64 {
+        self.account.cleaning.waits
+    }
+
+    /// Bytes of the hash index, the sorted indexes and the access times.
+    #[inline]
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.index.index().bytes()
+            + self.indexes.bytes()
+            + self.indexes.unused_bytes()
+            + self.evictor.bytes()
+    }
+
+    /// The refusal when live data fills the log. It is temporary while a sweep or a move is freeing
+    /// memory.
+    #[cold]
+    pub(crate) fn no_memory(&mut self) -> RefusedOp {
+        let is_temporary =
+            self.sweep.will_free_memory() || self.moves.await_room() || self.adoptions.has_excess();
+        self.account.cleaning.waits += u64::from(is_temporary);
+        RefusedOp(match is_temporary {
+            true => Status::RetryLater,
+            false => Status::OutOfMemory,
+        })
+    }
+
+    /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
+    pub(crate) fn room(&self, next: u64) -> u64 {
+        if mutants::NO_RESTART_RESERVE.is_planted() {
+            return self.room_for_replays(next);
+        }
+        let off_log = self.indexes.bytes() + self.index.index().bytes() / INDEX_RESERVE;
+        self.room_beside(off_log, next).saturating_sub(self.account.budget() / RESTART_RESERVE)
+    }
+
+    /// Like [`Self::room`], but includes the reserve for restarts.
+    pub(crate) fn room_for_replays(&self, next: u64) -> u64 {
+        self.room_beside(self.indexes.bytes(), next)
+    }
+
+    /// Like [`Self::room_for_replays`], but assumes that all sorted indexes are evicted.
+    pub(crate) fn room_for_data(&self, next: u64) -> u64 {
+        let stay = mutants::INDEXES_BEFORE_DATA.is_planted();
+        self.room_beside(u64::from(stay) * self.indexes.bytes(), next)
+    }
+
+    #[inline]
+    fn room_beside(&self, off_log: u64, next: u64) -> u64 {
+        let indexes = self.index.index().bytes() + self.evictor.bytes() + off_log;
+        let room = self.account.room(&self.log, indexes, next);
+        room.saturating_sub(self.completions.excess_bytes())
+    }
+
+    /// Bytes that may be unused at the ends of segments when the log has its maximum size.
+    pub(crate) fn unused_ends(&self) -> u64 {
+        let usage = self.log.usage();
+        usage.waste(self.segments())
+    }
+
+    /// Whether the log has too many segments, even without those about to leave.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.log.segment_count() > self.segments() + self.log.waiting_sources()
+    }
+
+    /// The log's current limit on segments.
+    pub(crate) fn segments(&self) -> usize {
+        let off_log = self.index_bytes() + self.account.kept;
+        self.account.segments(&self.log, off_log)
+    }
+
+    /// The cleaner's limit on segments. It ignores the memory that replays keep, because replays
+    /// hold that memory while they wait for the cleaner.
+    pub(crate) fn cleaner_segment_limit(&self) -> usize {
+        self.account.segments(&self.log, self.index_bytes())
+    }
+
+    /// The limit on segments for clients and replays. Reservations outside the log count as used.
+    pub(crate) fn client_segment_limit(&self) -> usize {
+        let account = &self.account;
+        let off_log = self.index_bytes() + account.kept + account.promised.off_log;
+        let segments = account.segments(&self.log, off_log);
+        let kept = match mutants::FILL_THE_RESERVE.is_planted() {
+            true => 0,
+            false => CLEANER_RESERVE,
+        };
+        let segments = segments.saturating_sub(kept);
+        self.log.frames.limit(segments)
+    }
+
+    /// Records whether backups are short of frames, which stops the log's growth. `recovers` means
+    /// that a running recovery will free frames soon.
+    pub fn update_frame_budget(&mut self, are_short: bool, recovers: bool) {
+        let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
+        let segments = self.log.client_segment_count();
+        self.log.frames.update(are_short, recovers, segments);
+    }
+
+    /// Checks that a table may grow by `bytes`. A transaction that shrinks it `may_overdraw`.
+    #[inline]
+    pub(crate) fn admit_to_quota(
+        &mut self,
+        table: TableId,
+        bytes: usize,
+        may_overdraw: bool,
+    ) -> Result<(), RefusedOp> {
+        let unserved = self.replays.ranges().copied().chain(self.sweep.pending());
+        let fits = self.quotas.allow(table, bytes, unserved)
+            || (may_overdraw && self.quotas.overdraw(table, bytes));
+        if fits { Ok(()) } else { Err(self.over_quota(table)) }
+    }
+
+    /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
+    /// With an allowance, [`Writer::call`] finds out whether it is.
+    #[cold]
+    fn over_quota(&self, table: TableId) -> RefusedOp {
+        RefusedOp(
+            match self.sweep.is_pending(&whole(&table)) && !self.quotas.has_allowance(table) {
+                true => Status::RetryLater,
+                false => Status::QuotaExceeded,
+            },
+        )
+    }
+
+    /// The most bytes that a table may have here, if it has a quota.
+    #[inline(never)]
+    pub(crate) fn quota_share(&self, table: TableId) -> Option<u64> {
+        self.quotas.share(table, self.unserved_ranges())
+    }
+
+    /// The ranges that are replayed or wait for the sweep. The quotas count their objects.
+    #[inline]
+    pub(crate) fn unserved_ranges(&self) -> impl Iterator<Item = TabletGrant> {
+        self.replays.ranges().copied().chain(self.sweep.pending())
+    }
+
+    /// Whether a sweep is about to free memory.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweep.will_free_memory()
+    }
+
+    /// Bytes of the live objects, tombstones and completions in a slot.
+    pub(crate) fn live_bytes(&self, slot: Slot) -> u64 {
+        self.log.usage().live(slot) + self.completions.bytes_in(slot)
+    }
+
+    /// Bytes that the log would have without its dead entries.
+    pub(crate) fn live_log_bytes(&self) -> u64 {
+        let objects = self.account.live + self.log.unused_ends(self.account.live);
+        objects + self.log.usage().all_tombstones() + self.completions.bytes()
+    }
+}

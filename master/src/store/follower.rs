@@ -1,0 +1,412 @@
+//! Follows the log of a live master: indexes the segments that it closes, and drops those that its
+//! cleaner frees. Nothing here is durable, and any inconsistency restarts the follower.
+//!
+//! # Invariants
+//! 1. Segments are indexed in ascending order, and never past a missing one. A survivor may arrive
+//!    late, with objects that have since died. So no segment is dropped while there is a gap below
+//!    an indexed segment: it may hold the only evidence of those deaths (SAFETY 91).
+//! 2. Only entries of the master's tablets apply, from their takeovers on. For a new tablet, the
+//!    segments since its takeover are reindexed. A range that returns invalidates the
+//!    follower (SAFETY 94).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use ramkeep_memory::Slot;
+use ramkeep_wire::entry::{self, DigestItem, Entry};
+use ramkeep_wire::indexes::Indexes;
+use ramkeep_wire::limits::MAX_TABLETS;
+use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::standby::DataSize;
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
+
+use crate::index::Reference;
+use crate::mutants;
+use crate::state::{
+    Completions, DamagedLoan, IndexedReplica, KeyEntry, LentReplica, Remainder, Removals,
+    ReplicaIndex, Tablets,
+};
+use crate::store::engine::Store;
+
+/// Maximum entries and bytes per step.
+const STEP_ENTRIES: usize = 128;
+const STEP_BYTES: usize = 64 << 10;
+/// Prefetch distance, in entries, for a key's currently indexed entry.
+const PREFETCH_DISTANCE: usize = 8;
+/// Maximum freed segments whose frames a follower pins while it waits for a missing segment.
+const MAX_PINNED: usize = 16;
+
+/// The latest state of a master's log.
+#[derive(Clone, Debug, Default)]
+pub struct FollowedLog {
+    /// Its closed segments, each with this server's replica once that is ready.
+    pub segments: BTreeMap<SegmentId, Option<LentReplica>>,
+    /// Its tablets.
+    pub tablets: Vec<LostTablet>,
+    /// Its live data.
+    pub size: DataSize,
+    /// The sorted indexes of its tables.
+    pub indexes: Indexes,
+}
+
+/// A pass through the entries of one replica.
+#[derive(Clone, Copy, Debug)]
+struct Walk {
+    slot: Slot,
+    at: usize,
+    is_drop: bool,
+}
+
+/// The state that a follower hands to a takeover.
+#[derive(Debug)]
+pub(crate) struct FollowedData {
+    pub(crate) replicas: ReplicaIndex,
+    /// The segments of the last digest that are indexed, and the others.
+    pub(crate) indexed: Vec<DigestItem>,
+    pub(crate) tail: Vec<DigestItem>,
+    pub(crate) calls: Completions,
+    pub(crate) removals: Removals,
+    pub(crate) remainder: Remainder,
+}
+
+/// The index of another master's log, in this server's replicas of it.
+#[derive(Debug)]
+pub struct Follower {
+    master: ServerId,
+    log: FollowedLog,
+    /// All ranges that the master has had since this follower began.
+    tablets: Tablets,
+    pub(super) replicas: ReplicaIndex,
+    /// The slots of the replicas that the index may name.
+    slots: BTreeMap<SegmentId, Slot>,
+    /// The segments in `slots` that are not indexed completely.
+    unfinished: BTreeSet<SegmentId>,
+    /// The segments in `slots` that the log no longer lists.
+    unlisted: BTreeSet<SegmentId>,
+    /// The listed segments that are not indexed completely.
+    pending: BTreeSet<SegmentId>,
+    /// The highest segment whose indexing has begun.
+    highest: SegmentId,
+    walk: Option<Walk>,
+    /// Whether the follower is idle until the next update.
+    is_caught_up: bool,
+    /// Results of calls that clients may still retry.
+    calls: Completions,
+    removals: Removals,
+    is_invalidated: bool,
+}
+
+impl Follower {
+    /// A follower that has indexed nothing.
+    ///
+    /// # Errors
+    /// If the system has no address space for its index.
+    pub fn new(store: &Store, master: ServerId) -> io::Result<Self> {
+        let (budget, calls) = {
+            let writer = store.writer();
+            (
+                writer.account().budget(),
+                Completions::with_ended_clients(writer.completions().ended()),
+            )
+        };
+        let buckets = budget / size_of::<ramkeep_memory::CacheLine>() as u64;
+        let buckets = usize::try_from(buckets).unwrap_or(usize::MAX).min(1 << 31);
+        Ok(Self {
+            master,
+            log: FollowedLog::default(),
+            tablets: Tablets::new(*store.hasher()),
+            replicas: ReplicaIndex::new(*store.hasher(), buckets)?,
+            slots: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
+            unlisted: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            highest: SegmentId(0),
+            walk: None,
+            is_caught_up: false,
+            calls,
+            removals: Removals::default(),
+            is_invalidated: false,
+        })
+    }
+
+    /// The followed master.
+    #[must_use]
+    pub fn master(&self) -> ServerId {
+        self.master
+    }
+
+    /// Whether this follower cannot continue, and must be replaced.
+    #[must_use]
+    pub fn is_invalidated(&self) -> bool {
+        self.is_invalidated
+    }
+
+    /// How many listed segments are indexed, and how many are not.
+    #[must_use]
+    pub fn progress(&self) -> (usize, usize) {
+        (self.log.segments.len() - self.pending.len(), self.pending.len())
+    }
+
+    /// Whether it is between two segments, where its progress changes.
+    #[must_use]
+    pub fn is_between_segments(&self) -> bool {
+        self.walk.is_none() && !self.is_caught_up
+    }
+
+    /// Applies the latest state of the log. A new loan of an indexed replica replaces the old one.
+    pub fn follow(&mut self, log: FollowedLog) {
+        self.follow_tablets(&log.tablets);
+        if log.indexes != self.log.indexes {
+            self.replicas.define_sorted(&log.indexes);
+        }
+        for (id, slot) in &self.slots {
+            if let Some(Some(new)) = log.segments.get(id)
+                && let Some(IndexedReplica { replica, .. }) = self.replicas.slots.at_mut(*slot)
+                && replica.contents.as_ptr() != new.contents.as_ptr()
+                && replica.certificate == new.certificate
+                && replica.contents.len() == new.contents.len()
+            {
+                replica.contents = new.contents.clone();
+            }
+        }
+        self.pending = log.segments.keys().copied().filter(|id| !self.is_indexed(*id)).collect();
+        self.unlisted =
+            self.slots.keys().copied().filter(|id| !log.segments.contains_key(id)).collect();
+        self.log = log;
+    }
+
+    /// Forgets the results of the clients whose leases `store` knows to have ended.
+    pub fn forget_ended_clients(&mut self, store: &Store) {
+        let pages = store.writer().completions().ended().pages();
+        pages.iter().for_each(|page| self.calls.clients_ended(page));
+    }
+
+    /// Adds the master's current tablets to those that are followed.
+    pub fn follow_tablets(&mut self, tablets: &[LostTablet]) {
+        self.is_caught_up = false;
+        for lost in tablets {
+            if self.knows(lost) {
+                continue;
+            }
+            if mutants::FOLLOW_RETURNED_RANGE.is_planted() {
+                self.tablets.cut_out(&lost.range);
+            }
+            self.is_invalidated |= self.tablets.overlapping(&lost.range).is_some()
+                || self.tablets.take(lost.range, lost.takeover).is_err();
+            if !mutants::FOLLOW_SKIPS_NEW_TABLET.is_planted() {
+                let since = self.slots.range(lost.takeover.segment()..);
+                self.unfinished.extend(since.map(|(id, _)| *id));
+                self.pending.extend(self.unfinished.difference(&self.unlisted));
+                self.walk.take_if(|walk| !walk.is_drop);
+            }
+        }
+        self.is_invalidated |= self.tablets.iter().count() > MAX_TABLETS;
+    }
+
+    /// Whether all of a tablet is known. A merge lowers a takeover without making more entries count,
+    /// whereas a range that returns has a higher one.
+    fn knows(&self, lost: &LostTablet) -> bool {
+        let TabletGrant { table, mut first, last } = lost.range;
+        while let Some(known) = self.tablets.tablet_of(table, first)
+            && known.takeover >= lost.takeover
+        {
+            if last <= known.range.last {
+                return true;
+            }
+            first = KeyHash(known.range.last.0 + 1);
+        }
+        false
+    }
+
+    /// Indexes or drops some entries. Returns false if there is nothing to do.
+    ///
+    /// # Errors
+    /// If a replica is damaged. That invalidates the follower.
+    pub fn step(&mut self) -> Result<bool, DamagedLoan> {
+        if self.is_invalidated || self.is_caught_up {
+            return Ok(false);
+        }
+        let Some(walk) = self.walk.take().or_else(|| self.next_walk()) else {
+            self.is_caught_up = true;
+            return Ok(false);
+        };
+        let stepped = if walk.is_drop { self.drop_some(walk) } else { self.index_some(walk) };
+        self.is_invalidated |= stepped.is_err();
+        stepped.map(|()| true)
+    }
+
+    /// As [`Self::step`]. If that has nothing to do, does some of the work that no takeover waits for:
+    /// shrinks the hash index, or builds a new sorted index.
+    ///
+    /// # Errors
+    /// If a replica is damaged. That invalidates the follower.
+    pub fn work(&mut self) -> Result<bool, DamagedLoan> {
+        if self.step()? || self.is_invalidated {
+            return Ok(!self.is_invalidated);
+        }
+        let worked = self.replicas.shrink().and_then(|more| Ok(more || self.replicas.sort()?));
+        self.is_invalidated |= worked.is_err();
+        worked
+    }
+
+    /// Bytes of its sorted indexes.
+    #[must_use]
+    pub fn sorted_bytes(&self) -> u64 {
+        self.replicas.sorted.bytes()
+    }
+
+    fn is_indexed(&self, id: SegmentId) -> bool {
+        self.slots.contains_key(&id) && !self.unfinished.contains(&id)
+    }
+
+    fn next_walk(&mut self) -> Option<Walk> {
+        let skips = mutants::FOLLOW_PAST_GAP.is_planted();
+        let mut pending = self.pending.iter().map(|id| (id, &self.log.segments[id]));
+        let next = pending.find(|(_, replica)| replica.is_some() || !skips);
+        let may_drop = next.is_none_or(|(id, _)| *id > self.highest)
+            || mutants::DROP_BEFORE_SURVIVORS.is_planted();
+        if may_drop && let Some(id) = self.unlisted.first() {
+            return Some(Walk { slot: self.slots[id], at: 0, is_drop: true });
+        }
+        let (&id, replica) = next?;
+        let slot = match (self.slots.get(&id), replica) {
+            (Some(slot), _) => *slot,
+            (None, Some(replica)) => self.replicas.slots.add(id, replica.clone()),
+            (None, None) => {
+                self.is_invalidated |= self.unlisted.len() > MAX_PINNED;
+                return None;
+            }
+        };
+        self.slots.insert(id, slot);
+        self.unfinished.insert(id);
+        self.highest = self.highest.max(id);
+        Some(Walk { slot, at: 0, is_drop: false })
+    }
+
+    fn index_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
+        let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
+        let id = indexed.id;
+        let contents = indexed.replica.contents.clone();
+        let mut batch = Vec::with_capacity(STEP_ENTRIES);
+        let mut at = walk.at;
+        while at < contents.len().min(walk.at + STEP_BYTES) && batch.len() < STEP_ENTRIES {
+            let (entry, len) = entry::read(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+            let is_own_header = matches!(&entry, Entry::SegmentHeader(header)
+                if header.master == self.master && header.segment == id);
+            if is_own_header != (at == 0) {
+                return Err(DamagedLoan(id));
+            }
+            if let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32)) {
+                self.replicas.index().prefetch(hash);
+                let keyed = KeyEntry::of(&entry, Reference::new(walk.slot, at), len);
+                batch.extend(keyed.map(|keyed| (keyed, hash)));
+            }
+            at += len;
+        }
+        for (turn, (entry, hash)) in batch.iter().enumerate() {
+            if let Some((_, later)) = batch.get(turn + PREFETCH_DISTANCE) {
+                self.replicas.prefetch_likely(*later);
+            }
+            self.is_invalidated |= !self.replicas.record(entry, *hash)?;
+        }
+        match at < contents.len() {
+            true => self.walk = Some(Walk { at, ..walk }),
+            false => {
+                self.unfinished.remove(&id);
+                self.pending.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records completions and removals. Returns the hash of an object or tombstone to index.
+    fn record_metadata(&mut self, entry: &Entry<'_>, at: LogPosition) -> Option<KeyHash> {
+        let (table, hash) = entry.table_and_hash(self.tablets.hasher())?;
+        let counts =
+            self.tablets.tablet_of(table, hash).is_some_and(|tablet| at >= tablet.takeover);
+        match entry {
+            Entry::Completion(completion) => {
+                if self.calls.apply_ack(completion) && counts {
+                    self.calls.replayed(completion, LogPosition::ZERO, None);
+                }
+                return None;
+            }
+            Entry::Tombstone(dead) if counts && !dead.table.is_shadow() => {
+                self.removals.record_table(table, dead.version);
+            }
+            Entry::Tombstone(_)
+            | Entry::Object(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => {}
+        }
+        counts.then_some(hash)
+    }
+
+    /// Removes a batch of a freed segment's entries from the index. Releases the replica at the
+    /// end.
+    fn drop_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
+        let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
+        let id = indexed.id;
+        if indexed.references == 0 {
+            self.replicas.slots.release(walk.slot);
+            self.slots.remove(&id);
+            if !self.unlisted.remove(&id) {
+                // A later listing has named it again.
+                self.pending.insert(id);
+            }
+            self.unfinished.remove(&id);
+            return Ok(());
+        }
+        let contents = &indexed.replica.contents;
+        let mut batch = Vec::with_capacity(STEP_ENTRIES);
+        let mut at = walk.at;
+        // After the last entry the read fails: a damaged key has hidden an entry from this walk.
+        while batch.len() < STEP_ENTRIES && (at == walk.at || at < contents.len()) {
+            let (entry, len) =
+                entry::read_unchecked(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+            if matches!(entry, Entry::Object(_) | Entry::Tombstone(_))
+                && let Some((_, hash)) =
+                    entry.table_and_hash(self.tablets.hasher()).filter(|_| at > 0)
+            {
+                self.replicas.index().prefetch(hash);
+                batch.push((hash, Reference::new(walk.slot, at)));
+            }
+            at += len;
+        }
+        batch.into_iter().for_each(|(hash, reference)| self.replicas.forget(hash, reference));
+        self.walk = Some(Walk { at, ..walk });
+        Ok(())
+    }
+
+    /// Consumes the follower for a takeover of `tablets`, given the log's last `digest`. `None` if
+    /// the index is unusable for that (SAFETY 93).
+    pub(crate) fn into_data(
+        self,
+        digest: &[DigestItem],
+        tablets: &Tablets,
+    ) -> Option<FollowedData> {
+        let is_held = |item: &&DigestItem| self.slots.contains_key(&item.segment);
+        let (indexed, tail): (Vec<DigestItem>, Vec<DigestItem>) = digest.iter().partition(is_held);
+        let fits = |item: &DigestItem| {
+            let held = self.replicas.slots.at(self.slots[&item.segment]);
+            self.is_indexed(item.segment)
+                && held.is_some_and(|held| {
+                    held.replica.certificate == item.certificate
+                        && held.replica.contents.len() == item.length as usize
+                })
+        };
+        if self.is_invalidated || indexed.is_empty() || !indexed.iter().all(fits) {
+            return None;
+        }
+        let remainder = Remainder::new(&self.log.size, &self.log.tablets, tablets);
+        let Self { replicas, calls, removals, .. } = self;
+        Some(FollowedData { replicas, indexed, tail, calls, removals, remainder })
+    }
+
+    /// Flips a bit of an indexed replica. Returns false if there is no such byte.
+    pub fn flip(&mut self, segment: SegmentId, offset: usize) -> bool {
+        self.replicas.slots.flip(segment, offset).is_some()
+    }
+}
