@@ -225,9 +225,7 @@ impl Log {
     pub fn survivor_closed(&mut self, id: SegmentId) {
         let was_not = self.leaving.unreplicated.remove(&id);
         if mutants::SURVIVOR_MOVES_DURABLE.is_planted() {
-            let slot = self.head.slot();
-            let length = self.head.length();
-            self.durability.set_head_durable(slot, length);
+            self.durability.set_head_durable(self.head.slot(), self.head.length());
         }
         self.leaving.steps.safe += u64::from(was_not);
         self.leaving.unnamed.extend(was_not.then_some((id, None)));

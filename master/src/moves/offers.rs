@@ -93,7 +93,7 @@ pub(crate) fn offer_adopted(store: &Store) -> Vec<TabletGrant> {
 
 fn adopted_among(store: &Store, tablets: &[SizedTablet]) -> Vec<SizedTablet> {
     let writer = store.writer();
-    let adoption = writer.adoptions().served(writer.replays());
+    let adoption = writer.adoptions.served(writer.replays());
     let is_adopted =
         |(_, range): &SizedTablet| adoption.is_some_and(|adoption| adoption.overlaps(range));
     tablets.iter().copied().filter(is_adopted).collect()

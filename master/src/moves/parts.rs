@@ -119,7 +119,7 @@ impl PartBuilder<'_> {
     fn walk(&mut self, is_sliced: bool) -> Result<(), RefusedOp> {
         let mut bucket = Vec::new();
         let budget = if is_sliced { self.writer.slice_budget() } else { self.writer.budget() };
-        let is_adopting = self.writer.adoptions().is_active();
+        let is_adopting = self.writer.adoptions.is_active();
         for _ in 0..PART_BUCKETS {
             let Some(at) = self.outflow.cursor else { break };
             let spots = self.writer.index().index().bucket_at(at, &mut bucket);

@@ -30,7 +30,7 @@ const MAX_PARTS_WITHOUT_PROGRESS: u32 = 64;
 const MAX_UNACKED_BYTES: usize = 2 * MAX_PULLED;
 
 /// The source's side of a move.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Source {
     kept: UnackedParts,
     /// The smallest backlog of changed keys since the walk, and the number of parts built since.
@@ -58,19 +58,10 @@ fn request_sync(store: &Store) -> LogPosition {
 
 impl Source {
     pub(super) fn begin(store: &Store, order: &Move) -> Result<Self, OrderReply> {
-        if !store.begin_outflow(&order.ranges) {
+        if !store.writer().moves_mut().begin(&order.ranges, &store.tablets()) {
             return Err(OrderReply::CannotMove("it does not serve the ranges".to_owned()));
         }
-        Ok(Self {
-            kept: UnackedParts::default(),
-            min_backlog: None,
-            frozen: None,
-            caught_up_at: None,
-            frozen_at: LogPosition::ZERO,
-            departures: Vec::new(),
-            sent_departures: 0,
-            failure: None,
-        })
+        Ok(Self::default())
     }
 
     /// Serves the ranges again, because the move is aborted.
@@ -153,8 +144,7 @@ impl Source {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = request_sync(store);
             if pull.takes_departures {
-                self.departures =
-                    store.writer().departures_mut().take_frozen(ranges, &store.tablets());
+                self.departures = store.writer().departures.take_frozen(ranges, &store.tablets());
             }
         }
         // Full parts keep the freeze short.

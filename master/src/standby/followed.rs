@@ -117,7 +117,7 @@ impl Following {
         let own =
             memory_for(&listing.size, masters.get(&master).map_or(0, |followed| followed.sorted));
         let all = others().map(|followed| memory_for(&followed.log.size, followed.sorted));
-        if all.fold(own, u64::saturating_add) > store.room_for_followers() {
+        if all.fold(own, u64::saturating_add) > store.writer().room_for_replays(0) {
             masters.remove(&master);
             return Err("it has no free memory for another index".to_owned());
         }

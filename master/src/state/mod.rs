@@ -42,7 +42,6 @@ pub(crate) use cleaner_pace::{
     ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, WHILE_PAUSED, WHILE_WRITING, free_target,
     surplus_segments,
 };
-pub(crate) use clock::WallTimer;
 pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
 pub(crate) use counts::{BatchCounts, OperationCounts};
 pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, without_expiry_if};
@@ -55,7 +54,7 @@ pub(crate) use evictor::{
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
 pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};
 pub(crate) use quotas::{CountedObject, Quotas, WriteId};
-pub(crate) use redis_garbage::{Orphans, PartsOwner};
+pub(crate) use redis_garbage::RedisGarbage;
 pub(crate) use removals::Removals;
 pub(crate) use replays::{ReplayPhase, Replays, retry_or_fail};
 pub(crate) use samples::{Sample, Sampler, Samples};
@@ -66,7 +65,7 @@ pub(crate) use sorted::{
 };
 pub(crate) use tablets::{are_valid_ranges, first_overlap, overlap, single_hash, whole, width};
 pub(crate) use transactions::{
-    LockFilter, ParkedRead, ReaderKind, Transactions, WatchedKey, weight_added,
+    LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey,
 };
 pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox};
 pub(crate) use work::{CountedHashes, SLICE_WORK};

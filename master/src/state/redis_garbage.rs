@@ -7,11 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ramkeep_memory::SegmentMemory;
 use ramkeep_wire::data::EvictionTask;
-use ramkeep_wire::entry::Object;
+use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
 use ramkeep_wire::redis_keys::{CLAIM_TIMEOUT, MAX_CLAIMED_ORPHANS, id_of_parts};
 use ramkeep_wire::{TableId, WallTime};
 
+use crate::index::Reference;
 use crate::state::clock::WallTimer;
 
 /// Maximum number of orphans that wait for a front.
@@ -21,14 +23,14 @@ const MAX_EXPIRING: usize = 1 << 16;
 
 /// The object of a key that has parts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PartsOwner {
+struct PartsOwner {
     id: u64,
     expiry: Option<WallTime>,
 }
 
 impl PartsOwner {
     #[inline]
-    pub(crate) fn of(object: &Object<'_>) -> Option<Self> {
+    fn of(object: &Object<'_>) -> Option<Self> {
         Some(Self { id: id_of_parts(object.value)?, expiry: object.expiry })
     }
 }
@@ -42,7 +44,7 @@ struct OrphanClaim {
 
 /// The orphans of all tables.
 #[derive(Debug, Default)]
-pub(crate) struct Orphans {
+pub(crate) struct RedisGarbage {
     unclaimed: BTreeSet<(TableId, u64)>,
     /// The claims, by table and front.
     claims: BTreeMap<(TableId, u64), OrphanClaim>,
@@ -50,9 +52,37 @@ pub(crate) struct Orphans {
     expiring: BTreeSet<(WallTime, TableId, u64)>,
 }
 
-impl Orphans {
+impl RedisGarbage {
+    /// Notes an object that was written with a deadline, if it has parts.
+    #[inline]
+    pub(crate) fn deadline_set(&mut self, entry: &NewEntry<'_>) {
+        if let Some(object) = entry.object()
+            && let Some(owner) = PartsOwner::of(object)
+        {
+            self.expect(object.table, owner);
+        }
+    }
+
+    /// Records the parts of a key's `old` object as orphaned, unless its `new` object shares them.
+    #[inline(never)]
+    pub(crate) fn key_replaced(
+        &mut self,
+        memory: &SegmentMemory,
+        table: TableId,
+        old: Reference,
+        new: Option<Reference>,
+    ) {
+        let guard = memory.pin();
+        let owner_at = |at: Reference| {
+            PartsOwner::of(&object_in_memory(memory.tail(&guard, at.slot(), at.offset())?)?)
+        };
+        if let Some(old) = owner_at(old) {
+            self.replace(table, old, new.and_then(owner_at));
+        }
+    }
+
     /// Records the deadline of a key that has parts.
-    pub(crate) fn expect(&mut self, table: TableId, owner: PartsOwner) {
+    fn expect(&mut self, table: TableId, owner: PartsOwner) {
         self.expiring.extend(owner.expiry.map(|deadline| (deadline, table, owner.id)));
         if self.expiring.len() > MAX_EXPIRING {
             self.expiring.pop_last();
@@ -60,7 +90,7 @@ impl Orphans {
     }
 
     /// Records that a key with parts was removed or overwritten.
-    pub(crate) fn replace(&mut self, table: TableId, old: PartsOwner, new: Option<PartsOwner>) {
+    fn replace(&mut self, table: TableId, old: PartsOwner, new: Option<PartsOwner>) {
         if let Some(deadline) = old.expiry {
             self.expiring.remove(&(deadline, table, old.id));
         }
@@ -143,7 +173,7 @@ mod tests {
 
     #[test]
     fn an_orphan_stays_until_it_is_released_and_passes_on_if_its_front_dies() {
-        let mut orphans = Orphans::default();
+        let mut orphans = RedisGarbage::default();
         orphans.replace(TABLE, PartsOwner { id: 7, expiry: None }, None);
         assert_eq!(orphans.answer(TableId(2), ClaimOrphans(1), START), NONE);
         assert_eq!(orphans.answer(TABLE, ClaimOrphans(1), START), [7]);
@@ -158,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_collection_is_an_orphan_at_its_deadline_unless_that_was_taken_away() {
-        let mut orphans = Orphans::default();
+        let mut orphans = RedisGarbage::default();
         let deadline = START + Duration::from_secs(1);
         let [expiring, persisted] = [1, 2].map(|id| PartsOwner { id, expiry: Some(deadline) });
         orphans.expect(TABLE, expiring);

@@ -13,7 +13,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::transaction::{Participant, RecordKey};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, TableId, Version};
 
-use crate::state::answer::MutationAnswer;
+use crate::state::answer::{MutationAnswer, RefusedOp};
 
 /// Proof that this master owns a key's tablet, with the key's table and hash. See [`Tablets`].
 #[derive(Clone, Copy, Debug)]
@@ -338,6 +338,17 @@ impl Tablets {
         check_ranges("owned", self.owned.iter().map(|tablet| &tablet.range));
         check_ranges("frozen", self.frozen.iter());
         check_ranges("moved", self.moved.0.iter());
+    }
+
+    /// Like [`Self::owned_at`], with the refusal for a key that is not served.
+    #[inline]
+    pub(crate) fn served<'k>(
+        &self,
+        table: TableId,
+        key: &'k [u8],
+        hash: KeyHash,
+    ) -> Result<Owned<'k>, RefusedOp> {
+        self.owned_at(table, key, hash).ok_or_else(|| RefusedOp(self.refusal(table, hash).status))
     }
 }
 

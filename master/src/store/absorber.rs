@@ -50,50 +50,11 @@ struct Candidate {
     hash: KeyHash,
 }
 
-/// Does one step of copying. Creates the `absorber` at the first, and drops it after the last.
-fn absorb(absorber: &mut Option<Absorber>, store: &Store, now: Micros) -> StandbyStep {
-    let mut writer = store.writer();
-    let Some(adoption) = writer.adoptions().served(writer.replays()) else {
-        return StandbyStep::Idle;
-    };
-    let is_copied = absorber.as_ref().is_some_and(|absorber| absorber.slots.is_empty());
-    if is_copied || adoption.tablets.iter().next().is_none() {
-        let Some(ended) = writer.end_adoption(store) else {
-            return StandbyStep::Waits;
-        };
-        drop(writer);
-        tracing::info!(master = %ended.master, "the adopted segments are no longer needed");
-        *absorber = None;
-        return StandbyStep::Absorbed { is_urgent: false };
-    }
-    if writer.moves_mut().is_active() || store.write_refusal().is_some() {
-        if let Some(adoption) = &mut writer.adoptions_mut().active {
-            adoption.awaits_move = None;
-        }
-        return StandbyStep::Waits;
-    }
-    let is_urgent = writer.adoptions().ranges_await_copies(writer.indexes());
-    if is_urgent || writer.room(0) < writer.account().budget() / GRACE_HEADROOM_DIVISOR {
-        writer.adoptions_mut().end_grace();
-    }
-    if writer.adoptions_mut().awaits_restart(now) {
-        return StandbyStep::Waits;
-    }
-    drop(writer);
-    if absorber.is_none() {
-        *absorber = Absorber::begin(now, store);
-    }
-    match absorber.as_mut().is_some_and(|absorber| absorber.step(now, store)) {
-        true => StandbyStep::Absorbed { is_urgent },
-        false => StandbyStep::Waits,
-    }
-}
-
 impl Absorber {
     /// Reserves memory for the remaining data. If it does not fit, records the excess.
     fn begin(now: Micros, store: &Store) -> Option<Self> {
         let mut writer = store.writer();
-        let adoption = writer.adoptions().active.as_ref()?;
+        let adoption = writer.adoptions.active.as_ref()?;
         let need = adoption.remainder.need();
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
@@ -102,7 +63,7 @@ impl Absorber {
             true => excess_with_indexes(&writer, &adoption.remainder),
             false => excess_of(&writer, &need),
         };
-        let adoption = writer.adoptions_mut().active.as_mut()?;
+        let adoption = writer.adoptions.active.as_mut()?;
         adoption.excess = excess;
         adoption.awaits_move = Some(since);
         drop(writer);
@@ -111,7 +72,7 @@ impl Absorber {
         }
         let mut reservation = store.reserve(need).ok()?;
         reservation.expect(store, objects);
-        store.writer().adoptions_mut().active.as_mut()?.reservation = Some(reservation.id());
+        store.writer().adoptions.active.as_mut()?.reservation = Some(reservation.id());
         Some(Self { reservation, slots, at: 0, lead: ReplayLead::new() })
     }
 
@@ -130,7 +91,7 @@ impl Absorber {
             return false;
         };
         let Some((batch, next)) = collect(store, &contents, self.at) else {
-            if let Some(adoption) = &mut store.writer().adoptions_mut().active {
+            if let Some(adoption) = &mut store.writer().adoptions.active {
                 adoption.record_damage(DamagedLoan(id));
             }
             return true;
@@ -151,7 +112,7 @@ impl Absorber {
     /// The next segment to copy. Segments that wait for a repair come last.
     fn intact_segment(&mut self, store: &Store) -> Option<(Slot, SegmentId, Bytes)> {
         let writer = store.writer();
-        let adoption = writer.adoptions().active.as_ref()?;
+        let adoption = writer.adoptions.active.as_ref()?;
         for _ in 0..self.slots.len() {
             let slot = *self.slots.front()?;
             let indexed = adoption.replicas.slots.at(slot)?;
@@ -192,15 +153,15 @@ fn absorb_batch(
     batch: &[Candidate],
 ) -> Result<(), usize> {
     let guard = store.pin();
-    if let Some(adoption) = &writer.adoptions().active {
+    if let Some(adoption) = &writer.adoptions.active {
         batch.iter().for_each(|candidate| adoption.replicas.index().prefetch(candidate.hash));
     }
     for &Candidate { at, len, hash } in batch {
         let entry = &contents[at..at + len];
         let object = object_in_memory(entry).ok_or(at)?;
         // A move may have begun since the last check.
-        let may_copy = !writer.moves_mut().is_active() && !writer.indexes_mut().free_unused();
-        let adoption = writer.adoptions().active.as_ref().filter(|_| may_copy).ok_or(at)?;
+        let may_copy = !writer.moves_mut().is_active() && !writer.indexes.free_unused();
+        let adoption = writer.adoptions.active.as_ref().filter(|_| may_copy).ok_or(at)?;
         let is_wanted = adoption.replicas.has(hash, Reference::new(slot, at))
             && adoption.covers(object.table, hash)
             && writer.current(&guard, Owned::adopted(&object, hash)).is_none();
@@ -211,7 +172,7 @@ fn absorb_batch(
         let lacks_room = copied == Err(RefusedOp(Status::OutOfMemory));
         let segment = writer.log().segment_size() as u64;
         // The estimate was too low, so moves must make room for the rest.
-        writer.adoptions_mut().active.as_mut().ok_or(at)?.excess = u64::from(lacks_room) * segment;
+        writer.adoptions.active.as_mut().ok_or(at)?.excess = u64::from(lacks_room) * segment;
         copied.or(Err(at))?;
     }
     Ok(())
@@ -236,6 +197,41 @@ pub enum StandbyStep {
 impl Store {
     /// Does one step of copying adopted objects, and ends the adoption after the last.
     pub fn absorb(&self, now: Micros) -> StandbyStep {
-        absorb(&mut self.absorber.lock(), self, now)
+        let mut absorber = self.absorber.lock();
+        let mut writer = self.writer();
+        let Some(adoption) = writer.adoptions.served(writer.replays()) else {
+            return StandbyStep::Idle;
+        };
+        let is_copied = absorber.as_ref().is_some_and(|absorber| absorber.slots.is_empty());
+        if is_copied || adoption.tablets.iter().next().is_none() {
+            let Some(ended) = writer.end_adoption(self) else {
+                return StandbyStep::Waits;
+            };
+            drop(writer);
+            tracing::info!(master = %ended.master, "the adopted segments are no longer needed");
+            *absorber = None;
+            return StandbyStep::Absorbed { is_urgent: false };
+        }
+        if writer.moves_mut().is_active() || self.write_refusal().is_some() {
+            if let Some(adoption) = &mut writer.adoptions.active {
+                adoption.awaits_move = None;
+            }
+            return StandbyStep::Waits;
+        }
+        let is_urgent = writer.adoptions.ranges_await_copies(&writer.indexes);
+        if is_urgent || writer.room(0) < writer.account().budget() / GRACE_HEADROOM_DIVISOR {
+            writer.adoptions.end_grace();
+        }
+        if writer.adoptions.awaits_restart(now) {
+            return StandbyStep::Waits;
+        }
+        drop(writer);
+        if absorber.is_none() {
+            *absorber = Absorber::begin(now, self);
+        }
+        match absorber.as_mut().is_some_and(|absorber| absorber.step(now, self)) {
+            true => StandbyStep::Absorbed { is_urgent },
+            false => StandbyStep::Waits,
+        }
     }
 }

@@ -47,14 +47,14 @@ fn remove_some(writer: &mut Writer, store: &Store, now: WallTime) -> ExpiryStep 
     // A range with a locked key is due again at once, so it returns to the queue only after the step.
     let mut left = Vec::new();
     while !search.must_stop()
-        && let Some(range) = search.writer.deadlines_mut().ranges.pop(now)
+        && let Some(range) = search.writer.deadlines.ranges.pop(now)
     {
         left.extend(search.visit_range(range));
     }
     let has_more = search.must_stop();
     let is_urgent = has_more && !search.is_stuck;
     let live = writer.account().live;
-    let deadlines = writer.deadlines_mut();
+    let deadlines = &mut writer.deadlines;
     left.into_iter().for_each(|range| deadlines.ranges.add(range));
     if !has_more || !deadlines.is_due(now) {
         deadlines.end_search(now, live);
@@ -119,13 +119,13 @@ impl ExpirySearch<'_> {
         let deadline = object.expiry.unwrap_or(WallTime::NEVER);
         if deadline > now {
             // Only fields of this hash are overdue.
-            let recheck = self.writer.deadlines_mut().due_hashes.add(object.table, object.key, now);
+            let recheck = self.writer.deadlines.due_hashes.add(object.table, object.key, now);
             let visit_at = recheck.map_or(deadline, |time| time.min(deadline));
             return Some(DueRange { visit_at, is_suspended: recheck.is_none(), ..own });
         }
         self.writer.charge(work::REMOVAL);
         self.writer.live_object(self.guard, owned, WallClock(&|| now)).err()?;
-        self.is_stuck |= !self.writer.transactions().records.is_locked(owned.location());
+        self.is_stuck |= !self.writer.transactions.records.is_locked(owned.location());
         Some(DueRange { visit_at: now, ..own })
     }
 }
@@ -139,12 +139,7 @@ pub(crate) fn expire_for_reader(
     owned: Owned<'_>,
     wall: WallClock<'_>,
 ) -> Result<(), RefusedOp> {
-    let tablets = store.tablets();
-    let table = owned.table();
-    let hash = owned.hash();
-    if tablets.owned_at(table, owned.key(), hash).is_none() {
-        return Err(RefusedOp(tablets.refusal(table, hash).status));
-    }
+    store.tablets().served(owned.table(), owned.key(), owned.hash())?;
     if store.write_refusal().is_some() {
         return Err(RefusedOp(Status::RetryLater));
     }
@@ -155,15 +150,14 @@ impl Store {
     /// When the next object may become overdue.
     #[must_use]
     pub fn next_expiry(&self) -> WallTime {
-        self.writer().deadlines_mut().next_due()
+        self.writer().deadlines.next_due()
     }
 
     /// Removes some overdue objects. Does nothing before the earliest deadline.
     pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
         let mut writer = self.writer();
         let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
-        if !may_append || !(writer.deadlines_mut().is_due(now) || writer.deadlines_mut().is_urgent)
-        {
+        if !may_append || !(writer.deadlines.is_due(now) || writer.deadlines.is_urgent) {
             return ExpiryStep::default();
         }
         let step = remove_some(&mut writer, self, now);

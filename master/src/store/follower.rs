@@ -102,13 +102,8 @@ impl Follower {
     /// # Errors
     /// If the system has no address space for its index.
     pub fn new(store: &Store, master: ServerId) -> io::Result<Self> {
-        let (budget, calls) = {
-            let writer = store.writer();
-            (
-                writer.account().budget(),
-                Completions::with_ended_clients(writer.completions().ended()),
-            )
-        };
+        let budget = store.writer().account().budget();
+        let calls = Completions::with_ended_clients(store.writer().completions().ended());
         let buckets = budget / size_of::<ramkeep_memory::CacheLine>() as u64;
         let buckets = usize::try_from(buckets).unwrap_or(usize::MAX).min(1 << 31);
         Ok(Self {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{Object, object_in_memory};
-use ramkeep_wire::{KeyHash, SegmentId, Version};
+use ramkeep_wire::{KeyHash, SegmentId, Spot, Version};
 
 use super::replicas::{DamagedLoan, KeyEntry};
 use super::{Adoption, Adoptions};
@@ -55,7 +55,7 @@ impl Adoption {
 
 impl Adoptions {
     /// Runs a query on the adoption, if there is one. Records any damage for repair.
-    pub(crate) fn query<T>(
+    fn query<T>(
         &mut self,
         look: impl FnOnce(&Adoption) -> Result<Option<T>, DamagedLoan>,
     ) -> Result<Option<T>, RefusedOp> {
@@ -125,5 +125,34 @@ impl Adoptions {
             adoption.replicas.forget(hash, reference);
         }
         adoption.tombstones += len as u64;
+    }
+
+    /// The entry of the object that a key has in the adopted segments.
+    pub(crate) fn entry_of(&mut self, owned: Owned<'_>) -> Result<Option<Bytes>, RefusedOp> {
+        self.query(|adoption| {
+            let found = adoption.object_of(owned)?;
+            Ok(found.map(|entry| adoption.replicas.slots.bytes_of(&entry)))
+        })
+    }
+
+    /// The adopted objects from the spot `at` to the end of its bucket, and that end.
+    pub(crate) fn objects_at(
+        &mut self,
+        at: Spot,
+    ) -> Result<Option<(Vec<AdoptedObject>, Spot)>, RefusedOp> {
+        self.query(|adoption| {
+            let mut bucket = Vec::new();
+            let spots = adoption.replicas.index().bucket_at(at, &mut bucket);
+            let mut objects = Vec::new();
+            for reference in bucket {
+                let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
+                let hash = adoption.tablets.hasher().hash(entry.table, entry.key);
+                if !entry.is_tombstone && hash.spot() >= at && adoption.covers(entry.table, hash) {
+                    let entry = adoption.replicas.slots.bytes_of(&entry);
+                    objects.push(AdoptedObject { entry, hash });
+                }
+            }
+            Ok(Some((objects, *spots.end())))
+        })
     }
 }

@@ -2,23 +2,23 @@
 //! refused writes wait for. `store/eviction/` removes the keys.
 
 mod pressure;
+mod search;
 mod uses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::{EvictionPolicy, Scarcity};
-use ramkeep_wire::{KeyHash, Spot, TableId, WallTime};
 
-use crate::index::Reference;
-use crate::state::clock::WallTimer;
 use crate::state::quotas::CountedObject;
 use crate::state::tablets::Owned;
 use pressure::SpaceDemand;
 
 pub(crate) use pressure::{headroom_divisor, is_mostly_parts};
+pub(crate) use search::{SampledKey, VictimSearch};
 pub(crate) use uses::AccessTimes;
 
 /// Ticks of the LRU clock in the time that new data takes to replace all evictable data.
@@ -153,30 +153,5 @@ impl Evictor {
             if counts.bytes == 0 { CHECK_INTERVAL_BYTES } else { tick.min(CHECK_INTERVAL_BYTES) };
         self.uses.grow(counts.keys, room.min(GROWTH_STEP));
         self.bytes = self.uses.bytes();
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SampledKey {
-    pub(crate) hash: KeyHash,
-    pub(crate) reference: Reference,
-    pub(crate) used: u16,
-}
-
-/// The state of the search in one scope.
-#[derive(Debug, Default)]
-pub(crate) struct VictimSearch {
-    pub(crate) at: Spot,
-    pub(crate) sample: Vec<SampledKey>,
-    /// The spots that the sample covers.
-    pub(crate) covered: u128,
-    /// The oldest keys of the last sample, the very oldest last.
-    pub(crate) victims: Vec<SampledKey>,
-    pub(crate) exhausted: WallTimer,
-}
-
-impl VictimSearch {
-    pub(crate) fn is_exhausted(&self, now: WallTime) -> bool {
-        self.exhausted.is_active(now)
     }
 }

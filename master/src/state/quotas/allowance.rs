@@ -71,7 +71,7 @@ struct Finding {
 }
 
 /// One table's allowance. Its methods take the bytes that this master serves as `own`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Allowance {
     quota: u64,
     /// The bytes that this master may serve.
@@ -108,21 +108,8 @@ pub(super) fn fraction(bytes: u64, part: u128, whole: u128) -> u64 {
 impl Allowance {
     /// An allowance of nothing, for which a survey is due.
     pub(super) fn new(quota: u64, own: u64, now: Micros) -> Self {
-        Self {
-            quota,
-            limit: 0,
-            renew_at: 0,
-            is_due: true,
-            open_claim: None,
-            surveys: 0,
-            began: now,
-            finding: Finding::default(),
-            was_near: is_near(own, quota),
-            claims: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            evict_to: None,
-            now,
-        }
+        let was_near = is_near(own, quota);
+        Self { quota, is_due: true, began: now, was_near, now, ..Self::default() }
     }
 
     /// Gives the allowance up, because tablets have come or gone with their data.

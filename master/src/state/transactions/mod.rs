@@ -13,19 +13,19 @@ mod validation;
 
 use std::sync::Arc;
 
-use ramkeep_wire::transaction::{Change, Priority};
+use ramkeep_wire::transaction::{Change, Lock, Priority};
 use ramkeep_wire::{KeyHash, TableId};
 
 use crate::state::clock::WallClock;
 use crate::state::quotas::Overdraft;
 use readers::WaitingReaders;
-use records::Records;
+use records::weight_added;
 use reservations::Reservations;
 use validation::Absences;
 
 pub(crate) use parked::ParkedRead;
 pub(crate) use readers::ReaderKind;
-pub(crate) use records::{LockFilter, weight_added};
+pub(crate) use records::{LockFilter, Records};
 pub(crate) use validation::WatchedKey;
 
 /// The unit of locking: a table and a key hash.
@@ -39,7 +39,7 @@ pub(crate) struct Transactions {
     readers: WaitingReaders,
     pub(crate) absences: Absences,
     /// The data that transactions have added beyond the memory's capacity.
-    pub(crate) overdraft: Overdraft,
+    overdraft: Overdraft,
 }
 
 impl Transactions {
@@ -76,5 +76,12 @@ impl Transactions {
     pub(crate) fn check_invariants(&self) {
         self.records.check_invariants();
         self.reservations.check_invariants();
+    }
+
+    /// Whether the commit of `lock` keeps the debt within `limit`. `stored` is the weight of all objects.
+    pub(crate) fn overdraw(&mut self, stored: u64, lock: &Lock<'_>, limit: u64) -> bool {
+        // Records are transient, so count only what their commits add.
+        let size = stored.saturating_sub(self.records.weight) + self.records.adds;
+        self.overdraft.take(size, weight_added(lock), limit)
     }
 }

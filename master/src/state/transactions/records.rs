@@ -78,7 +78,7 @@ struct KnownRecord {
 pub(crate) type RecordId = (Participant, RecordKind);
 
 /// The locks and commit records in the index, ordered by the key that they cover.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Records {
     known: BTreeMap<RecordId, KnownRecord>,
     filter: Arc<LockFilter>,
@@ -116,17 +116,7 @@ pub(crate) fn weight_added(lock: &Lock<'_>) -> u64 {
 
 impl Records {
     pub(super) fn new(filter: Arc<LockFilter>) -> Self {
-        Self {
-            known: BTreeMap::new(),
-            filter,
-            next: 0,
-            bytes: 0,
-            by_transaction: BTreeMap::new(),
-            grace_periods: BTreeMap::new(),
-            weight: 0,
-            adds: 0,
-            closing: BTreeSet::new(),
-        }
+        Self { filter, ..Self::default() }
     }
 
     #[inline]

@@ -227,7 +227,7 @@ impl LiveEntry {
         let lasting = self.len - usize::from(replaces.is_some()) * OPTIONAL_LEN;
         writer.object_relocated(self.hash, Reference::new(source.slot, self.at), copy, lasting);
         if let Some(due) = due_time_of_entry(entry) {
-            writer.deadlines_mut().record_copy(survivor.id, copy, due);
+            writer.deadlines.record_copy(survivor.id, copy, due);
         }
     }
 }

@@ -9,7 +9,7 @@
 use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Cleaned, Cleaner, CleanerChoice, MAX_WAITING_SOURCES, is_dead};
-use crate::log::OpenSegment;
+use crate::log::{Log, OpenSegment};
 use crate::state::{WHILE_PAUSED, WHILE_WRITING, surplus_segments};
 use crate::store::engine::Writer;
 
@@ -26,8 +26,8 @@ pub(super) struct LogFingerprint {
     quiet: Option<Micros>,
 }
 
-fn sparse_bytes(writer: &Writer) -> u64 {
-    writer.log().segment_size() as u64 * SPARSE_SIXTEENTHS / 16
+fn sparse_bytes(log: &Log) -> u64 {
+    log.segment_size() as u64 * SPARSE_SIXTEENTHS / 16
 }
 
 impl Cleaner {
@@ -36,7 +36,7 @@ impl Cleaner {
         if !std::mem::take(&mut self.wants_partner) {
             return None;
         }
-        let sparse = sparse_bytes(writer);
+        let sparse = sparse_bytes(writer.log());
         let mut found = writer.log().sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         found.next().map(CleanerChoice::Clean)
     }
@@ -59,7 +59,7 @@ impl Cleaner {
         if self.searched == Some(outline) {
             return CleanerChoice::Idle(Cleaned::Idle);
         }
-        let sparse = u64::from(quiet.is_some()) * sparse_bytes(writer);
+        let sparse = u64::from(quiet.is_some()) * sparse_bytes(writer.log());
         let held = log.held_sources();
         let mut found = log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         let first = found.next();

@@ -110,11 +110,6 @@ impl Store {
         may_adopt.then(|| excess_with_indexes(&writer, &all) == 0)
     }
 
-    /// The free memory that the indexes of this master's followers may use.
-    pub(crate) fn room_for_followers(&self) -> u64 {
-        self.writer().room_for_replays(0)
-    }
-
     /// Sets how long the copying of adopted objects waits for a restart of their server.
     pub(crate) fn set_restart_grace(&self, grace: std::time::Duration) {
         self.writer().adoptions.restart_grace = grace;
@@ -166,7 +161,7 @@ impl Store {
     pub fn repair_adopted(&self, segment: SegmentId, kind: SegmentKind, contents: Bytes) -> bool {
         let writer = self.writer();
         let cluster = writer.log().config().cluster;
-        let Some(adoption) = &writer.adoptions().active else {
+        let Some(adoption) = &writer.adoptions.active else {
             return true;
         };
         let Some((slot, held)) =
@@ -185,7 +180,7 @@ impl Store {
         // The lock was released, so a later adoption may have another segment in that slot.
         let mut writer = self.writer();
         if let Some(adoption) =
-            writer.adoptions_mut().active.as_mut().filter(|adoption| adoption.replay == replay)
+            writer.adoptions.active.as_mut().filter(|adoption| adoption.replay == replay)
             && let Some(held) = adoption.replicas.slots.at_mut(slot)
         {
             held.replica.contents = contents;
@@ -209,6 +204,6 @@ pub(crate) fn excess_of(writer: &Writer, need: &MemoryNeed) -> u64 {
 /// Like [`excess_of`], but without evicting sorted indexes.
 pub(crate) fn excess_with_indexes(writer: &Writer, remainder: &Remainder) -> u64 {
     let mut need = remainder.need();
-    need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes().bytes();
+    need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes.bytes();
     excess_of(writer, &need)
 }

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{EvictionTask, Item, Status};
+use ramkeep_wire::data::{Item, Status};
 use ramkeep_wire::entry::{Completion, NewEntry};
 use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
@@ -143,16 +143,6 @@ impl Writer {
             may_append.then(|| self.append_completion(&veto))?.ok()?;
         }
         Some(Vote::Gone)
-    }
-
-    /// Handles a front's request for the orphans of a table.
-    pub(crate) fn orphans_for(
-        &mut self,
-        table: TableId,
-        task: EvictionTask,
-        now: WallTime,
-    ) -> Vec<u64> {
-        self.orphans.answer(table, task, now)
     }
 }
 

@@ -26,13 +26,10 @@ pub(crate) fn uncopied(
     guard: &Guard,
     owned: Owned<'_>,
 ) -> Result<Option<AdoptedObject>, RefusedOp> {
-    if !writer.adoptions().is_active() || writer.current(guard, owned).is_some() {
+    if !writer.adoptions.is_active() || writer.current(guard, owned).is_some() {
         return Ok(None);
     }
-    let found = writer.adoptions_mut().query(|adoption| {
-        let found = adoption.object_of(owned)?;
-        Ok(found.map(|entry| adoption.replicas.slots.bytes_of(&entry)))
-    })?;
+    let found = writer.adoptions.entry_of(owned)?;
     writer.charge(found.as_ref().map_or(0, |entry| entry.len() as u64));
     Ok(found.map(|entry| AdoptedObject { entry, hash: owned.hash() }))
 }
@@ -44,21 +41,7 @@ pub(crate) fn uncopied_at(
     guard: &Guard,
     at: Spot,
 ) -> Result<Option<(Vec<AdoptedObject>, Spot)>, RefusedOp> {
-    let hasher = writer.hasher();
-    let mut found = writer.adoptions_mut().query(|adoption| {
-        let mut bucket = Vec::new();
-        let spots = adoption.replicas.index().bucket_at(at, &mut bucket);
-        let mut objects = Vec::new();
-        for reference in bucket {
-            let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
-            let hash = hasher.hash(entry.table, entry.key);
-            if !entry.is_tombstone && hash.spot() >= at && adoption.covers(entry.table, hash) {
-                let entry = adoption.replicas.slots.bytes_of(&entry);
-                objects.push(AdoptedObject { entry, hash });
-            }
-        }
-        Ok(Some((objects, *spots.end())))
-    })?;
+    let mut found = writer.adoptions.objects_at(at)?;
     if let Some((objects, _)) = &mut found {
         writer.charge(objects.iter().map(|adopted| adopted.entry.len() as u64).sum());
         objects.retain(|adopted| {
@@ -98,10 +81,7 @@ pub(crate) fn copy_adopted(
     let object = object_in_memory(entry).expect("it was verified as an object");
     let owned = Owned::adopted(&object, hash);
     let takes = charged_len(object.key.len(), entry.len());
-    let copy = match object.replaces {
-        None => NewEntry::Verbatim(entry),
-        Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
-    };
+    let copy = without_replaces(entry, object);
     let append = |writer: &mut Writer| {
         if !is_forced && takes > writer.room_for_replays(takes) {
             return Err(RefusedOp(Status::OutOfMemory));
@@ -109,12 +89,12 @@ pub(crate) fn copy_adopted(
         let new = PendingObject::copy_of(&object, copy);
         writer.append_object(guard, owned, new, None, None).map(|_| true)
     };
-    match writer.adoptions().active.as_ref().and_then(|adoption| adoption.reservation) {
+    match writer.adoptions.active.as_ref().and_then(|adoption| adoption.reservation) {
         Some(reservation) => writer.spend(reservation, takes, append)?,
         None => _ = append(writer)?,
     }
     writer.count_copy(&object, hash);
-    if let Some(adoption) = &mut writer.adoptions_mut().active
+    if let Some(adoption) = &mut writer.adoptions.active
         && adoption.replicas.sorted.covers(object.table)
     {
         let work = adoption.replicas.sorted.changed(object.table, Some(&object), None);
@@ -125,7 +105,7 @@ pub(crate) fn copy_adopted(
 
 /// Whether a scan must wait for moves, because its copies would use the writers' headroom.
 fn keeps_room_from_scans(writer: &Writer) -> bool {
-    writer.adoptions().has_excess()
+    writer.adoptions.has_excess()
         && writer.room(0) < writer.account().budget() / SCAN_HEADROOM_DIVISOR
 }
 
@@ -133,7 +113,7 @@ fn keeps_room_from_scans(writer: &Writer) -> bool {
 /// records, which only the log's own index tracks (SAFETY 92, 97). Returns false if the caller
 /// must call again.
 pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool, ReplayError> {
-    let adoption = writer.adoptions_mut().active.as_mut().ok_or(ReplayError::Ended)?;
+    let adoption = writer.adoptions.active.as_mut().ok_or(ReplayError::Ended)?;
     let slots = &mut adoption.replicas.slots;
     let gone = slots.iter().filter(|(_, held)| !adoption.segments.contains(&held.id));
     for slot in Vec::from_iter(gone.map(|(slot, _)| slot)) {
@@ -141,7 +121,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
     }
     let budget = writer.budget();
     while !mutants::ADOPT_FORGETS_RECORDS.is_planted()
-        && let Some(adoption) = &writer.adoptions().active
+        && let Some(adoption) = &writer.adoptions.active
         && let Some(&reference) = adoption.replicas.records.first()
     {
         let slots = &adoption.replicas.slots;
@@ -157,7 +137,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
                 Some(Ok(())) | None => {}
             }
         }
-        if let Some(adoption) = &mut writer.adoptions_mut().active {
+        if let Some(adoption) = &mut writer.adoptions.active {
             adoption.replicas.records.remove(&reference);
         }
         if writer.has_spent(budget) {
@@ -166,9 +146,9 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
     }
     // Only once: a new head may take a segment of the cleaner, which a waiting replay needs.
     let segments = writer.cleaner_segment_limit();
-    let is_named = writer.adoptions().active.as_ref().ok_or(ReplayError::Ended)?.is_named
+    let is_named = writer.adoptions.active.as_ref().ok_or(ReplayError::Ended)?.is_named
         || writer.log_mut().append_digest(segments).is_some();
-    writer.adoptions_mut().active.as_mut().ok_or(ReplayError::Ended)?.is_named = is_named;
+    writer.adoptions.active.as_mut().ok_or(ReplayError::Ended)?.is_named = is_named;
     Ok(is_named)
 }
 
@@ -183,11 +163,11 @@ pub(crate) fn claim_spots(
 ) -> Result<(Spot, u64), RefusedOp> {
     let writer = &mut *store.writer();
     let before = writer.work();
-    let found =
-        match writer.adoptions().has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted() {
-            true => uncopied_at(writer, guard, at)?,
-            false => None,
-        };
+    let found = match writer.adoptions.has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted()
+    {
+        true => uncopied_at(writer, guard, at)?,
+        false => None,
+    };
     let Some((objects, end)) = found else {
         return Ok((Spot(u64::MAX), 0));
     };
@@ -203,4 +183,13 @@ pub(crate) fn claim_spots(
         copy_adopted(writer, guard, &adopted.entry, adopted.hash, false).or(Err(RETRY_LATER))?;
     }
     Ok((end, writer.work() - before))
+}
+
+/// The copy of an `object` from another log. The version that it replaced there is not in this log.
+#[inline]
+pub(crate) fn without_replaces<'a>(entry: &'a [u8], object: Object<'a>) -> NewEntry<'a> {
+    match object.replaces {
+        None => NewEntry::Verbatim(entry),
+        Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
+    }
 }

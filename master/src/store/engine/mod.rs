@@ -45,8 +45,9 @@ use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS, segment_lim
 use crate::mutants;
 use crate::state::{
     AccessTimes, Account, Adoptions, CleanerPace, Completions, Deadlines, Departures, Entries,
-    Evictor, LockFilter, OperationCounts, Orphans, OutgoingMoves, ParkedWaits, Quotas, Removals,
-    Replays, SLICE_WORK, Samples, SmallTables, SortedIndexes, Tablets, Transactions, WorkBudget,
+    Evictor, LockFilter, OperationCounts, OutgoingMoves, ParkedWaits, Quotas, RedisGarbage,
+    Removals, Replays, SLICE_WORK, Samples, SmallTables, SortedIndexes, Tablets, Transactions,
+    WorkBudget,
 };
 use crate::store::absorber::Absorber;
 use crate::store::cleaner::Cleaner;
@@ -56,6 +57,7 @@ use sweep::Sweep;
 pub(crate) use adoption::{excess_of, excess_with_indexes};
 pub(crate) use copying::{
     claim_spots, copy_adopted, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
+    without_replaces,
 };
 pub(crate) use objects::{CurrentObject, PendingObject};
 pub(crate) use ownership::take_one_by_one;
@@ -157,22 +159,22 @@ pub struct Writer {
     small_tables: SmallTables,
     sweep: Sweep,
     removals: Removals,
-    deadlines: Deadlines,
-    evictor: Evictor,
-    orphans: Orphans,
-    departures: Departures,
-    waits: ParkedWaits,
+    pub(super) deadlines: Deadlines,
+    pub(super) evictor: Evictor,
+    pub(super) redis_garbage: RedisGarbage,
+    pub(crate) departures: Departures,
+    pub(super) waits: ParkedWaits,
     /// All work so far other than appending to the log.
     charged: u64,
     /// Whether a commit is appending entries whose room in the head is reserved.
     is_head_reserved: bool,
     replays: Replays,
-    adoptions: Adoptions,
+    pub(crate) adoptions: Adoptions,
     completions: Completions,
     moves: OutgoingMoves,
     pace: CleanerPace,
-    transactions: Transactions,
-    indexes: SortedIndexes,
+    pub(super) transactions: Transactions,
+    pub(super) indexes: SortedIndexes,
 }
 
 /// The segments that a log with this memory can have.
@@ -245,7 +247,7 @@ impl Store {
                 removals: Removals::default(),
                 deadlines: Deadlines::default(),
                 evictor: Evictor::new(uses),
-                orphans: Orphans::default(),
+                redis_garbage: RedisGarbage::default(),
                 departures: Departures::default(),
                 waits: ParkedWaits::default(),
                 charged: 0,
@@ -508,50 +510,6 @@ impl Writer {
 
     pub(super) fn pace(&self) -> &CleanerPace {
         &self.pace
-    }
-
-    pub(super) fn evictor(&self) -> &Evictor {
-        &self.evictor
-    }
-
-    pub(super) fn evictor_mut(&mut self) -> &mut Evictor {
-        &mut self.evictor
-    }
-
-    pub(super) fn indexes(&self) -> &SortedIndexes {
-        &self.indexes
-    }
-
-    pub(super) fn indexes_mut(&mut self) -> &mut SortedIndexes {
-        &mut self.indexes
-    }
-
-    pub(super) fn transactions(&self) -> &Transactions {
-        &self.transactions
-    }
-
-    pub(super) fn transactions_mut(&mut self) -> &mut Transactions {
-        &mut self.transactions
-    }
-
-    pub(crate) fn adoptions(&self) -> &Adoptions {
-        &self.adoptions
-    }
-
-    pub(super) fn adoptions_mut(&mut self) -> &mut Adoptions {
-        &mut self.adoptions
-    }
-
-    pub(super) fn deadlines_mut(&mut self) -> &mut Deadlines {
-        &mut self.deadlines
-    }
-
-    pub(crate) fn departures_mut(&mut self) -> &mut Departures {
-        &mut self.departures
-    }
-
-    pub(super) fn waits_mut(&mut self) -> &mut ParkedWaits {
-        &mut self.waits
     }
 
     pub(crate) fn moves_mut(&mut self) -> &mut OutgoingMoves {

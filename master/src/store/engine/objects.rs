@@ -35,8 +35,8 @@ use crate::index::{IndexWriter, Reference};
 use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
 use crate::mutants;
 use crate::state::{
-    CountedHashes, CountedObject, Entries, Fresh, LocatedObject, Owned, PartsOwner, RefusedOp,
-    WallClock, cause_of_expiry, charged_len, due_time_of_entry,
+    CountedHashes, CountedObject, Entries, Fresh, LocatedObject, Owned, RefusedOp, WallClock,
+    cause_of_expiry, charged_len, due_time_of_entry,
 };
 
 /// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
@@ -105,6 +105,7 @@ enum KeyChange<'a> {
         owned: Owned<'a>,
         old: Option<&'a CurrentObject>,
         reference: Reference,
+        entry: &'a NewEntry<'a>,
         new: CountedObject,
     },
     /// The key's object was removed with a tombstone.
@@ -213,18 +214,13 @@ impl Writer {
         }
         let new =
             CountedObject { bytes: key_len + value_len, is_part, expires: new.expiry.is_some() };
-        self.notify_change(KeyChange::Written { owned, old: current.as_ref(), reference, new });
-        if new.expires
-            && let Some(object) = object.object()
-            && let Some(owner) = PartsOwner::of(object)
-        {
-            self.orphans.expect(object.table, owner);
-        }
+        let old = current.as_ref();
+        self.notify_change(KeyChange::Written { owned, old, reference, entry: &object, new });
         Ok(appended.end)
     }
 
-    /// Reports a change in the index to the move, scans, quotas, eviction, waits, locks and sorted
-    /// indexes. Each caller has one kind of change, so inlining removes the matches.
+    /// Reports a change in the index to the move, scans, quotas, eviction, Redis's garbage, waits,
+    /// locks and sorted indexes. Each caller has one kind of change, so inlining removes the matches.
     #[inline(always)]
     fn notify_change(&mut self, change: KeyChange<'_>) {
         if let Some(outflow) = self.moves.outflow_mut() {
@@ -268,7 +264,12 @@ impl Writer {
         if let KeyChange::Written { .. } | KeyChange::Removed { .. } = change
             && let Some(old) = old.filter(|old| old.may_have_parts)
         {
-            self.track_orphans(table, old.reference, new);
+            self.redis_garbage.key_replaced(self.log.memory(), table, old.reference, new);
+        }
+        if let KeyChange::Written { entry, new, .. } = change
+            && new.expires
+        {
+            self.redis_garbage.deadline_set(entry);
         }
         if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
             && !self.waits.is_empty()
@@ -278,17 +279,6 @@ impl Writer {
         }
         if table.is_shadow() || self.indexes.covers(table) {
             self.update_locks_and_indexes(table, old.map(|old| old.reference), new);
-        }
-    }
-
-    /// Records the parts of a key's `old` object as orphaned, unless its `new` object shares them.
-    #[inline(never)]
-    fn track_orphans(&mut self, table: TableId, old: Reference, new: Option<Reference>) {
-        let guard = self.log.memory().pin();
-        let entries = Entries::new(&self.hasher, self.log.memory(), &guard);
-        let owner_at = |reference| PartsOwner::of(&entries.object(reference)?);
-        if let Some(old) = owner_at(old) {
-            self.orphans.replace(table, old, new.and_then(owner_at));
         }
     }
 

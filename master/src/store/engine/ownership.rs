@@ -113,7 +113,7 @@ impl Store {
             writer.drop_replays(*table);
             writer.removals.drop_table(*table);
             writer.quotas.drop_table(*table);
-            writer.orphans.drop_table(*table);
+            writer.redis_garbage.drop_table(*table);
             writer.transactions.records.drop_table(*table);
         }
         writer.adoptions.disown(&mut writer.quotas, &Vec::from_iter(tables.iter().map(whole)));
@@ -138,11 +138,6 @@ impl Store {
         let mut tablets = Tablets::clone(&self.tablets());
         change(&mut tablets);
         self.tablets.store(Arc::new(tablets));
-    }
-
-    /// Begins to track changes in `ranges`. Returns false unless all of them are served here.
-    pub(crate) fn begin_outflow(&self, ranges: &[TabletGrant]) -> bool {
-        self.writer().moves.begin(ranges, &self.tablets())
     }
 
     /// Stops all operations in the sorted `ranges`.
@@ -228,14 +223,14 @@ impl Store {
     pub(crate) fn keep_departures(&self, pages: Vec<MovedDepartures>) {
         let mut writer = self.writer();
         for MovedDepartures { table, keys } in pages {
-            writer.departures_mut().keep(table, keys);
+            writer.departures.keep(table, keys);
         }
     }
 
     /// Stops or resumes handing out departures. The commit of a move can close the connections of the
     /// target's clients (SAFETY 61), and an answer that is lost then would take its keys with it.
     pub(crate) fn pause_departures(&self, is_paused: bool) {
-        self.writer().departures_mut().is_paused = is_paused;
+        self.writer().departures.is_paused = is_paused;
     }
 }
 

@@ -15,7 +15,7 @@ use crate::state::{
 /// nothing if the data would not fit anyway.
 #[inline]
 pub(crate) fn make_room(writer: &mut Writer, data: u64, more: u64) {
-    if writer.indexes().bytes > 0 && !mutants::INDEXES_BEFORE_DATA.is_planted() {
+    if writer.indexes.bytes > 0 && !mutants::INDEXES_BEFORE_DATA.is_planted() {
         evict_indexes_for(writer, data, more);
     }
 }
@@ -24,7 +24,7 @@ pub(crate) fn make_room(writer: &mut Writer, data: u64, more: u64) {
 fn evict_indexes_for(writer: &mut Writer, data: u64, more: u64) {
     while writer.room(data) < data + more
         && writer.room_for_data(data) >= data
-        && let Some((table, at)) = writer.indexes().largest(|_, index| index.set.bytes() > 0)
+        && let Some((table, at)) = writer.indexes.largest(|_, index| index.set.bytes() > 0)
     {
         evict_index(writer, table, at);
     }
@@ -32,13 +32,13 @@ fn evict_indexes_for(writer: &mut Writer, data: u64, more: u64) {
 
 /// Empties an index, which then waits for memory.
 pub(crate) fn evict_index(writer: &mut Writer, table: TableId, at: usize) {
-    let set = std::mem::take(&mut writer.indexes_mut().at(table, at).set);
-    writer.indexes_mut().discard(set);
+    let set = std::mem::take(&mut writer.indexes.at(table, at).set);
+    writer.indexes.discard(set);
     let awaited = RebuildCondition {
         room: writer.room(0) + build_headroom(writer.account()),
         table_bytes: writer.quotas().used(table).div_ceil(2),
     };
-    let index = writer.indexes_mut().at(table, at);
+    let index = writer.indexes.at(table, at);
     index.state = BuildState::NoRoom(awaited);
     let name = &index.name;
     tracing::warn!(%table, name, "no memory for an index: add a server, or drop the index");
@@ -57,7 +57,7 @@ pub(crate) fn admit_value(
     if room >= SortedIndexes::max_cost(owned.key()) {
         return Ok(());
     }
-    let sort_keys = |value| writer.indexes().sort_keys(owned.table(), owned.key(), value);
+    let sort_keys = |value| writer.indexes.sort_keys(owned.table(), owned.key(), value);
     let old = old.and_then(|old| writer.entries(guard).object(old));
     let old = old.map(|old| sort_keys(old.value)).unwrap_or_default();
     let new = sort_keys(value);

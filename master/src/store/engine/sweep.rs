@@ -153,7 +153,7 @@ impl Sweep {
         let entries = Entries::new(&hasher, &memory, guard);
         bucket.iter().for_each(|reference| entries.prefetch(*reference));
         // A reader that finds no lock must not find the object that the lock was to change.
-        if !writer.transactions().records.is_empty() {
+        if !writer.transactions.records.is_empty() {
             bucket.sort_by_key(|at| {
                 entries.object(*at).is_some_and(|object| object.table.is_shadow())
             });

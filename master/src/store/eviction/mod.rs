@@ -35,12 +35,12 @@ pub(crate) fn evict(
     budget: WorkBudget,
     now: WallTime,
 ) -> ExpiryStep {
-    let counts = writer.evictor().all_evictable(writer.quotas());
+    let counts = writer.evictor.all_evictable(writer.quotas());
     let room = writer.room_for_replays(0) / 2;
-    writer.evictor_mut().update_lru_clock(&counts, room);
+    writer.evictor.update_lru_clock(&counts, room);
     let before = writer.account().objects;
     let mut is_urgent = false;
-    let quotas = writer.evictor().policies.keys().map(|table| EvictionScope::Quota(*table));
+    let quotas = writer.evictor.policies.keys().map(|table| EvictionScope::Quota(*table));
     for scope in Vec::from_iter(quotas.chain([EvictionScope::Memory])) {
         if let Some(goal) = local_goal(writer, scope, now) {
             is_urgent |= writer.has_spent(budget)
@@ -62,25 +62,25 @@ pub(crate) fn evict_for_front(
     let goal = EvictionGoal { keys, bytes: u64::MAX, skips_collections: false };
     let scope = EvictionScope::of(scarcity, table);
     let before = writer.account().payload;
-    if writer.evictor().policies.contains_key(&table) {
+    if writer.evictor.policies.contains_key(&table) {
         let budget = writer.budget();
         evict_towards(writer, store, &store.pin(), scope, goal, budget, now);
     }
     if writer.account().payload < before {
         // The front makes progress, so writes go on waiting for it.
-        writer.evictor_mut().demands.remove(&scope);
+        writer.evictor.demands.remove(&scope);
     }
 }
 
 /// The bytes that fronts should free for a table. A write's demand is reported once.
 pub(crate) fn take_excess(writer: &mut Writer, table: TableId) -> Option<(u64, Scarcity)> {
-    writer.evictor().policies.get(&table)?;
+    writer.evictor.policies.get(&table)?;
     [Scarcity::Quota, Scarcity::Memory].into_iter().find_map(|scarcity| {
         let scope = EvictionScope::of(scarcity, table);
-        let (counts, _) = writer.evictor().evictable(writer.quotas(), scope);
+        let (counts, _) = writer.evictor.evictable(writer.quotas(), scope);
         let counts = Some(counts).filter(is_mostly_parts)?;
         let bytes = excess(writer, scope, &counts);
-        writer.evictor_mut().demands.entry(scope).and_modify(|demand| demand.bytes = 0);
+        writer.evictor.demands.entry(scope).and_modify(|demand| demand.bytes = 0);
         (bytes > 0).then_some((bytes, scarcity))
     })
 }
@@ -88,25 +88,20 @@ pub(crate) fn take_excess(writer: &mut Writer, table: TableId) -> Option<(u64, S
 /// The amount that this master should evict without a front's request.
 fn local_goal(writer: &Writer, scope: EvictionScope, now: WallTime) -> Option<EvictionGoal> {
     let (counts, _) =
-        Some(writer.evictor().evictable(writer.quotas(), scope)).filter(|(_, keys)| *keys > 0)?;
+        Some(writer.evictor.evictable(writer.quotas(), scope)).filter(|(_, keys)| *keys > 0)?;
     let skips_collections = is_mostly_parts(&counts);
-    let bytes = match skips_collections {
-        true => {
-            writer
-                .evictor()
-                .demands
-                .get(&scope)
-                .filter(|demand| !demand.awaits_fronts.is_active(now))?
-                .bytes
-        }
-        false => excess(writer, scope, &counts),
+    let bytes = if skips_collections {
+        let demand = writer.evictor.demands.get(&scope);
+        demand.filter(|demand| !demand.awaits_fronts.is_active(now))?.bytes
+    } else {
+        excess(writer, scope, &counts)
     };
     (bytes > 0).then_some(EvictionGoal { bytes, keys: u32::MAX, skips_collections })
 }
 
 /// The bytes by which a scope with these counts is too full.
 fn excess(writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
-    let demanded = writer.evictor().demands.get(&scope).map_or(0, |demand| demand.bytes);
+    let demanded = writer.evictor.demands.get(&scope).map_or(0, |demand| demand.bytes);
     let free = headroom_divisor(counts);
     let above = match scope {
         EvictionScope::Quota(table) => writer.quotas().excess(table, free).unwrap_or_else(|| {
@@ -126,7 +121,7 @@ fn excess(writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
 fn excess_of_memory(writer: &Writer) -> u64 {
     let index = writer.index_bytes();
     let whole = writer.account().capacity(writer.log(), index, 0) + index;
-    let level = match writer.evictor().masters as u64 {
+    let level = match writer.evictor.masters as u64 {
         masters @ 2.. => {
             // The large objects of a crashed master leave further ends of segments unused.
             let kept = whole / MARGIN_FOR_TAKEOVER + writer.unused_ends() / (masters - 1);

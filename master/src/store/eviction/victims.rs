@@ -1,7 +1,5 @@
 //! Chooses and removes keys. A search cycles through the index, and evicts each sample's oldest.
 
-use std::time::Duration;
-
 use ramkeep_memory::Guard;
 use ramkeep_wire::WallTime;
 use ramkeep_wire::entry::Object;
@@ -9,20 +7,11 @@ use ramkeep_wire::redis_keys::{HashDeadlines, id_of_parts, is_part};
 
 use crate::index::Reference;
 use crate::mutants;
-use crate::state::{
-    EvictionScope, Owned, RefusedOp, SampledKey, Tablets, VictimSearch, WallTimer, work,
-};
+use crate::state::{EvictionScope, Owned, RefusedOp, SampledKey, Tablets, VictimSearch, work};
 use crate::store::engine::{Store, Writer};
 
-/// Keys in a sample.
-const SAMPLE: usize = 96;
-/// `1 / VICTIM_DIVISOR` of each sample is evicted.
-const VICTIM_DIVISOR: usize = 6;
 /// Maximum number of buckets that one step scans.
 const STEP_BUCKETS: usize = 512;
-/// Time for which writes fail instead of waiting, after a full pass has found nothing to evict.
-const EXHAUSTED_COOLDOWN: Duration = Duration::from_millis(200);
-
 /// The bytes to free and the keys to evict. A step ends when it reaches either.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EvictionGoal {
@@ -58,7 +47,7 @@ pub(super) fn evict_towards(
     let tablets = &store.tablets();
     let skips_collections = goal.skips_collections;
     let step = EvictionStep { store, guard, tablets, scope, skips_collections, now };
-    let mut search = writer.evictor_mut().searches.remove(&scope).unwrap_or_default();
+    let mut search = writer.evictor.searches.remove(&scope).unwrap_or_default();
     let wanted = goal.bytes;
     let mut bucket = Vec::new();
     let mut buckets = 0;
@@ -81,10 +70,10 @@ pub(super) fn evict_towards(
             }
         }
     };
-    if let Some(demand) = writer.evictor_mut().demands.get_mut(&scope) {
+    if let Some(demand) = writer.evictor.demands.get_mut(&scope) {
         demand.bytes = demand.bytes.saturating_sub(wanted - goal.bytes);
     }
-    writer.evictor_mut().searches.insert(scope, search);
+    writer.evictor.searches.insert(scope, search);
     has_more
 }
 
@@ -107,27 +96,16 @@ impl EvictionStep<'_> {
                 search.sample.push(SampledKey {
                     hash,
                     reference,
-                    used: writer.evictor().uses.of(hash),
+                    used: writer.evictor.uses.of(hash),
                 });
             }
         }
-        search.covered += u128::from(end.0 - search.at.0) + 1;
-        search.at = end.next().unwrap_or_default();
-        if search.sample.len() < SAMPLE && search.covered <= u64::MAX.into() {
-            return;
-        }
-        if search.sample.is_empty() {
-            search.exhausted = WallTimer::new(self.now, EXHAUSTED_COOLDOWN);
-        }
-        search.sample.sort_by_key(|key| writer.evictor().uses.age(key.used));
-        let spared = search.sample.len() - search.sample.len().div_ceil(VICTIM_DIVISOR);
-        search.victims.extend(search.sample.drain(..).skip(spared));
-        search.covered = 0;
+        search.end_bucket(end, &writer.evictor.uses, self.now);
     }
 
     /// The key of an object, if the object is evictable.
     fn may_evict<'k>(&self, writer: &Writer, object: &Object<'k>) -> Option<Owned<'k>> {
-        let policy = writer.evictor().policies.get(&object.table)?;
+        let policy = writer.evictor.policies.get(&object.table)?;
         // The deadlines of a hash's fields do not make its key one that expires.
         let expires = object.expiry.is_some()
             && HashDeadlines::of(object.value).is_none_or(|hash| hash.of_key.is_some());
@@ -139,7 +117,7 @@ impl EvictionStep<'_> {
             return None;
         }
         let owned = self.tablets.owned(object.table, object.key)?;
-        let is_locked = writer.transactions().records.is_locked(owned.location());
+        let is_locked = writer.transactions.records.is_locked(owned.location());
         (!is_locked || mutants::EVICT_LOCKED.is_planted()).then_some(owned)
     }
 
@@ -150,7 +128,7 @@ impl EvictionStep<'_> {
         victim: SampledKey,
     ) -> Result<Option<u64>, RefusedOp> {
         let SampledKey { hash, reference, used } = victim;
-        let is_untouched = writer.evictor().uses.of(hash) == used
+        let is_untouched = writer.evictor.uses.of(hash) == used
             && self.store.index().lookup(hash, |indexed| indexed == reference).is_some();
         let object = is_untouched.then(|| self.store.entries(self.guard).object(reference));
         let Some(object) = object.flatten() else { return Ok(None) };

@@ -125,8 +125,7 @@ impl<'a> OnePhase<'a> {
     fn check_conflicts(&self, writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<(), RefusedOp> {
         let mut passes = true;
         for FoundKey { part, owned, current } in keys {
-            let transactions = writer.transactions_mut();
-            passes &= transactions.takes_turn(
+            passes &= writer.transactions.takes_turn(
                 owned.location(),
                 part.change,
                 self.commit.priority,
@@ -177,13 +176,13 @@ fn admit(writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<usize, RefusedOp>
         let may_fail = match key.current {
             None => writer.index().is_crowded(key.owned.hash()),
             // The tombstone of an adopted object can wait for a repair.
-            Some(_) if key.part.change == Change::Remove => writer.adoptions().is_active(),
+            Some(_) if key.part.change == Change::Remove => writer.adoptions.is_active(),
             Some(old) => old.version.next() == old.version,
         };
         if may_fail {
             return Err(DECLINED);
         }
-        needs.add(writer, key);
+        needs.add(&writer.indexes, key);
     }
     let has_frames = !matches!(writer.log().frames, FrameBudget::Full { .. });
     let has_memory =
@@ -198,12 +197,12 @@ fn admit(writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<usize, RefusedOp>
 }
 
 impl CommitNeeds {
-    fn add(&mut self, writer: &Writer, key: &FoundKey<'_>) {
+    fn add(&mut self, sorted: &SortedIndexes, key: &FoundKey<'_>) {
         let CommitPart { change, item } = key.part;
         let key_len = item.key.len();
         let had = key.current.map_or(0, |old| key_len + old.value_len);
         let has = if change.writes() { key_len + item.value.len() } else { 0 };
-        let indexes = writer.indexes().of(item.table).len() as u64;
+        let indexes = sorted.of(item.table).len() as u64;
         self.parsed += indexes * (had + has) as u64;
         match self.growth.iter_mut().find(|(table, _)| *table == item.table) {
             Some((_, bytes)) => *bytes += has as i64 - had as i64,

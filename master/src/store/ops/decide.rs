@@ -35,15 +35,11 @@ pub(crate) fn decide(
     participant: &Participant,
     decision: Decision,
 ) -> Result<Option<CertainChange>, RefusedOp> {
-    let tablets = store.tablets();
-    let Participant { table, hash, .. } = *participant;
-    let Some(location) = tablets.owned_at(table, &[], hash) else {
-        return Err(RefusedOp(tablets.refusal(table, hash).status));
-    };
+    let location = store.tablets().served(participant.table, &[], participant.hash)?;
     if store.write_refusal().is_some() {
         return Err(RefusedOp(Status::RetryLater));
     }
-    let records = &writer.transactions().records;
+    let records = &writer.transactions.records;
     let is_recorded = records.has(participant, RecordKind::Commit);
     let mut certain = None;
     if records.has(participant, RecordKind::Lock) {
@@ -98,7 +94,7 @@ fn apply(
     lock: &Lock<'_>,
     locked: Visibility,
 ) -> Result<Option<CertainChange>, RefusedOp> {
-    if writer.adoptions().is_active() {
+    if writer.adoptions.is_active() {
         copy_if_adopted(writer, guard, owned, true)?;
     }
     let current = writer.current(guard, owned);

@@ -51,29 +51,21 @@ pub(crate) struct ObjectContent<'v> {
     pub(crate) version: Option<Version>,
 }
 
-/// A mutation as its client has sent it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MutationRequest<'a> {
-    pub(crate) item: &'a Item<'a>,
-    /// The checksum of the item's value, if its envelope has supplied it.
-    pub(crate) value_sum: Option<u32>,
-}
-
 type MutationResult = Result<MutationAnswer, RefusedOp>;
 
-/// Runs the mutation in `request`.
+/// Runs the mutation in `item`. `value_sum` is the checksum of its value, if that is known.
 #[inline]
 pub(crate) fn mutate(
     writer: &mut Writer,
     call: Option<Fresh>,
     guard: &Guard,
     owned: Owned<'_>,
-    request: MutationRequest<'_>,
+    item: &Item<'_>,
+    value_sum: Option<u32>,
     wall: WallClock<'_>,
 ) -> MutationResult {
-    let MutationRequest { item, value_sum } = request;
-    if !writer.transactions().is_idle() && item.op != Op::Prepare {
-        writer.transactions_mut().admit_plain(owned.location(), wall.now())?;
+    if !writer.transactions.is_idle() && item.op != Op::Prepare {
+        writer.transactions.admit_plain(owned.location(), wall.now())?;
     }
     let mut mutation = Mutation {
         current: writer.live_object(guard, owned, wall)?,

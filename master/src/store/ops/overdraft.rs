@@ -14,7 +14,7 @@ use ramkeep_wire::entry::object_len;
 use ramkeep_wire::transaction::{Lock, Participant, RecordKey, Shrinks, weight};
 
 use crate::log::FrameBudget;
-use crate::state::{RefusedOp, SortedIndexes, weight_added};
+use crate::state::{RefusedOp, SortedIndexes};
 use crate::store::engine::Writer;
 
 /// The margin for locks is `1 / MEMORY_DIVISOR` of the memory.
@@ -39,7 +39,7 @@ pub(crate) fn admit_lock(
     }
     let bytes = object_len(size_of::<RecordKey>(), len) as u64;
     let margin = lock_margin(writer);
-    let records = &writer.transactions().records;
+    let records = &writer.transactions.records;
     let is_within = records.bytes + bytes <= margin;
     if is_within && !grows {
         return Ok(true);
@@ -47,11 +47,14 @@ pub(crate) fn admit_lock(
     if has_room_for(writer, participant, lock, bytes) {
         return Ok(false);
     }
-    if is_within && overdraw(writer, participant, lock) {
+    let indexes = writer.indexes.of(participant.table).len() as u64;
+    let limit = margin / 2 / (1 + INDEX_FACTOR * indexes);
+    let stored = weight(writer.account().objects, writer.account().payload);
+    if is_within && writer.transactions.overdraw(stored, lock, limit) {
         return Ok(true);
     }
     // Other transactions are using the margin. Waiting for them could deadlock.
-    let own = writer.transactions().records.bytes_of(participant.transaction);
+    let own = writer.transactions.records.bytes_of(participant.transaction);
     match !is_within && own + bytes <= margin {
         true => Err(RefusedOp(Status::Rejected)),
         false => Err(writer.no_memory()),
@@ -68,20 +71,10 @@ fn has_room_for(writer: &Writer, participant: &Participant, lock: &Lock<'_>, byt
     if lock.growth == 0 {
         return bytes <= writer.room(bytes);
     }
-    let sort_keys = match writer.indexes().covers(participant.table) {
+    let sort_keys = match writer.indexes.covers(participant.table) {
         true => SortedIndexes::max_cost(lock.key),
         false => 0,
     };
     !matches!(writer.log().frames, FrameBudget::Full { .. })
         && bytes + sort_keys <= writer.room(bytes)
-}
-
-fn overdraw(writer: &mut Writer, participant: &Participant, lock: &Lock<'_>) -> bool {
-    let indexes = writer.indexes().of(participant.table).len() as u64;
-    let limit = lock_margin(writer) / 2 / (1 + INDEX_FACTOR * indexes);
-    // Records are transient, so count only what their commits add.
-    let records = &writer.transactions().records;
-    let all = weight(writer.account().objects, writer.account().payload);
-    let size = all.saturating_sub(records.weight) + records.adds;
-    writer.transactions_mut().overdraft.take(size, weight_added(lock), limit)
 }

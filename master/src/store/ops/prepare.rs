@@ -38,12 +38,8 @@ impl Mutation<'_> {
         let call = call.ok_or(INVALID)?;
         let participant = call.participant(self.owned, intent.index).ok_or(INVALID)?;
         let location = self.owned.location();
-        if !self.writer.transactions_mut().takes_turn(
-            location,
-            intent.change,
-            prepare.priority,
-            wall,
-        ) || self.is_rejected()
+        if !self.writer.transactions.takes_turn(location, intent.change, prepare.priority, wall)
+            || self.is_rejected()
         {
             return Err(RefusedOp(Status::Rejected));
         }

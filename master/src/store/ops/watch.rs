@@ -18,13 +18,13 @@ pub(crate) fn watch<'g>(
     may_write: bool,
     wall: WallClock<'_>,
 ) -> Result<(WatchedKey<'g>, Visibility), MutationAnswer> {
-    writer.transactions_mut().admit_watch(owned, watch, may_write, wall)?;
+    writer.transactions.admit_watch(owned, watch, may_write, wall)?;
     if uncopied(writer, guard, owned)?.is_some() {
         expiry::expire_for_reader(writer, store, guard, owned, wall)?;
     }
     loop {
         let Some(found) = store.entries(guard).find(store.index(), owned) else {
-            let token = writer.transactions().absences.token(writer.log(), owned.hash());
+            let token = writer.transactions.absences.token(writer.log(), owned.hash());
             return Ok((WatchedKey::Absent(token), store.durability().miss()));
         };
         match wall.attributes(&found.object) {

@@ -73,12 +73,12 @@ impl Mutation<'_> {
         }
         if current.is_none() && writer.index().is_crowded(owned.hash()) {
             // The key's transaction records share its hash, and will soon be removed.
-            return Err(RefusedOp(match writer.transactions().records.has_any(owned.location()) {
+            return Err(RefusedOp(match writer.transactions.records.has_any(owned.location()) {
                 true => Status::RetryLater,
                 false => Status::Crowded,
             }));
         }
-        if writer.indexes().covers(table) && !(shrinks.memory && current.is_none()) {
+        if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
             let old = current.map(|old| old.reference);
             admit_value(writer, self.guard, owned, old, value)?;
         }

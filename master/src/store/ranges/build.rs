@@ -42,26 +42,26 @@ fn continue_build(
         }
         if !has_room && !objects.is_empty() {
             let is_built_here = |of, index: &SortedIndex| of == table && index.cursor().is_some();
-            let largest = writer.indexes().largest(is_built_here);
+            let largest = writer.indexes.largest(is_built_here);
             evict_index(writer, table, largest.expect("one is being built").1);
             return Ok(());
         }
         objects.sort_unstable();
         for (done, same_spot) in objects.chunk_by(|left, right| left.0 == right.0).enumerate() {
             if done > 0 && writer.has_spent(budget) {
-                writer.indexes_mut().walked(table, Some(same_spot[0].0));
+                writer.indexes.walked(table, Some(same_spot[0].0));
                 return Ok(());
             }
             for &(spot, reference) in same_spot {
                 writer.verify(guard, reference)?;
                 if let Some(object) = store.entries(guard).object(reference) {
-                    let work = writer.indexes_mut().add_walked(&object, spot);
+                    let work = writer.indexes.add_walked(&object, spot);
                     writer.charge(work);
                 }
             }
         }
         let next = spots.end().next();
-        writer.indexes_mut().walked(table, next);
+        writer.indexes.walked(table, next);
         match next {
             Some(next) if !writer.has_spent(budget) => from = next,
             _ => break,
@@ -102,9 +102,9 @@ impl Store {
         }
         let guard = self.pin();
         let mut writer = self.writer();
-        let has_worked = if writer.indexes_mut().free_unused() {
+        let has_worked = if writer.indexes.free_unused() {
             true
-        } else if let Some((table, spot)) = writer.indexes_mut().unbuilt() {
+        } else if let Some((table, spot)) = writer.indexes.unbuilt() {
             continue_build(&mut writer, self, &guard, table, spot).is_ok()
         } else {
             self.builds.store(false, Ordering::Release);

@@ -24,8 +24,9 @@ use ramkeep_wire::{KeyHash, TableId, postcards};
 
 use crate::mutants;
 use crate::state::{
-    AdoptedObject, Interval, RefusedOp, SortKeys, SortedIndex, SortedSet, Tablets, WallClock,
-    adopted_set, are_valid_ranges, forget_adopted_sort_key, intervals, split, union, work,
+    AdoptedObject, Interval, Records, RefusedOp, SortKeys, SortedIndex, SortedSet, Tablets,
+    WallClock, adopted_set, are_valid_ranges, forget_adopted_sort_key, intervals, split, union,
+    work,
 };
 use crate::store::engine::{Store, Writer, uncopied};
 use crate::store::expiry;
@@ -93,14 +94,14 @@ pub(crate) fn range_page(
         return Err(BUSY);
     }
     let context = PageContext { store, guard, table, request, own, work: Cell::new(0) };
-    let index = writer.indexes().usable_index(table, request)?;
+    let index = writer.indexes.usable_index(table, request)?;
     let by = index.by.clone();
-    let adopted = adopted_set(writer.adoptions(), table, &by)?;
-    let candidates = context.candidates(writer, index, adopted);
+    let adopted = adopted_set(&writer.adoptions, table, &by)?;
+    let candidates = context.candidates(&writer.transactions.records, index, adopted);
     writer.charge(context.work.get());
     let page = candidates.and_then(|all| context.page(writer, &by, all, others, wall));
     let name = writer.hasher().hash(table, item.value);
-    writer.transactions_mut().record_page(table, name, page.is_err(), wall);
+    writer.transactions.record_page(table, name, page.is_err(), wall);
     page
 }
 
@@ -137,11 +138,11 @@ impl<'g> PageContext<'g> {
     /// The first sort key of the range that a lock is about to add.
     fn first_pending_key(
         &self,
-        writer: &Writer,
+        records: &Records,
         by: &SortedBy,
         wanted: &[Interval],
     ) -> Result<Option<Cow<'g, [u8]>>, RefusedOp> {
-        let locks = writer.transactions().records.changing(self.table);
+        let locks = records.changing(self.table);
         let mut coming = Vec::new();
         for participant in locks.filter(|participant| self.owns(participant.hash)) {
             if self.work.get() >= MAX_WORK_ON_LOCKS {
@@ -167,14 +168,14 @@ impl<'g> PageContext<'g> {
 
     fn candidates(
         &self,
-        writer: &Writer,
+        records: &Records,
         index: &SortedIndex,
         adopted: Option<&SortedSet>,
     ) -> Result<Candidates, RefusedOp> {
         let RangeRequest { is_reversed, .. } = *self.request;
         let limit = (self.request.limit as usize).clamp(1, MAX_RANGE_PAGE);
         let wanted = intervals(&index.by, self.request);
-        let coming = self.first_pending_key(writer, &index.by, &wanted)?;
+        let coming = self.first_pending_key(records, &index.by, &wanted)?;
         let max_work = self.work.get() + MAX_WORK;
         let mut found = Candidates::default();
         let mut visited = 0;
@@ -238,7 +239,7 @@ impl<'g> PageContext<'g> {
             let sort_key = candidates.sort_key(at);
             let (prefix, key) = split(by, sort_key);
             let owned = tablets.owned_entry(self.table, key, hash);
-            let is_changing = writer.transactions().records.is_changing((self.table, hash));
+            let is_changing = writer.transactions.records.is_changing((self.table, hash));
             if is_changing && !mutants::SCAN_IGNORES_LOCKS.is_planted() {
                 return at;
             }
@@ -247,7 +248,7 @@ impl<'g> PageContext<'g> {
             let adopted = if own.is_some() { Ok(None) } else { uncopied(writer, guard, owned) };
             let Ok(adopted) = adopted else { return at };
             let Some(object) = own.or_else(|| adopted.as_ref().map(AdoptedObject::object)) else {
-                forget_adopted_sort_key(writer.adoptions_mut(), self.table, by, sort_key);
+                forget_adopted_sort_key(&mut writer.adoptions, self.table, by, sort_key);
                 continue;
             };
             if !page.is_empty() && page.len() + prefix.len() + object.entry_len() > MAX_SCAN_PAGE {
@@ -257,7 +258,7 @@ impl<'g> PageContext<'g> {
             writer.charge(actual.parsed);
             // Corrupt memory or a takeover can leave a sort key behind.
             if actual.into_first().as_deref() != Some(sort_key) {
-                forget_adopted_sort_key(writer.adoptions_mut(), self.table, by, sort_key);
+                forget_adopted_sort_key(&mut writer.adoptions, self.table, by, sort_key);
                 continue;
             }
             let Some(attributes) = wall.attributes(&object) else {

@@ -13,7 +13,7 @@ use crate::mutants;
 use crate::state::{
     Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry_if,
 };
-use crate::store::engine::{PendingObject, Store, Writer, make_room};
+use crate::store::engine::{PendingObject, Store, Writer, make_room, without_replaces};
 
 /// Entries applied under one hold of the writer's lock.
 const BATCH_ENTRIES: usize = 128;
@@ -116,7 +116,7 @@ impl Replay {
         if !matches!(writer.replays().phase(self.id)?, ReplayPhase::Replaying(_)) {
             return Err(ReplayError::Ended);
         }
-        if writer.indexes_mut().free_unused() {
+        if writer.indexes.free_unused() {
             MutexGuard::unlock_fair(writer);
             return Ok(BatchProgress::Unfinished);
         }
@@ -153,11 +153,8 @@ impl Replay {
         let budget = writer.budget();
         let tablets = &self.scope.tablets;
         let tombstones = &mut self.tombstones;
-        let bytes = |wanted: &WantedEntry| {
-            let at = wanted.offset as usize;
-            let len = wanted.len as usize;
-            &contents[at..at + len]
-        };
+        let bytes =
+            |wanted: &WantedEntry| &contents[wanted.offset as usize..][..wanted.len as usize];
         let owned = |table: TableId, key, hash| {
             tablets
                 .owned_entry(table, key, hash)
@@ -182,11 +179,7 @@ impl Replay {
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
             let takes = charged_len(object.key.len(), entry.len());
-            // The replaced version is not in this log.
-            let entry = match object.replaces {
-                None => NewEntry::Verbatim(entry),
-                Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
-            };
+            let entry = without_replaces(entry, object);
             writer.spend(self.id, takes, |writer| {
                 writer.change_unserved(object.table, |writer| {
                     replay_object(writer, guard, owned, entry, &object, tombstones)
@@ -229,8 +222,8 @@ fn replay_object(
     if current.is_some_and(|current| current.version >= version) {
         return Ok(false);
     }
-    let is_adopting = writer.adoptions().is_active();
-    if is_adopting && writer.adoptions_mut().outdates(owned, version)? {
+    let is_adopting = writer.adoptions.is_active();
+    if is_adopting && writer.adoptions.outdates(owned, version)? {
         return Ok(false);
     }
     let entry = without_expiry_if(mutants::REPLAY_FORGETS_EXPIRY, entry);

@@ -14,7 +14,7 @@ use ramkeep_wire::{CertificateKey, LogPosition};
 
 use super::{Replay, ReplayStep};
 use crate::mutants;
-use crate::state::{Adoption, Adoptions, RefusedOp, ReplayError};
+use crate::state::{Adoption, Adoptions, MemoryNeed, RefusedOp, ReplayError};
 use crate::store::engine::Store;
 use crate::store::follower::Follower;
 
@@ -37,10 +37,10 @@ impl Replay {
         let mut data = follower.into_data(digest, &self.scope.tablets)?;
         let bytes = data.tail.iter().map(|item| u64::from(item.length)).sum::<u64>() + end;
         let mut writer = store.writer();
-        if !writer.adoptions().may_adopt(writer.log(), data.indexed.len()) {
+        if !writer.adoptions.may_adopt(writer.log(), data.indexed.len()) {
             return None;
         }
-        self.admit_tail(&mut writer, bytes, last).ok()?;
+        writer.admit(self.id, MemoryNeed::worst_case(bytes, last)).ok()?;
         let tablets = self.scope.tablets.clone();
         let adoption = Adoption::new(master, key, self.id, tablets, data.replicas, data.remainder);
         writer.begin_adoption(store, self.id, adoption, &data.indexed);
@@ -84,7 +84,7 @@ impl Replay {
                 parking_lot::MutexGuard::unlock_fair(writer);
                 return Ok(ReplayStep::At(at));
             }
-            let Some(dead) = tombstone_for_adopted(writer.adoptions(), segment, &entry) else {
+            let Some(dead) = tombstone_for_adopted(&writer.adoptions, segment, &entry) else {
                 continue;
             };
             let hash = store.hasher().hash(dead.table, dead.key);

@@ -39,7 +39,7 @@ impl Replay {
         let guard = store.pin();
         let mut writer = store.writer();
         writer.replays().phase(self.id)?;
-        if writer.indexes_mut().free_unused() {
+        if writer.indexes.free_unused() {
             MutexGuard::unlock_fair(writer);
             return Ok(IndexGrowth::Worked);
         }

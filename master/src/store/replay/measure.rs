@@ -33,7 +33,7 @@ const _: () = assert!(3 * tombstone_len(MIN_KEY) <= 4 * object_len(MIN_KEY, 0));
 
 impl MemoryNeed {
     /// The worst-case need for `bytes` bytes of a log. Its master's last report tightens the bound.
-    fn worst_case(bytes: u64, last: Option<LastReport>) -> Self {
+    pub(super) fn worst_case(bytes: u64, last: Option<LastReport>) -> Self {
         let more = |reported: u64| reported.saturating_add(reported / HEADROOM_DIVISOR);
         let limit = LastReport { reserved: u64::MAX, objects: u64::MAX, unused: u64::MAX };
         let last = last.map_or(limit, |last| LastReport {
@@ -67,16 +67,6 @@ impl Replay {
         let kept = writer.account().budget() / HEADROOM_DIVISOR;
         writer.check_room(self.id, need, kept, Writer::room_for_replays)?;
         writer.admit(self.id, need)
-    }
-
-    /// Admits the replay of the `bytes` bytes of a log that a takeover does not adopt.
-    pub(super) fn admit_tail(
-        &mut self,
-        writer: &mut Writer,
-        bytes: u64,
-        last: Option<LastReport>,
-    ) -> Result<(), ReplayError> {
-        writer.admit(self.id, MemoryNeed::worst_case(bytes, last))
     }
 
     /// Admits a move of `bytes` bytes of entries, if they fit with a margin. Only a drain evicts

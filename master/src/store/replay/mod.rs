@@ -109,29 +109,6 @@ struct WantedEntry {
 }
 
 impl Replay {
-    pub(crate) fn begin(store: &Store, lost: &[LostTablet]) -> Result<Self, ReplayError> {
-        let scope = Scope::new(*store.hasher(), lost)?;
-        let ranges: Vec<_> = scope.tablets.iter().map(|tablet| tablet.range).collect();
-        let mut writer = store.writer();
-        let id = writer.register_replay(&ranges, &store.tablets())?;
-        let calls = Completions::with_ended_clients(writer.completions().ended());
-        drop(writer);
-        Ok(Self {
-            id,
-            scope,
-            adopts: false,
-            tombstones: Tombstones::default(),
-            safe: Version(1),
-            has_lost: false,
-            removals: Removals::default(),
-            batch: Vec::new(),
-            calls,
-            winners: None,
-            chosen: None,
-            expected: 0,
-        })
-    }
-
     /// The replay's id.
     #[must_use]
     pub fn id(&self) -> ReplayId {
@@ -255,7 +232,26 @@ impl Store {
     /// # Errors
     /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
     pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
-        Replay::begin(self, lost)
+        let scope = Scope::new(*self.hasher(), lost)?;
+        let ranges: Vec<_> = scope.tablets.iter().map(|tablet| tablet.range).collect();
+        let mut writer = self.writer();
+        let id = writer.register_replay(&ranges, &self.tablets())?;
+        let calls = Completions::with_ended_clients(writer.completions().ended());
+        drop(writer);
+        Ok(Replay {
+            id,
+            scope,
+            adopts: false,
+            tombstones: Tombstones::default(),
+            safe: Version(1),
+            has_lost: false,
+            removals: Removals::default(),
+            batch: Vec::new(),
+            calls,
+            winners: None,
+            chosen: None,
+            expected: 0,
+        })
     }
 
     /// Reserves memory by a replay that has no tablets, and that never finishes.

@@ -269,7 +269,7 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     pub(super) fn unlock(&mut self) {
         if let Some(mut writer) = self.writer.take() {
-            if writer.evictor().is_due() {
+            if writer.evictor.is_due() {
                 let budget = writer.budget();
                 eviction::evict(&mut writer, self.store, &self.guard, budget, self.wall.now());
             }

@@ -20,7 +20,7 @@ impl OperationBatch<'_> {
     pub(super) fn is_changing(&mut self, item: &Item<'_>, hash: KeyHash) -> bool {
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
-        writer.transactions_mut().blocks_read((item.table, hash), ReaderKind::Plain, self.wall)
+        writer.transactions.blocks_read((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
     /// Runs a watch, a decide, a range, a usage or a wait.
@@ -57,7 +57,7 @@ impl OperationBatch<'_> {
         match &watched {
             Ok((found, visibility)) if watch.purpose == WatchPurpose::Date => {
                 self.dated.clear();
-                let dates = writer.transactions().absences.dates(writer.log(), found, hash);
+                let dates = writer.transactions.absences.dates(writer.log(), found, hash);
                 dates.write(&mut self.dated);
                 if let WatchedKey::Object(found, _) = found {
                     self.dated.extend_from_slice(found.object.value);
@@ -90,7 +90,7 @@ impl OperationBatch<'_> {
                 self.output.put(self.decided.visibility(*visibility), false, reply, &absent);
             }
             &Err(refusal) => {
-                let reservations = &mut writer.transactions_mut().reservations;
+                let reservations = &mut writer.transactions.reservations;
                 let location = (item.table, hash);
                 let read = || ParkedRead::new(reply, item.id, self.waits);
                 let park = |ahead| {

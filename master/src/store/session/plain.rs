@@ -12,7 +12,7 @@ use super::replies::response;
 use crate::mutants;
 use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
 use crate::store::expiry;
-use crate::store::ops::{self, MutationRequest, rights_of};
+use crate::store::ops::{self, rights_of};
 
 impl OperationBatch<'_> {
     #[inline]
@@ -149,9 +149,9 @@ impl OperationBatch<'_> {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };
-        let request = MutationRequest { item, value_sum };
+
         writer.call(owned, self.caller, item, gate, self.wall, |writer, call| {
-            ops::mutate(writer, call, &self.guard, owned, request, self.wall)
+            ops::mutate(writer, call, &self.guard, owned, item, value_sum, self.wall)
         })
     }
 

@@ -272,7 +272,7 @@ impl OpenPage {
         if self.occupied.is_some() {
             let writer = store.writer();
             let spots = writer.small_tables().next_spots(self.table, self.at, BUCKETS_PER_STEP);
-            self.occupied = spots.filter(|_| !writer.adoptions().is_active());
+            self.occupied = spots.filter(|_| !writer.adoptions.is_active());
         }
     }
 
@@ -292,12 +292,12 @@ impl OpenPage {
     #[cold]
     fn first_locked(&self, store: &Store, wall: WallClock<'_>) -> Option<Spot> {
         let mut writer = store.writer();
-        let locks = writer.transactions().records.changing(self.table);
+        let locks = writer.transactions.records.changing(self.table);
         let wanted = locks.filter(|lock| self.has(lock.hash));
         let spots = wanted.map(|lock| lock.hash.spot());
         let first = spots.filter(|spot| (self.at..=self.bounds.end).contains(spot)).min();
         let is_refused = first == Some(self.at);
-        writer.transactions_mut().record_page(self.table, KeyHash(self.at.0), is_refused, wall);
+        writer.transactions.record_page(self.table, KeyHash(self.at.0), is_refused, wall);
         first
     }
 

@@ -58,11 +58,8 @@ impl OperationBatch<'_> {
         id: u32,
         participant: &Participant,
     ) -> Result<(), RefusedOp> {
-        let Participant { table, hash, .. } = *participant;
-        if self.tablets.owned_at(table, &[], hash).is_none() {
-            return Err(RefusedOp(self.tablets.refusal(table, hash).status));
-        }
-        let records = &self.writer.as_ref().expect("it is locked").transactions().records;
+        self.tablets.served(participant.table, &[], participant.hash)?;
+        let records = &self.writer.as_ref().expect("it is locked").transactions.records;
         if !records.has(participant, RecordKind::Lock) && !mutants::CONFIRM_LOST_LOCK.is_planted() {
             return Err(RefusedOp(Status::Rejected));
         }
@@ -76,7 +73,7 @@ impl OperationBatch<'_> {
             let first = RpcId(item.rpc.0.saturating_sub(prepare.intent.index.into()));
             let transaction = TransactionId { client: self.caller.client, first };
             let writer = self.writer.as_mut().expect("it is locked");
-            writer.transactions_mut().records.grant_grace_period(transaction, prepare.grace_period);
+            writer.transactions.records.grant_grace_period(transaction, prepare.grace_period);
         }
     }
 

@@ -30,9 +30,7 @@ impl OperationBatch<'_> {
             return Err(RefusedOp(Status::Denied));
         }
         let (first, _) = hashes[0];
-        if self.tablets.owned_at(table, &[], first).is_none() {
-            return Err(RefusedOp(self.tablets.refusal(table, first).status));
-        }
+        self.tablets.served(table, &[], first)?;
         // The connection is about to close, and what a task hands out would be lost with the answer.
         if errand.is_some() && self.store.is_outdated(self.begun) {
             return Err(RefusedOp(Status::RetryLater));
@@ -43,10 +41,10 @@ impl OperationBatch<'_> {
         }
         let departures = match errand {
             Some(EvictionTask::TakeDepartures) => {
-                Some(writer.departures_mut().take(table, self.wall.now()))
+                Some(writer.departures.take(table, self.wall.now()))
             }
             Some(EvictionTask::TakeDueHashes) => {
-                Some(writer.deadlines_mut().take_due_hashes(table, self.wall.now()))
+                Some(writer.deadlines.take_due_hashes(table, self.wall.now()))
             }
             _ => None,
         };
@@ -55,12 +53,12 @@ impl OperationBatch<'_> {
         let (own, others) = self.tablets.divide(table, &hashes);
         let is_exact = own == self.tablets.divide(table, &vec![(all.first, all.last)]).0
             && !self.tablets.is_frozen(table, all.first, all.last)
-            && !writer.adoptions().has_table(table)
+            && !writer.adoptions.has_table(table)
             && writer.unserved_ranges().all(|range| range.table != table);
         let mut counts = writer.quotas().counts(table);
         // Eviction cannot take a key that is not copied.
         if errand.is_none()
-            && let Some(adoption) = writer.adoptions().served(writer.replays())
+            && let Some(adoption) = writer.adoptions.served(writer.replays())
         {
             counts += adoption.remainder().keys_of(table);
         }
@@ -69,15 +67,15 @@ impl OperationBatch<'_> {
             others,
             counts,
             is_exact,
-            oldest_lock: writer.transactions().records.oldest_changing_lock(table),
-            next_lock: writer.transactions().records.next_number(),
+            oldest_lock: writer.transactions.records.oldest_changing_lock(table),
+            next_lock: writer.transactions.records.next_number(),
             memory: writer.account().budget(),
             excess: errand.and_then(|_| eviction::take_excess(writer, table)),
             evictable: errand
-                .map(|_| writer.evictor().all_evictable(writer.quotas()))
+                .map(|_| writer.evictor.all_evictable(writer.quotas()))
                 .unwrap_or_default(),
             orphans: errand
-                .map(|errand| writer.orphans_for(table, errand, self.wall.now()))
+                .map(|errand| writer.redis_garbage.answer(table, errand, self.wall.now()))
                 .unwrap_or_default(),
         };
         let mut answer = postcards::encode(&usage);

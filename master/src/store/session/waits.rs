@@ -31,7 +31,7 @@ impl OperationBatch<'_> {
             competitors: Vec::new(),
         };
         let is_taken = self.answer_wait(&open, false)
-            || self.writer.as_mut().expect("it is locked").waits_mut().park(open, self.waits);
+            || self.writer.as_mut().expect("it is locked").waits.park(open, self.waits);
         is_taken.then_some(()).ok_or(RefusedOp(Status::RetryLater))
     }
 
