@@ -39,6 +39,33 @@ impl Durable {
     }
 }
 
+/// When a client may see a result.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub enum Visibility {
+    Now(Durable),
+    /// Once the log is durable up to this position.
+    After(LogPosition),
+}
+
+impl Visibility {
+    /// For a reply that reveals nothing about any object, such as a refusal.
+    pub(crate) const UNCONDITIONAL: Self = Self::Now(Durable(()));
+
+    #[inline]
+    pub fn is_now(self) -> bool {
+        matches!(self, Self::Now(_))
+    }
+
+    #[inline]
+    pub(crate) fn awaited(self) -> Option<LogPosition> {
+        match self {
+            Self::Now(_) => None,
+            Self::After(position) => Some(position),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct DurableLength {
     /// Which segment the slot holds.
@@ -89,6 +116,12 @@ impl Durability {
     #[inline]
     pub fn reached(&self, position: LogPosition) -> Option<Durable> {
         (position <= self.position()).then_some(Durable(()))
+    }
+
+    /// When a result that depends on the log up to `position` may be shown.
+    #[inline]
+    pub(crate) fn visibility(&self, position: LogPosition) -> Visibility {
+        self.reached(position).map_or(Visibility::After(position), Visibility::Now)
     }
 
     /// A power failure leaves the log complete at least up to here.
@@ -145,31 +178,25 @@ impl Durability {
 
     /// Whether an entry that ends at `end` of the segment in `slot` is durable; if not, the
     /// position to wait for. The caller holds a guard under which it read the entry.
-    ///
-    /// # Errors
-    /// The position that must become durable first.
     #[inline]
-    pub fn entry(&self, slot: Slot, end: u32) -> Result<Durable, LogPosition> {
+    pub fn entry(&self, slot: Slot, end: u32) -> Visibility {
         let state = &self.slots[slot.0 as usize];
         if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
-            return Ok(Durable(()));
+            return Visibility::Now(Durable(()));
         }
-        Err(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))
+        Visibility::After(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))
     }
 
     /// Whether a miss that was seen before this call may be shown.
-    ///
-    /// # Errors
-    /// The position that must become durable first.
     #[inline]
-    pub fn miss(&self) -> Result<Durable, LogPosition> {
+    pub fn miss(&self) -> Visibility {
         // The writer publishes a removal here before it changes the index. So a reader that missed
         // the entry also sees this position.
         let removal = LogPosition(self.last_removal.load(Ordering::Acquire));
         if mutants::MISS_DOES_NOT_WAIT.is_planted() {
-            return Ok(Durable(()));
+            return Visibility::Now(Durable(()));
         }
-        self.reached(removal).ok_or(removal)
+        self.visibility(removal)
     }
 
     /// The segment that `slot` holds.
@@ -210,9 +237,6 @@ impl Durability {
     }
 }
 
-/// When a client may see a result: at once (`Ok`), or once the log is durable up to a position.
-pub type Visibility = Result<Durable, LogPosition>;
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,8 +251,8 @@ mod tests {
     #[test]
     fn an_entry_is_durable_when_its_last_byte_is() {
         let durability = head_with(100);
-        assert!(durability.entry(Slot(1), 100).is_ok());
-        let wait = durability.entry(Slot(1), 101).expect_err("past the durable length");
+        assert!(durability.entry(Slot(1), 100).is_now());
+        let wait = durability.entry(Slot(1), 101).awaited().expect("past the durable length");
         assert_eq!(wait, LogPosition::new(SegmentId(7), 101));
         assert!(durability.reached(wait).is_none());
         durability.set_head_durable(Slot(1), 101);
@@ -240,7 +264,7 @@ mod tests {
         let durability = head_with(100);
         durability.set_head_durable(Slot(1), 50);
         assert_eq!(durability.position(), LogPosition::new(SegmentId(7), 100));
-        assert!(durability.entry(Slot(1), 100).is_ok());
+        assert!(durability.entry(Slot(1), 100).is_now());
     }
 
     #[test]
@@ -261,19 +285,19 @@ mod tests {
     #[test]
     fn a_miss_waits_for_the_newest_removal() {
         let durability = head_with(100);
-        assert!(durability.miss().is_ok());
+        assert!(durability.miss().is_now());
         let removal = LogPosition::new(SegmentId(7), 150);
         durability.removed(removal);
-        assert_eq!(durability.miss().expect_err("not durable yet"), removal);
+        assert_eq!(durability.miss().awaited().expect("not durable yet"), removal);
         durability.set_head_durable(Slot(1), 150);
-        assert!(durability.miss().is_ok());
+        assert!(durability.miss().is_now());
     }
 
     #[test]
     fn a_slot_with_a_new_segment_has_nothing_durable() {
         let durability = head_with(100);
         durability.opened(Slot(1), SegmentId(8));
-        let wait = durability.entry(Slot(1), 10).expect_err("nothing is durable");
+        let wait = durability.entry(Slot(1), 10).awaited().expect("nothing is durable");
         assert_eq!(wait, LogPosition::new(SegmentId(8), 10));
     }
 }

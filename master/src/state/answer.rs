@@ -3,7 +3,7 @@
 use ramkeep_wire::Version;
 use ramkeep_wire::data::Status;
 
-use crate::log::{Durable, Visibility};
+use crate::log::Visibility;
 
 /// An operation that was refused before it read or changed any object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl MutationAnswer {
     /// The answer to a refused mutation. It reveals nothing about any object.
     #[inline]
     pub(crate) fn refused(status: Status) -> Self {
-        Self::new(status, Version(0), Ok(Durable::for_refusal()))
+        Self::new(status, Version(0), Visibility::UNCONDITIONAL)
     }
 
     /// Refuses a transaction's read that has others `ahead`. The version holds its queue position.

@@ -118,7 +118,7 @@ impl SavedResult {
             rpc,
             version: answer.version,
             counter: answer.counter.unwrap_or(0),
-            until: answer.visibility.err().unwrap_or(LogPosition::ZERO),
+            until: answer.visibility.awaited().unwrap_or(LogPosition::ZERO),
             hash: owned.hash(),
             table: owned.table(),
             slot: answer.appended.then_some(head),

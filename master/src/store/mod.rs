@@ -37,4 +37,4 @@ pub use follower::{FollowedLog, Follower};
 pub use read::ReadAnswer;
 pub use replay::{FinishedReplay, Replay, ReplayStep};
 pub(crate) use replay::{IndexGrowth, ReplayLead};
-pub use session::{DataSession, DirectReplies, MAX_SCANS, OperationBatch};
+pub use session::{DataSession, DirectReplies, MAX_SCANS, OperationBatch, TurnReport};

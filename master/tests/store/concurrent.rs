@@ -33,7 +33,7 @@ fn read_until(store: &Store, done: &AtomicBool, durable: &[AtomicU64]) -> u64 {
                 let version = object.version.0;
                 let expected = value(number, version, object.value.len() / 16);
                 assert_eq!(object.value, expected, "bytes of another object or version");
-                if read.visibility.is_ok() {
+                if read.visibility.is_now() {
                     assert!(version >= before, "older than what was durable before");
                     let newest = newest.entry(number).or_default();
                     assert!(version >= *newest, "a version went back");

@@ -227,11 +227,11 @@ fn a_paused_scan_lets_reads_pass_and_its_short_pages_leave_nothing_out() {
             if let Some(reply) = connection.replies().remove(&id) {
                 break read_page(&reply.value);
             }
-            assert!(connection.session.take_has_scanned());
+            assert!(std::mem::take(&mut connection.session.turn).has_scanned);
             connection.session.pause_scans(true);
             let read = connection.send(&store, &[ask(Op::Read, b"absent", b"")]);
             assert_eq!(Vec::from_iter(connection.replies().into_keys()), read);
-            assert!(!connection.session.take_has_scanned() && !connection.session.can_scan(0));
+            assert!(!connection.session.turn.has_scanned && !connection.session.can_scan(0));
             connection.session.pause_scans(false);
             connection.release(&store);
         };

@@ -40,9 +40,8 @@ impl Writer {
             CallAdmission::Fresh(call) => Some(call),
             CallAdmission::Untracked => None,
             CallAdmission::Known(saved) => {
-                let visibility = self.log.durability().reached(saved.until);
-                let answer =
-                    MutationAnswer::new(saved.status, saved.version, visibility.ok_or(saved.until));
+                let visibility = self.log.durability().visibility(saved.until);
+                let answer = MutationAnswer::new(saved.status, saved.version, visibility);
                 return MutationAnswer { counter: saved.counter(), ..answer };
             }
             CallAdmission::Refused(status) => return MutationAnswer::refused(status),

@@ -534,9 +534,9 @@ impl Writer {
     #[inline]
     pub(crate) fn appended(&self, end: LogPosition) -> Visibility {
         if mutants::ACK_EARLY.is_planted() {
-            return Ok(Durable::planted());
+            return Visibility::Now(Durable::planted());
         }
-        self.log.durability().reached(end).ok_or(end)
+        self.log.durability().visibility(end)
     }
 
     /// Repeats a split or merge of buckets up to `steps` times within one budget. Returns false once

@@ -104,12 +104,11 @@ fn apply(
     match (lock.intent.change, current) {
         (Change::Read, _) | (Change::Remove, None) => Ok(None),
         (Change::Remove, Some(old)) => {
-            let basis = match mutants::OWN_REMOVAL_SHOWS_OTHERS.is_planted() {
-                true => locked,
-                false => locked.and(writer.log().durability().miss()),
-            };
+            // A miss also reveals the earlier removals of other clients, so those must be durable too.
+            let checks_others = locked.is_now() && !mutants::OWN_REMOVAL_SHOWS_OTHERS.is_planted();
+            let basis = if checks_others { writer.log().durability().miss() } else { locked };
             let removed = writer.remove_object(None, owned, &old)?;
-            Ok(removed.err().map(|end| CertainChange { end, basis }))
+            Ok(removed.awaited().map(|end| CertainChange { end, basis }))
         }
         (Change::Write | Change::WriteKeepingTtl, _) => {
             let content = ObjectContent {
@@ -125,7 +124,7 @@ fn apply(
             // Any other version depends on the master, and a successor may assign a lower one.
             let is_certain = current.is_some_and(|old| written.version == old.version.next())
                 || mutants::SHOW_UNCERTAIN_VERSION.is_planted();
-            let end = written.visibility.err().filter(|_| is_certain);
+            let end = written.visibility.awaited().filter(|_| is_certain);
             Ok(end.map(|end| CertainChange { end, basis: locked }))
         }
     }

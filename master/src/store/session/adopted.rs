@@ -2,11 +2,12 @@
 //! waits for backups.
 
 use ramkeep_wire::KeyHash;
-use ramkeep_wire::data::{Item, ResponseItem, Status};
+use ramkeep_wire::data::Item;
 use ramkeep_wire::envelope::Header;
 
 use super::batch::OperationBatch;
-use crate::log::Durable;
+use super::replies::object_response;
+use crate::log::{Durable, Visibility};
 use crate::state::RefusedOp;
 use crate::store::engine::uncopied;
 
@@ -37,14 +38,8 @@ impl OperationBatch<'_> {
             self.read_overdue(reply, item.id, owned);
             return true;
         };
-        let found = ResponseItem {
-            id: item.id,
-            status: Status::Ok,
-            version: object.version,
-            value: object.value,
-            attributes,
-        };
-        self.output.put(Ok(Durable::for_adopted()), false, reply, &found);
+        let found = object_response(item.id, &object, attributes);
+        self.output.put(Visibility::Now(Durable::for_adopted()), false, reply, &found);
         true
     }
 }

@@ -9,11 +9,11 @@ use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_WORK};
 use ramkeep_wire::{ClientLease, KeyHash, Micros, TableId};
 
-use super::DataSession;
 use super::decided::DecidedChanges;
 use super::peer::DataPeer;
 use super::replies::{DirectReplies, HeldReplies, ReplySink};
 use super::scan::Scans;
+use super::{DataSession, TurnReport};
 use crate::lease::MasterLease;
 use crate::mutants;
 use crate::state::{
@@ -42,6 +42,7 @@ pub struct OperationBatch<'s> {
     work: u64,
     /// [`OperationBatch::work_meter`] when the current hold began.
     locked_at: u64,
+    turn: &'s mut TurnReport,
     scans: &'s mut Scans,
     pub(super) waits: &'s Arc<WaitInbox>,
     sampler: &'s mut Sampler,
@@ -122,12 +123,6 @@ impl<'s> OperationBatch<'s> {
         Ok(None)
     }
 
-    /// The work that this batch has done under the writer's lock.
-    #[must_use]
-    pub fn work(&self) -> u64 {
-        self.work
-    }
-
     /// Whether the batch has spent its work budget, so that the worker should yield.
     #[must_use]
     #[inline]
@@ -137,18 +132,21 @@ impl<'s> OperationBatch<'s> {
 
     /// Ends the batch: sends or holds the answers. `lease` is called after all lookups and must
     /// read the clock then.
-    pub fn end(mut self, lease: impl FnOnce() -> MasterLease) {
-        let (early, late) = if mutants::LEASE_BEFORE_LOOKING.is_planted() {
-            (Some(lease()), None)
-        } else {
-            (None, Some(lease))
-        };
+    pub fn end(mut self, mut lease: impl FnMut() -> MasterLease) {
+        let too_early = mutants::LEASE_BEFORE_LOOKING.is_planted().then(&mut lease);
         if !self.scans.is_empty() && !self.output.is_over() {
-            self.scans.step(self.store, self.peer, &self.guard, self.wall, &mut self.output);
+            self.scans.step(
+                self.store,
+                self.peer,
+                &self.guard,
+                self.wall,
+                &mut self.output,
+                self.turn,
+            );
         }
-        let lease = late.map_or(early, |check_lease| Some(check_lease()));
+        self.turn.work += self.work;
         self.ended = true;
-        self.output.seal_or_hold(self.start, lease.unwrap_or(MasterLease::Gone));
+        self.output.seal_or_hold(self.start, too_early.unwrap_or_else(lease));
     }
 
     /// Whether pending replies have reached their limit, so that reading should pause.
@@ -330,6 +328,7 @@ impl DataSession {
             debt: None,
             work: 0,
             locked_at: 0,
+            turn: &mut self.turn,
             scans: &mut self.scans,
             waits: &self.waits,
             sampler: &mut self.sampler,

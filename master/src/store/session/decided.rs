@@ -29,7 +29,7 @@ impl DecidedChanges {
         let durable = durability.position();
         let over = self.0.partition_point(|(end, _)| *end <= durable);
         self.0.drain(..over);
-        if let Ok(proof) = basis
+        if let Visibility::Now(proof) = basis
             && self.0.len() < MAX_DECIDED_CHANGES
         {
             self.0.push_back((change.end, proof));
@@ -39,14 +39,14 @@ impl DecidedChanges {
     /// When this connection may see the result of a read of one key.
     #[inline]
     pub(super) fn visibility(&self, to_others: Visibility) -> Visibility {
-        to_others.or_else(|position| self.find(position))
+        to_others.awaited().map_or(to_others, |position| self.find(position))
     }
 
     #[inline(never)]
     fn find(&self, position: LogPosition) -> Visibility {
         match self.0.binary_search_by_key(&position, |(end, _)| *end) {
-            Ok(at) => Ok(self.0[at].1),
-            Err(_) => Err(position),
+            Ok(at) => Visibility::Now(self.0[at].1),
+            Err(_) => Visibility::After(position),
         }
     }
 }

@@ -7,8 +7,8 @@ use ramkeep_wire::transaction::{Decision, Participant, Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
 use super::batch::OperationBatch;
-use super::replies::response;
-use crate::log::Durable;
+use super::replies::{object_response, response};
+use crate::log::Visibility;
 use crate::mutants;
 use crate::state::{ParkedRead, ReaderKind, RefusedOp, WatchedKey};
 use crate::store::ops;
@@ -78,11 +78,7 @@ impl OperationBatch<'_> {
                     WatchPurpose::Validate | WatchPurpose::Clock => (&[][..], Attributes::NONE),
                     WatchPurpose::Measure => (&len[..], Attributes::NONE),
                 };
-                let found = ResponseItem {
-                    version: object.version,
-                    attributes,
-                    ..response(item.id, Status::Ok, value)
-                };
+                let found = ResponseItem { value, ..object_response(item.id, &object, attributes) };
                 self.output.put(self.decided.visibility(*visibility), false, reply, &found);
             }
             Ok((WatchedKey::Absent(token), visibility)) => {
@@ -111,7 +107,7 @@ impl OperationBatch<'_> {
         }
         let time = self.wall.now().0.to_le_bytes();
         let answer = ResponseItem { version: Version(1), ..response(item.id, Status::Ok, &time) };
-        self.output.put(Ok(Durable::for_refusal()), false, reply, &answer);
+        self.output.put(Visibility::UNCONDITIONAL, false, reply, &answer);
     }
 
     /// Applies a decision, which only the transaction's client may send. The reply confirms that
@@ -138,7 +134,7 @@ impl OperationBatch<'_> {
         let visibility = match decision {
             Decision::Commit => writer.appended(writer.log().appended_position()),
             // Nothing depends on these replies, so they need not delay later ones.
-            _ => Ok(Durable::for_refusal()),
+            _ => Visibility::UNCONDITIONAL,
         };
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &[]));
         Ok(())
@@ -149,8 +145,8 @@ impl OperationBatch<'_> {
         let page = range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log().appended_position();
         let visibility = match mutants::RANGE_BEFORE_DURABLE.is_planted() {
-            true => Ok(Durable::for_refusal()),
-            false => self.store.durability().reached(end).ok_or(end),
+            true => Visibility::UNCONDITIONAL,
+            false => self.store.durability().visibility(end),
         };
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &page));
         Ok(())

@@ -43,9 +43,25 @@ pub use batch::OperationBatch;
 pub use replies::DirectReplies;
 pub use scan::MAX_SCANS;
 
+/// What a connection has done in one turn of its worker.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TurnReport {
+    /// The work under the writer's lock, in the unit of `MAX_WORK`.
+    pub work: u64,
+    pub has_scanned: bool,
+    /// Whether scans have appended tombstones or copies that are not passed to replication yet.
+    pub needs_replication: bool,
+    /// Whether the connection has helped the cleaner.
+    pub has_cleaned: bool,
+    /// Whether the worker has slept for a lock.
+    pub has_parked: bool,
+}
+
 /// The data operations of one connection.
 #[derive(Debug)]
 pub struct DataSession {
+    /// The current turn. The caller adds its own part, and resets it.
+    pub turn: TurnReport,
     peer: DataPeer,
     /// The last client lease that was verified.
     lease: ClientLease,
@@ -66,6 +82,7 @@ impl DataSession {
     #[must_use]
     pub fn new(user: Option<&str>) -> Self {
         Self {
+            turn: TurnReport::default(),
             peer: DataPeer::new(user),
             lease: ClientLease::NONE,
             held: HeldReplies::default(),
@@ -93,7 +110,7 @@ impl DataSession {
     }
 
     /// Sets the output limit. Operations are refused while the output exceeds `room` bytes.
-    pub fn set_room(&mut self, room: usize) {
+    pub fn set_max_output_bytes(&mut self, room: usize) {
         self.room = room;
     }
 
@@ -126,7 +143,7 @@ impl DataSession {
             if lease_state == MasterLease::Gone {
                 self.scans.refuse(&mut output);
             } else if lease_state == MasterLease::Held {
-                self.scans.step(store, &self.peer, &store.pin(), wall, &mut output);
+                self.scans.step(store, &self.peer, &store.pin(), wall, &mut output, &mut self.turn);
                 output.seal_or_hold(scanned, lease());
             }
         }
@@ -134,28 +151,10 @@ impl DataSession {
         out.len() > start
     }
 
-    /// Whether scans have removed overdue objects since the last call. Their tombstones are to be
-    /// replicated.
-    pub fn take_scan_removals(&mut self) -> bool {
-        self.scans.take_removals()
-    }
-
     /// Pauses or resumes the scans. The caller calls [`release`](Self::release) after a pause.
     #[inline]
     pub fn pause_scans(&mut self, is_paused: bool) {
         self.scans.pause(is_paused);
-    }
-
-    /// Whether a scan has taken a step since the last call.
-    #[inline]
-    pub fn take_has_scanned(&mut self) -> bool {
-        std::mem::take(&mut self.scans.has_stepped)
-    }
-
-    /// The work that scans have spent on removals since the last call.
-    #[inline]
-    pub fn take_scan_work(&mut self) -> u64 {
-        std::mem::take(&mut self.scans.work)
     }
 
     /// Whether replies are pending, so that [`release`](Self::release) must be called again.

@@ -8,7 +8,8 @@ use ramkeep_wire::envelope::{Header, checksum_of_tail};
 use ramkeep_wire::limits::LARGE_VALUE;
 
 use super::batch::OperationBatch;
-use super::replies::response;
+use super::replies::{object_response, response};
+use crate::log::Visibility;
 use crate::mutants;
 use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
 use crate::store::expiry;
@@ -56,13 +57,8 @@ impl OperationBatch<'_> {
         let owned = self.tablets.owned_at(item.table, item.key, hash);
         let object = owned.and_then(|owned| self.store.read(&self.guard, owned).object);
         let object = object.expect("it was written under this hold of the lock");
-        let touched = ResponseItem {
-            id: item.id,
-            status: Status::Ok,
-            version: object.version,
-            value: object.value,
-            attributes: Attributes { ttl: item.attributes.ttl, counter: object.counter },
-        };
+        let attributes = Attributes { ttl: item.attributes.ttl, counter: object.counter };
+        let touched = object_response(item.id, &object, attributes);
         self.output.put(answer.visibility, true, reply, &touched);
     }
 
@@ -77,13 +73,7 @@ impl OperationBatch<'_> {
     ) -> bool {
         let read = self.store.read(&self.guard, owned);
         let item = match read.object.map(|object| (object, wall.attributes(&object))) {
-            Some((object, Some(attributes))) => ResponseItem {
-                id,
-                status: Status::Ok,
-                version: object.version,
-                value: object.value,
-                attributes,
-            },
+            Some((object, Some(attributes))) => object_response(id, &object, attributes),
             Some((_, None)) if !mutants::EXPIRE_UNLOGGED.is_planted() => return false,
             None if self.has_lost(owned) => {
                 self.output.refuse(reply, id, Status::WrongServer);
@@ -94,7 +84,7 @@ impl OperationBatch<'_> {
         // Other workers must not wait for the writer while this one sends.
         if item.value.len() >= LARGE_VALUE
             && self.writer.is_none()
-            && let (Some(direct), Ok(durable)) = (self.direct, read.visibility)
+            && let (Some(direct), Visibility::Now(durable)) = (self.direct, read.visibility)
             && self.output.send(durable, direct, reply, item)
         {
             self.start = self.output.replies.len();
@@ -134,8 +124,9 @@ impl OperationBatch<'_> {
 
     #[inline(never)]
     pub(super) fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
-        let is_most = item.value.len() >= LARGE_VALUE.max(self.verified.len() / 2);
-        let value_sum = is_most.then(|| checksum_of_tail(self.verified, item.value)).flatten();
+        let fills_envelope = item.value.len() >= LARGE_VALUE.max(self.verified.len() / 2);
+        let value_sum =
+            fills_envelope.then(|| checksum_of_tail(self.verified, item.value)).flatten();
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
@@ -159,13 +150,7 @@ impl OperationBatch<'_> {
     pub(super) fn answer_mutation(&mut self, reply: &Header, id: u32, answer: &MutationAnswer) {
         let counter = answer.counter.map(i64::to_le_bytes);
         let value = counter.as_ref().map_or(&[][..], |bytes| &bytes[..]);
-        let item = ResponseItem {
-            id,
-            status: answer.status,
-            version: answer.version,
-            value,
-            attributes: Attributes::NONE,
-        };
+        let item = ResponseItem { version: answer.version, ..response(id, answer.status, value) };
         self.output.put(answer.visibility, answer.appended, reply, &item);
     }
 }

@@ -28,6 +28,7 @@ use std::fmt;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::checksum::TailSum;
 use ramkeep_wire::data::{Attributes, ResponseItem, Status};
+use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, RESPONSE_SPLIT};
 use ramkeep_wire::{LogPosition, Version};
@@ -291,17 +292,11 @@ impl HeldReplies {
                     break;
                 }
                 replies.refuse(first.header.as_ref(), bytes);
-                self.sent += first.len;
-                self.count -= first.count;
-                self.replies.pop_front();
-                continue;
-            }
-            let Some(durable) = self.reached(durability, first.position) else {
-                break;
-            };
-            match &first.header {
-                Some(header) => replies.push_bytes(durable, header, bytes),
-                None => {
+            } else {
+                let Some(durable) = self.reached(durability, first.position) else { break };
+                if let Some(header) = &first.header {
+                    replies.push_bytes(durable, header, bytes);
+                } else {
                     replies.seal();
                     replies.out.extend_from_slice(bytes);
                 }
@@ -364,11 +359,11 @@ impl<'s> ReplySink<'s> {
     ) {
         self.status = item.status;
         match visibility {
-            Ok(durable) => {
+            Visibility::Now(durable) => {
                 self.has_unreplicated |= appended;
                 self.replies.push(durable, header, item);
             }
-            Err(position) => self.held.push(position, appended, header, item),
+            Visibility::After(position) => self.held.push(position, appended, header, item),
         }
     }
 
@@ -422,4 +417,19 @@ impl<'s> ReplySink<'s> {
 /// A response without a version.
 pub(super) fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_> {
     ResponseItem { id, status, version: Version(0), value, attributes: Attributes::NONE }
+}
+
+#[inline(always)]
+pub(super) fn object_response<'a>(
+    id: u32,
+    object: &Object<'a>,
+    attributes: Attributes,
+) -> ResponseItem<'a> {
+    ResponseItem {
+        id,
+        status: Status::Ok,
+        version: object.version,
+        value: object.value,
+        attributes,
+    }
 }

@@ -26,9 +26,11 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::redis_keys::{TYPE_LEN, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
+use super::TurnReport;
 use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::Reference;
+use crate::log::Visibility;
 use crate::mutants;
 use crate::state::{Entries, LocatedObject, OccupiedSpots, RefusedOp, SLICE_WORK, WallClock};
 use crate::store::engine::{Store, claim_spots};
@@ -101,11 +103,7 @@ enum PageProgress {
 pub(super) struct Scans {
     queue: VecDeque<OpenPage>,
     scratch: ScanScratch,
-    /// Whether a scan has appended tombstones, or copies of adopted objects.
-    has_removed: bool,
-    /// The work of these removals.
-    pub(super) work: u64,
-    pub(super) has_stepped: bool,
+
     is_paused: bool,
 }
 
@@ -134,10 +132,6 @@ impl Scans {
                 scan.buckets = 1;
             }
         }
-    }
-
-    pub(super) fn take_removals(&mut self) -> bool {
-        std::mem::take(&mut self.has_removed)
     }
 
     /// Queues a scan, or returns the status that refuses it.
@@ -187,11 +181,12 @@ impl Scans {
         guard: &Guard,
         wall: WallClock<'_>,
         output: &mut ReplySink<'_>,
+        turn: &mut TurnReport,
     ) {
         let Some(scan) = self.queue.front_mut().filter(|_| !self.is_paused) else {
             return;
         };
-        self.has_stepped = true;
+        turn.has_scanned = true;
         // Check at every step: the table may be dropped, or the right to read it revoked.
         let refusal = if !peer.may(Op::Scan, scan.table) {
             Some(Status::Denied)
@@ -212,15 +207,15 @@ impl Scans {
         let now = LazyCell::new(|| wall.now());
         let wall = WallClock(&|| *now);
         let mut progress = PageProgress::Building;
-        let max_work = self.work + SLICE_WORK;
+        let max_work = turn.work + SLICE_WORK;
         for _ in 0..BUCKETS_PER_STEP {
             progress = scan.bucket(store, guard, wall, &mut self.scratch);
             match progress {
                 PageProgress::Building => {}
                 PageProgress::Changed(work) => {
-                    self.has_removed = true;
-                    self.work += work;
-                    if self.work >= max_work {
+                    turn.needs_replication = true;
+                    turn.work += work;
+                    if turn.work >= max_work {
                         return;
                     }
                 }
@@ -233,16 +228,11 @@ impl Scans {
         {
             progress = PageProgress::Refused(Status::WrongServer);
         }
-        let until = match progress {
+        match progress {
             PageProgress::Building | PageProgress::Changed(_) => return,
-            PageProgress::Until(spot) => spot,
-            PageProgress::Refused(status) => {
-                output.refuse(&scan.header, scan.id, status);
-                self.queue.pop_front();
-                return;
-            }
-        };
-        scan.answer(store, until, output);
+            PageProgress::Until(spot) => scan.answer(store, spot, output),
+            PageProgress::Refused(status) => output.refuse(&scan.header, scan.id, status),
+        }
         self.queue.pop_front();
     }
 }
@@ -253,9 +243,10 @@ impl OpenPage {
         self.page[..PAGE_HEADER].copy_from_slice(&until.0.to_le_bytes());
         // A key that the page lacks may have just been removed.
         let durability = store.durability();
-        let visibility =
-            durability.miss().and_then(|_| durability.reached(self.wait).ok_or(self.wait));
-        let visibility = visibility.map_err(|position| position.max(self.wait));
+        let visibility = match durability.miss() {
+            Visibility::Now(_) => durability.visibility(self.wait),
+            Visibility::After(removal) => Visibility::After(removal.max(self.wait)),
+        };
         output.put(visibility, false, &self.header, &response(self.id, Status::Ok, &self.page));
     }
 
@@ -397,7 +388,9 @@ impl OpenPage {
         }
         self.objects += 1;
         ScanObject { version, key, value, attributes }.write(&mut self.page);
-        if let Err(position) = store.durability().entry(found.reference.slot(), found.end()) {
+        if let Visibility::After(position) =
+            store.durability().entry(found.reference.slot(), found.end())
+        {
             self.wait = self.wait.max(position);
         }
         true

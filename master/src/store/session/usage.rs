@@ -81,7 +81,7 @@ impl OperationBatch<'_> {
         let mut answer = postcards::encode(&usage);
         answer.extend(departures.iter().flat_map(postcards::encode));
         let end = writer.log().appended_position();
-        let visibility = self.store.durability().reached(end).ok_or(end);
+        let visibility = self.store.durability().visibility(end);
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &answer));
         Ok(())
     }

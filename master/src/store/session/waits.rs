@@ -1,13 +1,13 @@
 //! Parks waits, and answers those that have ended. An answer needs the lease and the backups, as that of
 //! any read (SAFETY 106).
 
-use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, Status};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
 use super::batch::{OperationBatch, exceeds_budget};
-use super::replies::response;
+use super::replies::{object_response, response};
 use crate::state::{EndedWait, MutationAnswer, OpenWait, RefusedOp, WatchedKey};
 use crate::store::ops;
 
@@ -78,8 +78,7 @@ impl OperationBatch<'_> {
         };
         let (mut item, visibility) = match watched {
             Ok((WatchedKey::Object(found, attributes), visibility)) => {
-                let item = response(open.id, Status::Ok, found.object.value);
-                (ResponseItem { version: found.object.version, attributes, ..item }, visibility)
+                (object_response(open.id, &found.object, attributes), visibility)
             }
             Ok((WatchedKey::Absent(_), visibility)) => {
                 (response(open.id, Status::Absent, &[]), visibility)

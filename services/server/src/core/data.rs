@@ -14,14 +14,13 @@ use std::sync::Arc;
 
 use ramkeep_master::core::take_has_parked;
 use ramkeep_master::store::{
-    Cleaned, DataSession, DirectReplies, MasterLease, OperationBatch, WallClock,
+    Cleaned, DataSession, DirectReplies, MasterLease, OperationBatch, TurnReport, WallClock,
 };
 use ramkeep_rpc::{Batch, PeerPrincipal, PrefetchStep, Wake};
 use ramkeep_wire::data::DataError;
 use ramkeep_wire::envelope::{HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::inspect::ClientName;
-use ramkeep_wire::report::StallCause;
 use ramkeep_wire::{KeyHash, Micros};
 
 use super::clients::TimedBatch;
@@ -48,9 +47,6 @@ pub struct DataConnection<C> {
     syncing: BatchTimer,
     /// The items of the next envelope that have run in earlier turns.
     done: usize,
-    /// The work of its batches since the last [`DataConnection::take_work`].
-    work: u64,
-    has_cleaned: bool,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -90,8 +86,6 @@ impl<C: LinkCarrier> DataConnection<C> {
             syncing: BatchTimer::new(Arc::clone(&batches.client)),
             batches,
             done: 0,
-            work: 0,
-            has_cleaned: false,
         }
     }
 
@@ -112,27 +106,22 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
     }
 
-    /// The work of batches and scans since the last call, in the unit of `MAX_WORK`.
-    pub fn take_work(&mut self) -> u64 {
-        std::mem::take(&mut self.work) + self.session.take_scan_work()
-    }
-
     /// Pauses or resumes the scans. The caller wakes the connection after a pause.
     #[inline]
     pub fn pause_scans(&mut self, is_paused: bool) {
         self.session.pause_scans(is_paused);
     }
 
-    /// The likely cause, if the work since the last call has taken long.
+    /// Runs `act`, which calls [`Self::handle`] or [`Self::release`], as one turn of the worker.
     #[inline]
-    pub fn take_stall_cause(&mut self) -> StallCause {
-        let has_cleaned = std::mem::take(&mut self.has_cleaned);
-        match (self.session.take_has_scanned(), take_has_parked(), has_cleaned) {
-            (true, ..) => StallCause::Scan,
-            (_, true, _) => StallCause::Lock,
-            (.., true) => StallCause::Cleaning,
-            _ => StallCause::Requests,
-        }
+    pub fn turn<R>(&mut self, act: impl FnOnce(&mut Self) -> R) -> (R, TurnReport) {
+        // A wait for a lock in an earlier turn, such as a timer's, does not belong to this one.
+        let _ = take_has_parked();
+        let result = act(self);
+        let report = std::mem::take(&mut self.session.turn);
+        // A malformed request ends a turn before replication, so the next turn makes up for it.
+        self.session.turn.needs_replication = report.needs_replication;
+        (result, TurnReport { has_parked: take_has_parked(), ..report })
     }
 
     /// Runs the data requests at the front of a batch while `out` has room and the budget of work
@@ -150,14 +139,14 @@ impl<C: LinkCarrier> DataConnection<C> {
     ) -> Result<(), Refusal> {
         let master = self.plane.master();
         let session = &mut self.session;
-        let room = batch.room();
+        let max_output_bytes = batch.room();
         let was_idle = master.is_lease_suspended();
         let mut mutated = false;
         let mut ended = Micros(0);
-        let mut owes = 0;
-        session.set_room(room);
+        let mut assist_bytes = 0;
+        session.set_max_output_bytes(max_output_bytes);
         master.store().end_overdue_pause(clock);
-        while !session.is_full() && out.len() <= room && is_data(batch) {
+        while !session.is_full() && out.len() <= max_output_bytes && is_data(batch) {
             let lease = &|| master.lease(clock());
             let send = batch.direct().map(|to| |out: &mut _, value: &_| to.send(out, value));
             let held = session.held_replies();
@@ -168,10 +157,9 @@ impl<C: LinkCarrier> DataConnection<C> {
                 operations.send_directly(DirectReplies { lease, send });
             }
             let outcome = run_envelopes(&mut operations, batch, &mut self.done);
-            self.work += operations.work();
             if let Some(help) = operations.cleaning_debt() {
                 mutated = master.has_backups();
-                owes += help;
+                assist_bytes += help;
             }
             let (reads, mutations, table) = operations.counts();
             operations.end(|| {
@@ -190,12 +178,12 @@ impl<C: LinkCarrier> DataConnection<C> {
             self.batches.add(&self.plane.meters, timed);
             outcome.map_err(|error| Refusal::Malformed(error.to_string()))?;
         }
-        if session.take_scan_removals() || mutated {
+        if std::mem::take(&mut session.turn.needs_replication) || mutated {
             self.plane.send_writes(ended);
         }
         // Help the cleaner while the backups store the writes.
-        self.has_cleaned |= owes > 0;
-        if owes > 0 && master.help(owes) == Cleaned::Sealed {
+        session.turn.has_cleaned |= assist_bytes > 0;
+        if assist_bytes > 0 && master.help(assist_bytes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
         if self.session.holds() {
@@ -237,7 +225,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             let left = syncing - self.session.syncing_replies();
             self.syncing.release(&self.plane.meters, now.get(), left);
         }
-        if self.session.take_scan_removals() {
+        if std::mem::take(&mut self.session.turn.needs_replication) {
             self.plane.pump(clock());
         }
         released || out.len() > before
@@ -256,7 +244,6 @@ impl<C: LinkCarrier> DataConnection<C> {
         let time = || self.plane.time().correct(clock(), wall.0());
         let mut operations = self.session.begin(master.store(), WallClock(&time), out);
         operations.answer_waits();
-        self.work += operations.work();
         let (reads, mutations, table) = operations.counts();
         operations.end(|| match mutants::WAIT_WITHOUT_LEASE.is_planted() {
             true => MasterLease::Held,

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_master::core::{Pause, take_has_parked};
-use ramkeep_master::store::WallClock;
+use ramkeep_master::core::Pause;
+use ramkeep_master::store::{TurnReport, WallClock};
 use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Kind;
@@ -26,7 +26,7 @@ impl ServerShell {
         let data = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
             match shell.open_data(peer, wake.clone()) {
                 Ok(connection) => {
-                    Box::new(DataPort { connection, bulk: BulkTurns::new(&shell, wake) })
+                    Box::new(DataPort { connection, bulk: BulkTurns::new(&shell, wake), work: 0 })
                 }
                 Err(refusal) => Box::new(RefusingPort(refusal)),
             }
@@ -77,10 +77,13 @@ impl BulkTurns {
     }
 }
 
-/// A client's connection. While its scans are paused, its other requests still run.
+/// The shell of a client's connection: it reads the clocks, times each turn, and pauses the scans
+/// when they have had their share. The other requests still run during a pause.
 struct DataPort {
     connection: DataConnection<Link>,
     bulk: BulkTurns,
+    /// The work that the event loop has not asked for yet.
+    work: u64,
 }
 
 impl DataPort {
@@ -92,15 +95,18 @@ impl DataPort {
     ) -> R {
         let began = clock::now();
         let before = out.len();
-        // A wait for a lock in an earlier turn, such as a timer's, is not this one's cause.
-        let _ = take_has_parked();
         self.connection.pause_scans(self.bulk.pace.is_paused(began));
-        let result = act(&mut self.connection, out);
-        match self.connection.take_stall_cause() {
-            StallCause::Scan => {
-                self.bulk.end_turn(StallCause::Scan, began, out.len().saturating_sub(before));
-            }
-            cause => self.bulk.shell.stalls.record(cause, clock::now().since(began)),
+        let (result, turn) = self.connection.turn(|connection| act(connection, out));
+        self.work += turn.work;
+        if turn.has_scanned {
+            self.bulk.end_turn(StallCause::Scan, began, out.len().saturating_sub(before));
+        } else {
+            let cause = match turn {
+                TurnReport { has_parked: true, .. } => StallCause::Lock,
+                TurnReport { has_cleaned: true, .. } => StallCause::Cleaning,
+                _ => StallCause::Requests,
+            };
+            self.bulk.shell.stalls.record(cause, clock::now().since(began));
         }
         result
     }
@@ -135,7 +141,7 @@ impl Session for DataPort {
     }
 
     fn take_work(&mut self) -> u64 {
-        self.connection.take_work()
+        std::mem::take(&mut self.work)
     }
 }
 
