@@ -135,7 +135,7 @@ impl IndexWriter {
         self.add(bucket_id, word)?;
         self.entries += 1;
         for _ in 0..SPLITS_PER_INSERT {
-            if !self.has_room_to_split() || !self.split_next(hashes) {
+            if !self.should_split() || !self.split_next(hashes) {
                 break;
             }
         }
@@ -351,7 +351,7 @@ impl IndexWriter {
         Ok(())
     }
 
-    fn has_room_to_split(&self) -> bool {
+    fn should_split(&self) -> bool {
         let with_another = self.growth.buckets() + self.free.in_use() + 1;
         with_another * BUCKET_BYTES * 10 <= self.entries * TENTHS_OF_BYTES_PER_ENTRY
     }
@@ -504,10 +504,7 @@ impl IndexWriter {
             old.release(self.released as usize..done as usize);
             self.released = if level_done { 0 } else { done };
         }
-        self.touched = match level_done {
-            true => 0,
-            false => self.touched.max(2 * done),
-        };
+        self.touched = if level_done { 0 } else { self.touched.max(2 * done) };
     }
 
     /// Releases the memory of merged buckets in steps, as the growth state becomes `next`.

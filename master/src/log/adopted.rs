@@ -65,7 +65,7 @@ impl Log {
     /// Appends a digest, and returns where it ends. If the head has no room, a new head begins with
     /// it. `None`: the log is rolling over, or cannot have that head within `segments`.
     pub(crate) fn append_digest(&mut self, segments: usize) -> Option<LogPosition> {
-        if self.room() >= self.digest_len(self.segment_count()) {
+        if self.left_in_head() >= self.digest_len(self.segment_count()) {
             let items = self.digest();
             self.append_own(&[NewEntry::Digest(&items)]);
             self.record_digest();

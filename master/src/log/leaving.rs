@@ -10,7 +10,7 @@
 //!  the live entries go into survivor 66        1 65 129             open_survivor, emptied
 //!  66 is sealed, and sent to backups           1 65 129             add_survivor
 //!  all its backups have 66, also on disk       1 65 129             survivor_closed
-//!  the head gets the digest "66 129"           either               commit
+//!  the head gets the digest "66 129"           either               omit_cleaned
 //!  that digest is durable: memory is freed     66 129               free_omitted
 //! ```
 //!
@@ -174,7 +174,7 @@ impl Log {
     /// new head, unless the current head has room for another digest.
     pub(crate) fn open_survivor(&mut self, segments: usize) -> Option<OpenSegment> {
         let free = segments.saturating_sub(self.segment_count());
-        let spare = usize::from(self.room() < self.digest_len(self.segment_count() + 1));
+        let spare = usize::from(self.left_in_head() < self.digest_len(self.segment_count() + 1));
         let mut last = self.leaving.last;
         if mutants::SURVIVOR_ABOVE_HEAD.is_planted() {
             last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2));
@@ -233,10 +233,11 @@ impl Log {
 
     /// Records whether the backups have synced a closed head. Until then it stays in the log.
     pub fn set_head_synced(&mut self, id: SegmentId, is_synced: bool) {
-        match is_synced || mutants::UNSYNCED_HEAD_LEAVES.is_planted() {
-            true => self.leaving.unsynced.remove(&id),
-            false => self.leaving.unsynced.insert(id),
-        };
+        if is_synced || mutants::UNSYNCED_HEAD_LEAVES.is_planted() {
+            self.leaving.unsynced.remove(&id);
+        } else {
+            self.leaving.unsynced.insert(id);
+        }
     }
 
     /// The counters of the cleaner's progress.
@@ -426,7 +427,7 @@ impl Log {
     }
 
     /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
-    pub(crate) fn commit(&mut self, segments: usize) {
+    pub(crate) fn omit_cleaned(&mut self, segments: usize) {
         if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
             return;
         }

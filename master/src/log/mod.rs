@@ -212,7 +212,7 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         assert!((1..=MAX_GROUP_ENTRIES).contains(&group.len()));
         let len: usize = group.iter().map(NewEntry::encoded_len).sum();
-        if len > self.room() {
+        if len > self.left_in_head() {
             self.roll(len, budget)?;
         }
         let slot = self.head.slot();
@@ -396,7 +396,7 @@ impl Log {
     /// Bytes that can be appended to the head.
     #[must_use]
     #[inline]
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn left_in_head(&self) -> usize {
         // Writers must not fill the head before the mark is in it, or none of their replies could
         // leave.
         let kept = if self.head.active_end.is_none() { ACTIVE_LEN } else { 0 };

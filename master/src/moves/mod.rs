@@ -69,9 +69,10 @@ impl Mover {
             return OrderReply::CannotMove("it is over".to_owned());
         }
         if self.current.is_none() {
-            let side = match order.to == me {
-                true => Target::begin(store, cluster, order).map(Box::new).map(Side::Target),
-                false => Source::begin(store, order).map(Box::new).map(Side::Source),
+            let side = if order.to == me {
+                Target::begin(store, cluster, order).map(Box::new).map(Side::Target)
+            } else {
+                Source::begin(store, order).map(Box::new).map(Side::Source)
             };
             match side {
                 Ok(side) => self.current = Some((order.clone(), side)),
@@ -131,9 +132,6 @@ impl Mover {
             (None, _) => {}
         }
         // The leader plans the next move by the memory in use, so that must be right again.
-        match order.from == me && store.sweeps() {
-            true => OrderReply::Moving(0),
-            false => OrderReply::Done,
-        }
+        if order.from == me && store.sweeps() { OrderReply::Moving(0) } else { OrderReply::Done }
     }
 }

@@ -128,9 +128,12 @@ fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGra
         |table: &&[SizedTablet]| may_split && bytes < all && sum(table) > all / LARGE_TABLE;
     let tables = tablets.chunk_by(|tablet, next| tablet.1.table == next.1.table);
     let (large, small): (Vec<_>, Vec<_>) = tables.partition(is_large);
-    let part = |group: &[SizedTablet]| match bytes < all {
-        true => (u128::from(bytes) * u128::from(sum(group)) / u128::from(all)) as u64,
-        false => bytes,
+    let part = |group: &[SizedTablet]| {
+        if bytes < all {
+            (u128::from(bytes) * u128::from(sum(group)) / u128::from(all)) as u64
+        } else {
+            bytes
+        }
     };
     for mut group in large.into_iter().map(<[_]>::to_vec).chain([small.concat()]) {
         let part = part(&group);

@@ -63,9 +63,10 @@ pub(crate) fn read_outflow(
         size,
     };
     // The next part retries an entry that waits for a repair.
-    let _ = match walks {
-        true => reading.changes(size / 2).and_then(|()| reading.walk(is_sliced)),
-        false => reading.changes(size),
+    let _ = if walks {
+        reading.changes(size / 2).and_then(|()| reading.walk(is_sliced))
+    } else {
+        reading.changes(size)
     };
     let is_walked = outflow.cursor.is_none();
     let behind = outflow.behind;
@@ -173,21 +174,21 @@ impl PartBuilder<'_> {
 
     /// Adds an adopted object if the part has room for it.
     fn put_adopted(&mut self, adopted: &AdoptedObject) -> bool {
-        let has_room = self.has_room(adopted.entry.len());
-        if has_room {
+        let fits = self.fits(adopted.entry.len());
+        if fits {
             extract::append(self.part, 0, &adopted.entry);
         }
-        has_room
+        fits
     }
 
-    fn has_room(&self, len: usize) -> bool {
+    fn fits(&self, len: usize) -> bool {
         self.part.is_empty() || self.part.len() + len <= self.size
     }
 
     /// Adds an object if the part has room for it.
     fn put(&mut self, at: Reference) -> Result<bool, RefusedOp> {
         let len = self.entries.object(at).map_or(0, |object| object.entry_len());
-        if !self.has_room(len) {
+        if !self.fits(len) {
             return Ok(false);
         }
         self.writer.verify(self.guard, at)?;

@@ -106,11 +106,10 @@ impl Puller {
         has_windows: bool,
         largest: usize,
     ) -> Pull {
-        let requested = match has_windows && !self.is_near() {
-            true => {
-                (self.window.limit() / PARTS_PER_WINDOW).min(largest).clamp(MIN_PART, PART_BYTES)
-            }
-            false => PART_BYTES,
+        let requested = if has_windows && !self.is_near() {
+            (self.window.limit() / PARTS_PER_WINDOW).min(largest).clamp(MIN_PART, PART_BYTES)
+        } else {
+            PART_BYTES
         };
         let part = self.received + self.sent.len() as u64;
         let bytes = requested.max(self.last_len);

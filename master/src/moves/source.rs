@@ -50,9 +50,10 @@ pub(crate) struct Source {
 
 /// Asks the backups to sync the log up to its end, and returns that position.
 fn request_sync(store: &Store) -> LogPosition {
-    match mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted() {
-        true => LogPosition::ZERO,
-        false => store.await_sync(),
+    if mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted() {
+        LogPosition::ZERO
+    } else {
+        store.await_sync()
     }
 }
 
@@ -81,9 +82,10 @@ impl Source {
     pub(crate) fn watch(&mut self, now: Micros, store: &Store) {
         let is_overdue = |(since, _): &(Micros, _)| now.since(*since) >= FREEZE_TIMEOUT;
         if self.frozen.as_ref().is_some_and(is_overdue) && self.failure.is_none() {
-            let cause = match store.durability().synced_position() < self.frozen_at {
-                true => ", because the backups of the source have not synced its log",
-                false => "",
+            let cause = if store.durability().synced_position() < self.frozen_at {
+                ", because the backups of the source have not synced its log"
+            } else {
+                ""
             };
             self.failure = Some(format!("the hand-over took more than {FREEZE_TIMEOUT:?}{cause}"));
             if mutants::THAW_UNDECIDED.is_planted() {
@@ -168,9 +170,10 @@ impl Source {
                 }
                 _ => Some((progress.behind, 0)),
             };
-            return Some(match self.is_caught_up() {
-                true => PullReply::Following,
-                false => PullReply::Walking,
+            return Some(if self.is_caught_up() {
+                PullReply::Following
+            } else {
+                PullReply::Walking
             });
         };
         if progress.behind > 0 || part.len() >= PART_BYTES {

@@ -109,9 +109,10 @@ impl Target {
         let bytes = self.bytes;
         match &self.step {
             &TargetStep::Finished(FinishedReplay { takeover, end }) => {
-                match is_synced(end) || mutants::MOVED_BEFORE_DURABLE.is_planted() {
-                    true => OrderReply::Moved { takeover, bytes },
-                    false => OrderReply::Moving(bytes),
+                if is_synced(end) || mutants::MOVED_BEFORE_DURABLE.is_planted() {
+                    OrderReply::Moved { takeover, bytes }
+                } else {
+                    OrderReply::Moving(bytes)
                 }
             }
             TargetStep::Failed(why) => OrderReply::CannotMove(why.clone()),

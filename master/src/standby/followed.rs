@@ -2,7 +2,7 @@
 //! has their followers index the replicas.
 //!
 //! # Invariants
-//! 1. The worker never waits for a follower, except to hand it to a takeover.
+//! 1. The worker never waits for a follower, except to hand it to a failover.
 //! 2. A follower that is invalidated, or that has found a damaged replica, is replaced.
 //! 3. Each loan is renewed periodically. A master may have replaced the replica, and the old frame,
 //!    which is often damaged, would stay pinned (SAFETY 100).
@@ -58,9 +58,10 @@ impl Followed {
         if self.indexed == 0 || 2 * self.indexed < listed {
             return None;
         }
-        match store.could_adopt(listed, &self.log.size)? {
-            true => Some(Readiness::HasRoom),
-            false => Some(Readiness::NeedsMoves),
+        if store.could_adopt(listed, &self.log.size)? {
+            Some(Readiness::HasRoom)
+        } else {
+            Some(Readiness::NeedsMoves)
         }
     }
 }
@@ -176,7 +177,7 @@ impl Following {
         self.masters.lock().values().any(|followed| followed.has_work)
     }
 
-    /// The most segments that a takeover would have to index first.
+    /// The most segments that a failover would have to index first.
     pub(crate) fn lag(&self) -> usize {
         self.masters.lock().values().map(Followed::unindexed_segments).max().unwrap_or(0)
     }
@@ -190,7 +191,7 @@ impl Following {
             .collect()
     }
 
-    /// Hands the follower of a crashed master to its takeover.
+    /// Hands the follower of a crashed master to its failover.
     pub(crate) fn take(&self, master: ServerId) -> Option<Follower> {
         let followed = self.masters.lock().remove(&master)?;
         let mut follower = followed.follower.lock().take()?;

@@ -281,11 +281,12 @@ impl Completions {
         let missing = (older as usize).saturating_sub(older_saved);
         let share = || self.limit.div_ceil(self.indexes.len());
         let may_run = older == 0
-            || has_room(self.kept.results, self.limit, missing)
-            || has_room(calls.saved.len(), share(), missing);
-        match may_run {
-            true => CallAdmission::Fresh(Fresh { client, rpc, ack: calls.ack }),
-            false => CallAdmission::Refused(Status::RetryLater),
+            || may_save(self.kept.results, self.limit, missing)
+            || may_save(calls.saved.len(), share(), missing);
+        if may_run {
+            CallAdmission::Fresh(Fresh { client, rpc, ack: calls.ack })
+        } else {
+            CallAdmission::Refused(Status::RetryLater)
         }
     }
 
@@ -506,7 +507,7 @@ impl Completions {
 /// usually belong to other masters, so a young call leaves only a part, and any call may use the
 /// first third of the limit.
 #[inline]
-fn has_room(saved: usize, limit: usize, missing: usize) -> bool {
+fn may_save(saved: usize, limit: usize, missing: usize) -> bool {
     if mutants::RESULTS_FIRST_COME.is_planted() {
         return saved < limit;
     }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Keys are kept only while a front asks for those of their table, and each is handed out once.
-//! 2. They move with their ranges, because fronts ask only the owners of a table. The target follows the
+//! 2. They move with their ranges, because fronts ask only the owners of a table. The target subscribes to the
 //!    table from the commit on, because keys can expire there before a front asks (SAFETY 128).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,22 +18,22 @@ use crate::state::clock::WallTimer;
 use crate::state::tablets::{Owned, Tablets};
 
 /// The keys of a table are forgotten when no front has asked for this long.
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
+const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Memory for the keys of all tables. Further ones are lost.
 const MAX_BYTES: usize = 16 << 20;
 /// Size in bytes at which an answer takes no further key.
 const PAGE_BYTES: usize = 64 << 10;
 
-/// The departures of the tables that fronts follow.
+/// The departures of the tables that fronts subscribe to.
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
-    tables: BTreeMap<TableId, FollowedTable>,
+    tables: BTreeMap<TableId, SubscribedTable>,
     bytes: usize,
     pub(crate) is_paused: bool,
 }
 
 #[derive(Debug, Default)]
-struct FollowedTable {
+struct SubscribedTable {
     /// `None` after a move has brought the table, until the clock is read next.
     timer: Option<WallTimer>,
     queue: VecDeque<Departure>,
@@ -65,51 +65,54 @@ pub(crate) fn cause_of_expiry(value: &[u8]) -> DepartureCause {
 }
 
 impl Departures {
-    pub(crate) fn is_followed(&self, table: TableId) -> bool {
+    pub(crate) fn has_subscriber(&self, table: TableId) -> bool {
         self.tables.contains_key(&table)
     }
 
     pub(crate) fn record(&mut self, owned: Owned<'_>, cause: DepartureCause) {
-        if self.is_followed(owned.table()) {
+        if self.has_subscriber(owned.table()) {
             self.keep(owned.table(), [Departure { cause, key: owned.key().to_vec() }]);
         }
     }
 
-    /// Follows a table, and keeps those of the keys that fit.
+    /// Subscribes to a table, and keeps those of the keys that fit.
     pub(crate) fn keep(&mut self, table: TableId, departures: impl IntoIterator<Item = Departure>) {
-        let followed = self.tables.entry(table).or_default();
+        let subscribed = self.tables.entry(table).or_default();
         for departure in departures {
             if self.bytes < MAX_BYTES {
                 self.bytes += size(&departure);
-                followed.queue.push_back(departure);
+                subscribed.queue.push_back(departure);
             }
         }
     }
 
-    /// Forgets the tables that no front follows any more.
-    pub(crate) fn forget_unfollowed(&mut self, now: WallTime) {
-        let is_unfollowed = |_: &TableId, followed: &mut FollowedTable| {
-            !followed.timer.get_or_insert(WallTimer::new(now, FOLLOW_TIMEOUT)).is_active(now)
+    /// Forgets the tables that no front subscribes to any more.
+    pub(crate) fn forget_unsubscribed(&mut self, now: WallTime) {
+        let is_unsubscribed = |_: &TableId, subscribed: &mut SubscribedTable| {
+            !subscribed
+                .timer
+                .get_or_insert(WallTimer::new(now, SUBSCRIPTION_TIMEOUT))
+                .is_active(now)
         };
-        for (_, followed) in self.tables.extract_if(.., is_unfollowed) {
-            self.bytes -= followed.queue.iter().map(size).sum::<usize>();
+        for (_, subscribed) in self.tables.extract_if(.., is_unsubscribed) {
+            self.bytes -= subscribed.queue.iter().map(size).sum::<usize>();
         }
     }
 
-    /// Takes the oldest keys of a table, and follows it from here on.
+    /// Takes the oldest keys of a table, and subscribes to it from here on.
     pub(crate) fn take(&mut self, table: TableId, now: WallTime) -> Vec<Departure> {
-        self.forget_unfollowed(now);
-        let followed = self.tables.entry(table).or_default();
-        followed.timer = Some(WallTimer::new(now, FOLLOW_TIMEOUT));
+        self.forget_unsubscribed(now);
+        let subscribed = self.tables.entry(table).or_default();
+        subscribed.timer = Some(WallTimer::new(now, SUBSCRIPTION_TIMEOUT));
         if self.is_paused {
             return Vec::new();
         }
-        let page = take_page(&mut followed.queue);
+        let page = take_page(&mut subscribed.queue);
         self.bytes -= page.iter().map(size).sum::<usize>();
         page
     }
 
-    /// Takes the departures of `frozen` ranges. Each followed table gets a page, even an empty one.
+    /// Takes the departures of `frozen` ranges. Each subscribed table gets a page, even an empty one.
     pub(crate) fn take_frozen(
         &mut self,
         frozen: &[TabletGrant],
@@ -117,11 +120,11 @@ impl Departures {
     ) -> Vec<MovedDepartures> {
         let mut pages = Vec::new();
         for table in BTreeSet::from_iter(frozen.iter().map(|range| range.table)) {
-            let Some(followed) = self.tables.get_mut(&table) else { continue };
+            let Some(subscribed) = self.tables.get_mut(&table) else { continue };
             let stays = |departure: &Departure| tablets.owned(table, &departure.key).is_some();
             let mut leaving;
-            (followed.queue, leaving) =
-                std::mem::take(&mut followed.queue).into_iter().partition(stays);
+            (subscribed.queue, leaving) =
+                std::mem::take(&mut subscribed.queue).into_iter().partition(stays);
             self.bytes -= leaving.iter().map(size).sum::<usize>();
             pages.push(MovedDepartures { table, keys: take_page(&mut leaving) });
             while !leaving.is_empty() {

@@ -80,7 +80,7 @@ pub struct OwnedTablet {
 
 /// A grant that overlaps a tablet which this master has or recovers, but is not the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the grant of {:?} of {:?} overlaps a tablet that is owned or recovered already", grant.first, grant.table)]
+#[error("{} overlaps a tablet that is owned or recovered already", describe(.grant))]
 pub struct Overlap {
     /// The grant.
     pub grant: TabletGrant,
@@ -93,19 +93,19 @@ pub enum NotTaken {
     #[error(transparent)]
     Overlaps(#[from] Overlap),
     /// This master has no finished replay of the tablet.
-    #[error("this master has no finished replay of {:?} from {:?} on", .0.table, .0.first)]
+    #[error("this master has no finished replay of {}", describe(.0))]
     NotReplayed(TabletGrant),
     /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
-    #[error("{0:?} cannot be taken until corrupt memory is repaired")]
+    #[error("{} cannot be taken until corrupt memory is repaired", describe(.0))]
     Corrupt(TabletGrant),
     /// The background sweep must first remove objects from an earlier ownership.
-    #[error("{0:?} cannot be taken until its old objects are swept")]
+    #[error("{} cannot be taken until its old objects are swept", describe(.0))]
     Sweeping(TabletGrant),
     /// The mark of a takeover needs a new head, which the log will open later.
     #[error("the adopted tablets cannot be taken until the log has a new head")]
     Unmarked,
     /// The order was delayed until after a move.
-    #[error("{0:?} is no new tablet: ranges of its table have moved away")]
+    #[error("{} is no new tablet: ranges of its table have moved away", describe(.0))]
     Released(TabletGrant),
 }
 
@@ -299,11 +299,11 @@ impl Tablets {
     pub(crate) fn release(&mut self, ranges: &[TabletGrant], target: ServerId) {
         self.frozen.clear();
         self.moved = (ranges.to_vec(), target);
-        ranges.iter().for_each(|range| self.cut_out(range));
+        ranges.iter().for_each(|range| self.remove_range(range));
     }
 
     /// Removes a range. What is left of a tablet keeps its takeover.
-    pub(crate) fn cut_out(&mut self, range: &TabletGrant) {
+    pub(crate) fn remove_range(&mut self, range: &TabletGrant) {
         while let Some(&tablet) = self.overlapping(range) {
             let at = self.position_of(range);
             let left = tablet.range.without(range);
@@ -393,6 +393,11 @@ pub(crate) fn are_valid_ranges(hashes: &HashRanges, limit: usize) -> bool {
 /// The number of hashes in a range.
 pub(crate) fn width(range: &TabletGrant) -> u128 {
     u128::from(range.last.0 - range.first.0) + 1
+}
+
+/// A range, as messages name it.
+pub(crate) fn describe(range: &TabletGrant) -> String {
+    format!("the range {:016x} to {:016x} of table {}", range.first.0, range.last.0, range.table)
 }
 
 #[cfg(test)]

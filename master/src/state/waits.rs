@@ -190,7 +190,7 @@ impl ParkedWaits {
     }
 
     /// Ends the waits for keys that this master does not serve with these tablets.
-    pub(crate) fn follow_tablets(&mut self, tablets: &Tablets) {
+    pub(crate) fn end_unserved(&mut self, tablets: &Tablets) {
         if !mutants::WAIT_SURVIVES_TABLET.is_planted() {
             self.end_where(|parked| {
                 tablets.owned_at(parked.wait.table, &[], parked.wait.hash).is_none()

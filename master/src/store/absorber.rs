@@ -59,9 +59,10 @@ impl Absorber {
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
         let since = adoption.awaits_move.unwrap_or(now);
-        let excess = match now.since(since) < MOVE_TIMEOUT {
-            true => excess_with_indexes(&writer, &adoption.remainder),
-            false => excess_of(&writer, &need),
+        let excess = if now.since(since) < MOVE_TIMEOUT {
+            excess_with_indexes(&writer, &adoption.remainder)
+        } else {
+            excess_of(&writer, &need)
         };
         let adoption = writer.adoptions.active.as_mut()?;
         adoption.excess = excess;
@@ -229,9 +230,10 @@ impl Store {
         if absorber.is_none() {
             *absorber = Absorber::begin(now, self);
         }
-        match absorber.as_mut().is_some_and(|absorber| absorber.step(now, self)) {
-            true => StandbyStep::Absorbed { is_urgent },
-            false => StandbyStep::Waits,
+        if absorber.as_mut().is_some_and(|absorber| absorber.step(now, self)) {
+            StandbyStep::Absorbed { is_urgent }
+        } else {
+            StandbyStep::Waits
         }
     }
 }

@@ -57,13 +57,13 @@ struct Walk {
     is_drop: bool,
 }
 
-/// The state that a follower hands to a takeover.
+/// The state that a follower hands to a failover.
 #[derive(Debug)]
 pub(crate) struct FollowedData {
     pub(crate) replicas: ReplicaIndex,
     /// The segments of the last digest that are indexed, and the others.
     pub(crate) indexed: Vec<DigestItem>,
-    pub(crate) tail: Vec<DigestItem>,
+    pub(crate) unindexed: Vec<DigestItem>,
     pub(crate) calls: Completions,
     pub(crate) removals: Removals,
     pub(crate) remainder: Remainder,
@@ -184,7 +184,7 @@ impl Follower {
                 continue;
             }
             if mutants::FOLLOW_RETURNED_RANGE.is_planted() {
-                self.tablets.cut_out(&lost.range);
+                self.tablets.remove_range(&lost.range);
             }
             self.is_invalidated |= self.tablets.overlapping(&lost.range).is_some()
                 || self.tablets.take(lost.range, lost.takeover).is_err();
@@ -230,7 +230,7 @@ impl Follower {
         stepped.map(|()| true)
     }
 
-    /// As [`Self::step`]. If that has nothing to do, does some of the work that no takeover waits for:
+    /// As [`Self::step`]. If that has nothing to do, does some of the work that no failover waits for:
     /// shrinks the hash index, or builds a new sorted index.
     ///
     /// # Errors
@@ -304,12 +304,11 @@ impl Follower {
             }
             self.is_invalidated |= !self.replicas.record(entry, *hash)?;
         }
-        match at < contents.len() {
-            true => self.walk = Some(Walk { at, ..walk }),
-            false => {
-                self.unfinished.remove(&id);
-                self.pending.remove(&id);
-            }
+        if at < contents.len() {
+            self.walk = Some(Walk { at, ..walk });
+        } else {
+            self.unfinished.remove(&id);
+            self.pending.remove(&id);
         }
         Ok(())
     }
@@ -375,7 +374,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Consumes the follower for a takeover of `tablets`, given the log's last `digest`. `None` if
+    /// Consumes the follower for a failover of `tablets`, given the log's last `digest`. `None` if
     /// the index is unusable for that (SAFETY 93).
     pub(crate) fn into_data(
         self,
@@ -383,7 +382,8 @@ impl Follower {
         tablets: &Tablets,
     ) -> Option<FollowedData> {
         let is_held = |item: &&DigestItem| self.slots.contains_key(&item.segment);
-        let (indexed, tail): (Vec<DigestItem>, Vec<DigestItem>) = digest.iter().partition(is_held);
+        let (indexed, unindexed): (Vec<DigestItem>, Vec<DigestItem>) =
+            digest.iter().partition(is_held);
         let fits = |item: &DigestItem| {
             let held = self.replicas.slots.at(self.slots[&item.segment]);
             self.is_indexed(item.segment)
@@ -397,7 +397,7 @@ impl Follower {
         }
         let remainder = Remainder::new(&self.log.size, &self.log.tablets, tablets);
         let Self { replicas, calls, removals, .. } = self;
-        Some(FollowedData { replicas, indexed, tail, calls, removals, remainder })
+        Some(FollowedData { replicas, indexed, unindexed, calls, removals, remainder })
     }
 
     /// Flips a bit of an indexed replica. Returns false if there is no such byte.

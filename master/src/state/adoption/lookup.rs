@@ -12,7 +12,7 @@ use crate::state::answer::RefusedOp;
 use crate::state::quotas::Quotas;
 use crate::state::tablets::Owned;
 
-/// The refusal that fails a takeover. The damaged segment may be freed, and impossible to refetch.
+/// The refusal that fails a failover. The damaged segment may be freed, and impossible to refetch.
 pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
 
 /// A verified object in an adopted segment.
@@ -36,9 +36,10 @@ pub(crate) struct AdoptedVictim(Reference);
 impl Adoption {
     /// The newest entry of a key in the replicas, if its tablet is adopted.
     fn newest(&self, owned: Owned<'_>) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
-        match self.covers(owned.table(), owned.hash()) {
-            true => self.replicas.find(owned.table(), owned.key(), owned.hash()),
-            false => Ok(None),
+        if self.covers(owned.table(), owned.hash()) {
+            self.replicas.find(owned.table(), owned.key(), owned.hash())
+        } else {
+            Ok(None)
         }
     }
 

@@ -1,4 +1,4 @@
-//! The segments that this master has adopted from a crashed one, from the takeover until its own log
+//! The segments that this master has adopted from a crashed one, from the failover until its own log
 //! has all their live objects.
 //!
 //! Replaying a log takes time in proportion to its size. But a standby has a replica of each segment in
@@ -90,7 +90,7 @@ pub(crate) struct Adoption {
     /// The adopted segments, by their original ids. Until the replay ends, the index has others
     /// too.
     pub(crate) segments: BTreeSet<SegmentId>,
-    /// Whether the takeover has appended a digest that lists the adopted segments.
+    /// Whether the failover has appended a digest that lists the adopted segments.
     pub(crate) is_named: bool,
     pub(crate) remainder: Remainder,
     /// Bytes of the tombstones that stay live until the end.
@@ -268,7 +268,7 @@ impl Adoptions {
         for of_table in ranges.chunk_by(|range, next| range.table == next.table) {
             let table = of_table[0].table;
             let all = adoption.hashes_of(table);
-            of_table.iter().for_each(|range| adoption.tablets.cut_out(range));
+            of_table.iter().for_each(|range| adoption.tablets.remove_range(range));
             let kept = adoption.hashes_of(table);
             let gone = adoption.remainder.keep_part(table, kept, all);
             quotas.changed(table, gone as usize, 0);

@@ -116,9 +116,10 @@ impl ReplicaSlots {
             return Ok(None);
         };
         let bytes = &indexed.replica.contents[reference.offset()..];
-        let read = match mutants::ADOPTED_UNVERIFIED.is_planted() {
-            true => entry::read_unchecked(bytes),
-            false => entry::read(bytes),
+        let read = if mutants::ADOPTED_UNVERIFIED.is_planted() {
+            entry::read_unchecked(bytes)
+        } else {
+            entry::read(bytes)
         };
         let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
         found.map(Some).ok_or(DamagedLoan(indexed.id))
@@ -133,14 +134,14 @@ impl ReplicaSlots {
 
     /// The object of an entry that was verified; `None` for a tombstone.
     fn object(&self, verified: Reference) -> Option<Object<'_>> {
-        object_in_memory(self.tail(verified)?)
+        object_in_memory(self.bytes_from(verified)?)
     }
 
     fn segment_of(&self, reference: Reference) -> SegmentId {
         self.at(reference.slot()).map(|indexed| indexed.id).unwrap_or_default()
     }
 
-    fn tail(&self, reference: Reference) -> Option<&[u8]> {
+    fn bytes_from(&self, reference: Reference) -> Option<&[u8]> {
         self.at(reference.slot())?.replica.contents.get(reference.offset()..)
     }
 
@@ -157,12 +158,12 @@ impl ReplicaSlots {
 impl EntryHashes for ReplicaSlots {
     /// The index itself notices a hash that does not belong to the entry's bucket.
     fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
-        let (entry, _) = entry::read_unchecked(self.tail(reference)?).ok()?;
+        let (entry, _) = entry::read_unchecked(self.bytes_from(reference)?).ok()?;
         entry.table_and_hash(&self.hasher).map(|(_, hash)| hash)
     }
 
     fn prefetch_key(&self, reference: Reference) {
-        if let Some(bytes) = self.tail(reference) {
+        if let Some(bytes) = self.bytes_from(reference) {
             ramkeep_memory::prefetch_start(bytes);
         }
     }

@@ -7,30 +7,30 @@
 
 use crate::log::Log;
 
-/// The allowance under writes. Uniform overwrites then copy about one byte per written byte.
-pub(crate) const WHILE_WRITING: DeadAllowance =
-    DeadAllowance { part: 3, segments: 16, bytes: 32 << 20 };
-/// The allowance while writes pause. Cleaning down to it is called *packing*.
-pub(crate) const WHILE_PAUSED: DeadAllowance =
-    DeadAllowance { part: 8, segments: 1, bytes: u64::MAX };
-/// The allowance beyond which writers assist, because the cleaner's thread is falling behind.
-pub(super) const WITHOUT_ASSIST: DeadAllowance =
-    DeadAllowance { part: 2, segments: 24, bytes: 48 << 20 };
+/// The limit under writes. Uniform overwrites then copy about one byte per written byte.
+pub(crate) const WHILE_WRITING: GarbageLimit =
+    GarbageLimit { part: 3, segments: 16, bytes: 32 << 20 };
+/// The limit while writes pause. Cleaning down to it is called *packing*.
+pub(crate) const WHILE_PAUSED: GarbageLimit =
+    GarbageLimit { part: 8, segments: 1, bytes: u64::MAX };
+/// The limit beyond which writers assist, because the cleaner's thread is falling behind.
+pub(super) const ASSIST_THRESHOLD: GarbageLimit =
+    GarbageLimit { part: 2, segments: 24, bytes: 48 << 20 };
 
 /// The dead bytes that a log may hold: `1 / part` of its live bytes, but at least `segments`
 /// segments or `bytes` bytes, whichever is smaller.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DeadAllowance {
+pub(crate) struct GarbageLimit {
     part: u64,
     segments: u64,
     bytes: u64,
 }
 
-/// The segments beyond the `live` bytes and `allowance`. The head does not count, and neither do the
+/// The segments beyond the `live` bytes and `limit`. The head does not count, and neither do the
 /// segments that are about to leave.
-pub(crate) fn surplus_segments(log: &Log, live: u64, allowance: DeadAllowance) -> u64 {
+pub(crate) fn surplus_segments(log: &Log, live: u64, limit: GarbageLimit) -> u64 {
     let size = log.segment_size() as u64;
-    let dead = (live / allowance.part).max(allowance.bytes.min(allowance.segments * size));
+    let dead = (live / limit.part).max(limit.bytes.min(limit.segments * size));
     let staying = log.segment_count().saturating_sub(1 + log.waiting_sources());
     (staying as u64).saturating_sub((live + dead) / size)
 }

@@ -9,7 +9,7 @@ use ramkeep_wire::coordinator::CleaningStats;
 
 use crate::log::Log;
 use crate::state::memory::Account;
-use garbage_limit::WITHOUT_ASSIST;
+use garbage_limit::ASSIST_THRESHOLD;
 use write_rate::WriteRate;
 
 pub(crate) use garbage_limit::{WHILE_PAUSED, WHILE_WRITING, surplus_segments};
@@ -27,7 +27,7 @@ pub(crate) const ASSIST_PER_BYTE: u64 = 16;
 /// Maximum bytes that a writer cleans at a time: about half a millisecond of work.
 pub(crate) const MAX_ASSIST_BYTES: u64 = 256 << 10;
 
-/// Maximum bytes that writers clean per written byte. Each segment beyond [`WITHOUT_ASSIST`] adds
+/// Maximum bytes that writers clean per written byte. Each segment beyond [`ASSIST_THRESHOLD`] adds
 /// one. The maximum keeps up with the writes if sources are three quarters live.
 const MAX_ASSIST_PER_BYTE: u64 = 4;
 
@@ -48,7 +48,7 @@ pub(crate) struct CleanerPace {
     /// The recent peak number of segments needed in RAM.
     resident: RecentPeak,
     live_bytes: RecentPeak<LIVE_PEAK_SECONDS>,
-    /// The cleaner's statistics at the last call of [`Self::take_debt`].
+    /// The cleaner's statistics at the last call of [`Self::take_assist_bytes`].
     at_last_assist: CleaningStats,
 }
 
@@ -70,20 +70,26 @@ impl CleanerPace {
         self.write_rate.record_client_writes(now, self.client_bytes);
         if self.is_elastic {
             let peak = self.live_bytes.record(now.since(Micros(0)), live as usize) as u64;
-            self.assist_rate = surplus_segments(log, peak, WITHOUT_ASSIST).min(MAX_ASSIST_PER_BYTE);
+            self.assist_rate =
+                surplus_segments(log, peak, ASSIST_THRESHOLD).min(MAX_ASSIST_PER_BYTE);
         }
     }
 
     /// The bytes to clean for the writes since the last call. Clients may use `clients` segments.
     #[inline]
-    pub(crate) fn take_debt(&mut self, log: &Log, account: &Account, clients: usize) -> u64 {
+    pub(crate) fn take_assist_bytes(
+        &mut self,
+        log: &Log,
+        account: &Account,
+        clients: usize,
+    ) -> u64 {
         let work = account.cleaning;
         let before = std::mem::replace(&mut self.at_last_assist, work);
         if work.waits > before.waits {
             return MAX_ASSIST_BYTES;
         }
         let free = clients.saturating_sub(log.client_segment_count());
-        let least = assist_threshold(log, account, clients);
+        let least = min_free_segments(log, account, clients);
         let lacking = least.saturating_sub(free) as u64;
         let written = work.written - before.written;
         let for_length = written * self.assist_rate;
@@ -93,7 +99,7 @@ impl CleanerPace {
     /// Whether a cleaner that pauses between slices would soon need the help of writers.
     pub(crate) fn is_urgent(&self, log: &Log, account: &Account, clients: usize) -> bool {
         let free = clients.saturating_sub(log.client_segment_count());
-        free < assist_threshold(log, account, clients)
+        free < min_free_segments(log, account, clients)
             || self.assist_rate > 0
             || self.write_rate.is_fast()
             || log.frames.are_scarce()
@@ -107,15 +113,16 @@ impl CleanerPace {
     /// Records that `needed` segments must be resident. Returns how many may stay resident.
     pub(crate) fn resident_limit(&mut self, now: Micros, needed: usize) -> usize {
         let slack = if self.write_rate.is_writing() { slack_under_writes(needed) } else { 0 };
-        match self.is_elastic {
-            true => self.resident.record(now.since(Micros(0)), needed).max(needed + slack),
-            false => usize::MAX,
+        if self.is_elastic {
+            self.resident.record(now.since(Micros(0)), needed).max(needed + slack)
+        } else {
+            usize::MAX
         }
     }
 }
 
 /// The number of free segments below which writers help the cleaner.
-fn assist_threshold(log: &Log, account: &Account, clients: usize) -> usize {
+fn min_free_segments(log: &Log, account: &Account, clients: usize) -> usize {
     free_target(log, account, clients).div_ceil(2)
 }
 
@@ -124,11 +131,10 @@ fn assist_threshold(log: &Log, account: &Account, clients: usize) -> usize {
 pub(crate) fn free_target(log: &Log, account: &Account, segments: usize) -> usize {
     let live = account.live / log.segment_size() as u64;
     let dead = segments.saturating_sub(live as usize);
-    match log.frames.are_scarce() {
-        true => (dead / 2).max(1),
-        false => {
-            let steady = STEADY_FREE.min(2 * dead / FREE_DIVISOR);
-            (dead / FREE_DIVISOR).max(steady).clamp(1, MAX_FREE)
-        }
+    if log.frames.are_scarce() {
+        (dead / 2).max(1)
+    } else {
+        let steady = STEADY_FREE.min(2 * dead / FREE_DIVISOR);
+        (dead / FREE_DIVISOR).max(steady).clamp(1, MAX_FREE)
     }
 }

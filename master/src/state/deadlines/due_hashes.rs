@@ -16,7 +16,7 @@ use ramkeep_wire::{TableId, WallTime};
 use crate::state::clock::WallTimer;
 
 /// The keys of a table are forgotten when no front has asked for this long.
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
+const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time, the search looks whether a front has removed the fields of a listed hash.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A hash whose object expires this soon after its first field needs no front.
@@ -26,12 +26,12 @@ const MAX_BYTES: usize = 4 << 20;
 /// Size in bytes at which an answer takes no further key.
 const PAGE_BYTES: usize = 64 << 10;
 
-/// The keys of hashes with overdue fields, in the tables that fronts follow.
+/// The keys of hashes with overdue fields, in the tables that fronts subscribe to.
 #[derive(Debug, Default)]
 pub(crate) struct DueHashes {
     tables: BTreeMap<TableId, (WallTimer, BTreeSet<Vec<u8>>)>,
     bytes: usize,
-    /// Whether the search has passed a due hash of a table that no front follows.
+    /// Whether the search has passed a due hash of a table that no front subscribes to.
     has_skipped: bool,
 }
 
@@ -49,8 +49,8 @@ pub(crate) fn fields_due_time(object: &Object<'_>) -> Option<WallTime> {
 impl DueHashes {
     /// Lists a hash that is due. Returns when the search should visit it again.
     pub(crate) fn add(&mut self, table: TableId, key: &[u8], now: WallTime) -> Option<WallTime> {
-        let followed = self.tables.get_mut(&table).filter(|(timer, _)| timer.is_active(now));
-        let Some((_, keys)) = followed else {
+        let subscribed = self.tables.get_mut(&table).filter(|(timer, _)| timer.is_active(now));
+        let Some((_, keys)) = subscribed else {
             self.has_skipped = true;
             return None;
         };
@@ -60,13 +60,13 @@ impl DueHashes {
         Some(now + RECHECK_INTERVAL)
     }
 
-    /// Follows a table from here on. Returns whether the search must look for hashes that were skipped.
-    pub(super) fn follow(&mut self, table: TableId, now: WallTime) -> bool {
+    /// Subscribes to a table from here on. Returns whether the search must look for hashes that were skipped.
+    pub(super) fn subscribe(&mut self, table: TableId, now: WallTime) -> bool {
         for (_, (_, keys)) in self.tables.extract_if(.., |_, (timer, _)| !timer.is_active(now)) {
             self.bytes -= keys.iter().map(|key| size(key)).sum::<usize>();
         }
         let is_new = !self.tables.contains_key(&table);
-        self.tables.entry(table).or_default().0 = WallTimer::new(now, FOLLOW_TIMEOUT);
+        self.tables.entry(table).or_default().0 = WallTimer::new(now, SUBSCRIPTION_TIMEOUT);
         is_new && std::mem::take(&mut self.has_skipped)
     }
 
@@ -95,18 +95,18 @@ mod tests {
     fn hashes_are_listed_only_for_a_front_and_its_arrival_resumes_the_search() {
         let mut due = DueHashes::default();
         assert_eq!(due.add(TABLE, b"h", START), None);
-        assert!(due.follow(TABLE, START));
+        assert!(due.subscribe(TABLE, START));
         assert_eq!(due.take(TABLE), []);
         for _ in 0..2 {
             assert_eq!(due.add(TABLE, b"h", START), Some(START + RECHECK_INTERVAL));
         }
-        assert!(!due.follow(TABLE, START));
+        assert!(!due.subscribe(TABLE, START));
         assert_eq!(due.take(TABLE).len(), 1);
 
         due.add(TABLE, b"h", START);
-        let later = START + FOLLOW_TIMEOUT;
+        let later = START + SUBSCRIPTION_TIMEOUT;
         assert_eq!(due.add(TABLE, b"h", later), None);
-        assert!(due.follow(TABLE, later));
+        assert!(due.subscribe(TABLE, later));
         assert_eq!(due.bytes, 0);
     }
 }

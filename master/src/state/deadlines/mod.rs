@@ -65,7 +65,7 @@ impl Deadlines {
 
     /// Hands a front some keys of hashes that store overdue fields.
     pub(crate) fn take_due_hashes(&mut self, table: TableId, now: WallTime) -> Vec<Departure> {
-        if self.due_hashes.follow(table, now) {
+        if self.due_hashes.subscribe(table, now) {
             self.ranges.resume();
         }
         self.due_hashes.take(table)

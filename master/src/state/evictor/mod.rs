@@ -108,7 +108,7 @@ impl Evictor {
 
     /// Records that a key's `old` object was replaced by `new`.
     #[inline(never)]
-    pub(crate) fn follow(
+    pub(crate) fn record_change(
         &mut self,
         owned: Owned<'_>,
         old: Option<CountedObject>,

@@ -176,11 +176,11 @@ impl Allowance {
         !self.waiting.is_empty()
     }
 
-    /// The bytes of the waiting writes that fit into `room`.
-    fn promised(&self, room: u64) -> u64 {
+    /// The bytes of the waiting writes that fit into `free`.
+    fn promised(&self, free: u64) -> u64 {
         let retrying = |write: &&WaitingWrite| self.now.since(write.retried) < PROMISE_TTL;
         let add = |sum: u64, write: &WaitingWrite| match sum + write.bytes {
-            more if more <= room => more,
+            more if more <= free => more,
             _ => sum,
         };
         self.waiting.values().filter(retrying).fold(0, add)
@@ -264,9 +264,8 @@ impl Allowance {
         };
         let limit = kept(self.limit);
         // If two masters want the last room at once, the lower id gets it.
-        let open_claim = self.open_claim.map(|claim| match from < me {
-            true => claim.min(own.saturating_add(asked.max_spare)),
-            false => kept(claim),
+        let open_claim = self.open_claim.map(|claim| {
+            if from < me { claim.min(own.saturating_add(asked.max_spare)) } else { kept(claim) }
         });
         if limit < self.limit {
             self.set_limit(limit, own);
@@ -323,7 +322,7 @@ impl Allowance {
     }
 
     /// The bytes to leave for `missing` hashes that no answer covers: the last claims of the absent
-    /// masters, and at least the hashes' share of the quota. So two sides of a cut cannot both take
+    /// masters, and at least the hashes' share of the quota. So two sides of a network fault cannot both take
     /// the free room.
     fn reserve_for(&mut self, missing: u128) -> u64 {
         if missing == 0 {

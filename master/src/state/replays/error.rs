@@ -4,6 +4,7 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::order::TabletGrant;
 
 use crate::state::answer::RefusedOp;
+use crate::state::tablets::describe;
 
 /// Why a replay has failed. Its entries are swept once it is abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +24,7 @@ pub enum ReplayError {
     #[error("an object does not fit in a segment")]
     TooLarge,
     /// A range is served here.
-    #[error("{:?} to {:?} of {:?} overlaps a tablet that this master serves", .0.first, .0.last, .0.table)]
+    #[error("{} overlaps a tablet that this master serves", describe(.0))]
     Served(TabletGrant),
     /// Another replay has one of the ranges, and must end first.
     #[error("another replay has some of these tablets")]
@@ -34,7 +35,7 @@ pub enum ReplayError {
     /// Corrupt memory may hold older objects of the ranges.
     #[error("corrupt memory may hold older objects of these tablets, and is not repaired yet")]
     Corrupt,
-    /// A takeover has met a damaged entry in the standby's own replicas.
+    /// A failover has met a damaged entry in the standby's own replicas.
     #[error("a replica that the standby has indexed is damaged")]
     Damaged,
     /// The attempt was cancelled, or its tables were dropped.

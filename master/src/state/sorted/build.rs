@@ -16,10 +16,7 @@ use crate::state::work;
 impl BuildState {
     /// The initial state of an index. It needs a build only if its table `has_objects` here.
     pub(crate) fn new(has_objects: bool) -> Self {
-        match has_objects {
-            true => Self::Walking(Spot(0)),
-            false => Self::Built,
-        }
+        if has_objects { Self::Walking(Spot(0)) } else { Self::Built }
     }
 }
 

@@ -249,10 +249,7 @@ mod tests {
             let mut set = SortedSet::default();
             let mut model = BTreeSet::new();
             for (string, inserts) in steps {
-                match inserts {
-                    true => (set.insert(&string), model.insert(string)),
-                    false => (set.remove(&string), model.remove(&string)),
-                };
+                if inserts { (set.insert(&string), model.insert(string)) } else { (set.remove(&string), model.remove(&string)) };
             }
             let is_inside = |key: &&Vec<u8>| **key >= first && end.as_ref().is_none_or(|end| *key < end);
             let mut expected = Vec::from_iter(model.iter().filter(is_inside).cloned());

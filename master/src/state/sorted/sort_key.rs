@@ -94,10 +94,7 @@ fn sortable(number: f64) -> u64 {
 
 /// Bytes that encode an integer's difference from its nearest f64, given that f64's sortable bits.
 fn beyond_len(bits: u64) -> usize {
-    match (sortable(-1e20)..=sortable(1e20)).contains(&bits) {
-        true => 2,
-        false => 10,
-    }
+    if (sortable(-1e20)..=sortable(1e20)).contains(&bits) { 2 } else { 10 }
 }
 
 fn text(bytes: &[u8]) -> Vec<u8> {

@@ -47,7 +47,7 @@ const PLAIN_HOLD: Duration = Duration::from_millis(200);
 /// Maximum turn of plain mutations after the first has run. It never exceeds that one's wait.
 const PLAIN_TURN: Duration = Duration::from_millis(10);
 /// Number of positions at a queue's front whose clients poll. All other reads are parked.
-const FRONT: usize = 3;
+const POLLING_POSITIONS: usize = 3;
 /// The queue position reported for a read behind the front that cannot be parked. It makes clients
 /// use their maximum backoff.
 const MANY_AHEAD: usize = 100;
@@ -132,12 +132,12 @@ impl Reservations {
         &mut self,
         location: KeyLocation,
         now: WallTime,
-    ) -> [Option<(WallTime, u64)>; FRONT] {
-        let mut front = [None; FRONT];
+    ) -> [Option<(WallTime, u64)>; POLLING_POSITIONS] {
+        let mut first = [None; POLLING_POSITIONS];
         let mut filled = 0;
         let mut from = Included((location, WallTime(0), 0));
         let to = Included((location, WallTime(u64::MAX), u64::MAX));
-        while filled < FRONT
+        while filled < POLLING_POSITIONS
             && let Some(&entry) = self.lines.range((from, to)).next()
         {
             let (_, since, ticket) = entry;
@@ -145,14 +145,14 @@ impl Reservations {
             if woken.is_none_or(|read| read.is_connected())
                 && self.by_ticket[&(location, ticket)].counts(now)
             {
-                front[filled] = Some((since, ticket));
+                first[filled] = Some((since, ticket));
                 filled += 1;
             } else {
                 self.lines.remove(&entry);
             }
             from = Excluded(entry);
         }
-        front
+        first
     }
 
     /// Number of reservations ahead of `ticket`, whose holder began at `since`. Returns
@@ -164,9 +164,9 @@ impl Reservations {
         since: WallTime,
         now: WallTime,
     ) -> usize {
-        let front = self.advance(location, now).into_iter().flatten();
-        match front.filter(|other| *other < (since, ticket)).count() {
-            FRONT => MANY_AHEAD,
+        let first = self.advance(location, now).into_iter().flatten();
+        match first.filter(|other| *other < (since, ticket)).count() {
+            POLLING_POSITIONS => MANY_AHEAD,
             ahead => ahead,
         }
     }
@@ -194,10 +194,7 @@ impl Reservations {
         } else if has_turn {
             own.limit.get_or_insert(now + MAX_RESERVATION);
         }
-        let limit = match claim.may_write {
-            true => MAX_RESERVATIONS,
-            false => MAX_READER_RESERVATIONS,
-        };
+        let limit = if claim.may_write { MAX_RESERVATIONS } else { MAX_READER_RESERVATIONS };
         let is_maintained = known.is_some() || self.by_ticket.len() < limit;
         if is_maintained && !mutants::RESERVE_NOTHING.is_planted() {
             if let Some(replaced) = self.by_ticket.insert((location, ticket), own) {
@@ -220,7 +217,7 @@ impl Reservations {
     ) -> bool {
         // Two reads of one ticket would wake each other without end.
         let is_parked = self.parked.contains(location, ticket);
-        if ahead >= FRONT
+        if ahead >= POLLING_POSITIONS
             && !is_parked
             && let Some(own) =
                 self.by_ticket.get_mut(&(location, ticket)).filter(|own| own.counts(now))

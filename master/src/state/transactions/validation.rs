@@ -68,9 +68,10 @@ impl Absences {
             WatchedKey::Absent(_) => (self.removals[hash.0 as usize % STRIPES].1, None),
         };
         let time = |position: LogPosition| position.0 + u64::from(self.takeovers);
-        let since = match mutants::DATE_IGNORES_TAKEOVER.is_planted() {
-            true => changed.0,
-            false => time(changed.max(self.taken_at)),
+        let since = if mutants::DATE_IGNORES_TAKEOVER.is_planted() {
+            changed.0
+        } else {
+            time(changed.max(self.taken_at))
         };
         ReadDates { master: log.config().master, since, now: time(now), is_counter }
     }
@@ -129,9 +130,6 @@ impl Transactions {
                 ahead > 0 || claim.is_blocked
             }
         };
-        match waits {
-            true => Err(MutationAnswer::queued_behind(ahead)),
-            false => Ok(()),
-        }
+        if waits { Err(MutationAnswer::queued_behind(ahead)) } else { Ok(()) }
     }
 }

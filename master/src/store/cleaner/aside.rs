@@ -34,9 +34,10 @@ impl SnapshotCopy {
         let range = copy.len()..length.min(copy.len() + STEP);
         let bytes = store.memory().slice(&guard, source.slot, range);
         copy.extend_from_slice(bytes.expect("the segment was in the log under this guard"));
-        match copy.len() == length {
-            true => store.writer().log_mut().put_aside(source.id, copy),
-            false => self.0 = Some((source.id, copy)),
+        if copy.len() == length {
+            store.writer().log_mut().put_aside(source.id, copy);
+        } else {
+            self.0 = Some((source.id, copy));
         }
         true
     }

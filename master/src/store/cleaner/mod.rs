@@ -84,7 +84,7 @@ pub(crate) struct Cleaner {
     batch: RelocationBatch,
     aside: SnapshotCopy,
     /// The cleaning debt of writers since the last step. `None` unless the cleaner is idle.
-    deferred_debt: Option<u64>,
+    deferred_assist_bytes: Option<u64>,
     /// The log's state when a search last found nothing to shrink.
     searched: Option<LogFingerprint>,
     /// Whether one more segment may be packed.
@@ -94,12 +94,12 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Cleans about `debt` bytes on behalf of a writer.
-    pub(crate) fn assist(&mut self, store: &Store, debt: u64) -> Cleaned {
+    /// Cleans about `assist_bytes` bytes on behalf of a writer.
+    pub(crate) fn assist(&mut self, store: &Store, assist_bytes: u64) -> Cleaned {
         // Check for work only rarely, because the check takes the writer's lock.
-        if let Some(deferred_debt) = &mut self.deferred_debt {
-            *deferred_debt += debt;
-            if *deferred_debt < store.memory().slot_size() as u64 {
+        if let Some(deferred_assist_bytes) = &mut self.deferred_assist_bytes {
+            *deferred_assist_bytes += assist_bytes;
+            if *deferred_assist_bytes < store.memory().slot_size() as u64 {
                 return Cleaned::Idle;
             }
         }
@@ -113,7 +113,7 @@ impl Cleaner {
                 .zip(self.verifying)
                 .map_or(batch, |(from, to)| (to - from) as u64 / ASSIST_PER_BYTE);
             done += u64::from(self.aside.is_in_progress()) * aside::STEP as u64;
-            if cleaned != Cleaned::Worked || done >= debt {
+            if cleaned != Cleaned::Worked || done >= assist_bytes {
                 return cleaned;
             }
         }
@@ -130,7 +130,7 @@ impl Cleaner {
             },
         };
         let is_idle = matches!(cleaned, Cleaned::Waits | Cleaned::Idle);
-        self.deferred_debt = is_idle.then_some(0);
+        self.deferred_assist_bytes = is_idle.then_some(0);
         cleaned
     }
 
@@ -144,9 +144,10 @@ impl Cleaner {
             goal.free.unwrap_or_else(|| free_target(writer.log(), writer.account(), clients));
         let is_enough = writer.log().client_segment_count() + wanted <= clients;
         let is_needed = !is_enough || matches!(writer.log().frames, FrameBudget::Full { .. });
-        let follows = writer.pace().is_elastic;
-        let may_shrink =
-            (goal.shrinks || follows) && !store.is_exporting() && !writer.replays().are_running();
+        let is_elastic = writer.pace().is_elastic;
+        let may_shrink = (goal.shrinks || is_elastic)
+            && !store.is_exporting()
+            && !writer.replays().are_running();
         if !is_needed && !may_shrink {
             return Cleaned::Idle;
         }
@@ -156,14 +157,14 @@ impl Cleaner {
         if head_waits || is_ahead || writer.log().waits_for_export() {
             return if is_needed { Cleaned::Waits } else { Cleaned::Idle };
         }
-        let length = if follows && !is_needed { writer.log().segment_count() } else { clients };
+        let length = if is_elastic && !is_needed { writer.log().segment_count() } else { clients };
         let limit = (length / WAITING_DIVISOR).clamp(MIN_WAITING_SOURCES, MAX_WAITING_SOURCES);
-        let choice = match is_needed {
-            true => self.choose(&mut writer, limit),
-            false => self
-                .choose_partner(&writer)
-                .or_else(|| self.choose_for_size_limit(&writer, limit))
-                .unwrap_or_else(|| self.choose_to_shrink(&writer, limit)),
+        let choice = if is_needed {
+            self.choose(&mut writer, limit)
+        } else {
+            self.choose_partner(&writer)
+                .or_else(|| self.choose_for_garbage_limit(&writer, limit))
+                .unwrap_or_else(|| self.choose_to_shrink(&writer, limit))
         };
         match choice {
             CleanerChoice::Clean(source) if is_dead(&writer, &source) => {
@@ -321,11 +322,13 @@ impl Store {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
 
-    /// Lets a writer clean `debt` bytes (see [`Writer::cleaning_debt`]). Returns at once if another
+    /// Lets a writer clean `assist_bytes` bytes (see [`Writer::cleaning_debt`]). Returns at once if another
     /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
     /// too.
-    pub fn help(&self, debt: u64) -> Cleaned {
-        self.cleaner.try_lock().map_or(Cleaned::Worked, |mut cleaner| cleaner.assist(self, debt))
+    pub fn help(&self, assist_bytes: u64) -> Cleaned {
+        self.cleaner
+            .try_lock()
+            .map_or(Cleaned::Worked, |mut cleaner| cleaner.assist(self, assist_bytes))
     }
 
     /// Lets the cleaner pack one more segment. So the caller sets the pace of packing. Returns whether

@@ -79,7 +79,7 @@ impl Cleaner {
 
     /// Chooses the next action, if any, that keeps the log near its live data. While clients write,
     /// at most `limit` sources wait for a survivor.
-    pub(super) fn choose_for_size_limit(
+    pub(super) fn choose_for_garbage_limit(
         &mut self,
         writer: &Writer,
         limit: usize,

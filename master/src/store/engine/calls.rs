@@ -114,11 +114,11 @@ impl Writer {
 
     /// Logs and saves the result of a call that ran on another master, if it may still be retried.
     pub(crate) fn replay_completion(&mut self, completion: &Completion) -> Result<(), RefusedOp> {
-        match !mutants::COMPLETIONS_NOT_REPLAYED.is_planted()
-            && self.completions.apply_ack(completion)
+        if !mutants::COMPLETIONS_NOT_REPLAYED.is_planted() && self.completions.apply_ack(completion)
         {
-            true => self.append_completion(completion),
-            false => Ok(()),
+            self.append_completion(completion)
+        } else {
+            Ok(())
         }
     }
 
@@ -204,9 +204,10 @@ impl Store {
         let votes = participants.iter().map(vote).collect();
         let at = writer.log.appended_position();
         self.durability().await_sync(at);
-        let durable = match mutants::CONFIRM_BEFORE_SYNC.is_planted() {
-            true => self.durability().position(),
-            false => self.durability().synced_position(),
+        let durable = if mutants::CONFIRM_BEFORE_SYNC.is_planted() {
+            self.durability().position()
+        } else {
+            self.durability().synced_position()
         };
         Votes { votes, at, durable }
     }

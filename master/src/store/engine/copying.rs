@@ -109,7 +109,7 @@ fn keeps_room_from_scans(writer: &Writer) -> bool {
         && writer.room(0) < writer.account().budget() / SCAN_HEADROOM_DIVISOR
 }
 
-/// Ends the replay of a takeover. Releases the freed segments, and copies the locks and commit
+/// Ends the replay of a failover. Releases the freed segments, and copies the locks and commit
 /// records, which only the log's own index tracks (SAFETY 92, 97). Returns false if the caller
 /// must call again.
 pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool, ReplayError> {
@@ -155,7 +155,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
 /// Copies the adopted objects of a table from the spot `at` on, for a scan. Returns the last spot
 /// whose objects are all in the log, and the work that this took.
 #[cold]
-pub(crate) fn claim_spots(
+pub(crate) fn copy_for_scan(
     store: &Store,
     guard: &Guard,
     table: TableId,
@@ -163,10 +163,10 @@ pub(crate) fn claim_spots(
 ) -> Result<(Spot, u64), RefusedOp> {
     let writer = &mut *store.writer();
     let before = writer.work();
-    let found = match writer.adoptions.has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted()
-    {
-        true => uncopied_at(writer, guard, at)?,
-        false => None,
+    let found = if writer.adoptions.has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted() {
+        uncopied_at(writer, guard, at)?
+    } else {
+        None
     };
     let Some((objects, end)) = found else {
         return Ok((Spot(u64::MAX), 0));

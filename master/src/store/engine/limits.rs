@@ -62,10 +62,7 @@ impl Writer {
         let is_temporary =
             self.sweep.will_free_memory() || self.moves.await_room() || self.adoptions.has_excess();
         self.account.cleaning.waits += u64::from(is_temporary);
-        RefusedOp(match is_temporary {
-            true => Status::RetryLater,
-            false => Status::OutOfMemory,
-        })
+        RefusedOp(if is_temporary { Status::RetryLater } else { Status::OutOfMemory })
     }
 
     /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
@@ -123,10 +120,7 @@ impl Writer {
         let account = &self.account;
         let off_log = self.index_bytes() + account.kept + account.promised.off_log;
         let segments = account.segments(&self.log, off_log);
-        let kept = match mutants::FILL_THE_RESERVE.is_planted() {
-            true => 0,
-            false => CLEANER_RESERVE,
-        };
+        let kept = if mutants::FILL_THE_RESERVE.is_planted() { 0 } else { CLEANER_RESERVE };
         let segments = segments.saturating_sub(kept);
         self.log.frames.limit(segments)
     }
@@ -157,12 +151,11 @@ impl Writer {
     /// With an allowance, [`Writer::call`] finds out whether it is.
     #[cold]
     fn over_quota(&self, table: TableId) -> RefusedOp {
-        RefusedOp(
-            match self.sweep.is_pending(&whole(&table)) && !self.quotas.has_allowance(table) {
-                true => Status::RetryLater,
-                false => Status::QuotaExceeded,
-            },
-        )
+        RefusedOp(if self.sweep.is_pending(&whole(&table)) && !self.quotas.has_allowance(table) {
+            Status::RetryLater
+        } else {
+            Status::QuotaExceeded
+        })
     }
 
     /// The most bytes that a table may have here, if it has a quota.

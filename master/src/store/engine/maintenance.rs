@@ -142,7 +142,7 @@ impl Writer {
     /// but not while the cleaner's thread keeps up. A writer that stalled owes the maximum. With
     /// elastic memory, a log that is far longer than its live data also causes debt.
     pub fn cleaning_debt(&mut self) -> u64 {
-        self.pace.take_debt(&self.log, &self.account, self.client_segment_limit())
+        self.pace.take_assist_bytes(&self.log, &self.account, self.client_segment_limit())
     }
 
     /// Records that all live entries of the current source are relocated.
@@ -155,7 +155,7 @@ impl Writer {
     pub(crate) fn drop_cleaned(&mut self) {
         let segments = self.cleaner_segment_limit();
         self.log.free_omitted();
-        self.log.commit(segments);
+        self.log.omit_cleaned(segments);
         self.log.free_omitted();
     }
 
@@ -182,9 +182,10 @@ impl Writer {
         copy: Reference,
         len: usize,
     ) {
-        let old = match mutants::SHOW_COPIES_UNASKED.is_planted() {
-            true => self.index.index().lookup(hash, |_| true).unwrap_or(original),
-            false => original,
+        let old = if mutants::SHOW_COPIES_UNASKED.is_planted() {
+            self.index.index().lookup(hash, |_| true).unwrap_or(original)
+        } else {
+            original
         };
         if self.index.replace(hash, old, copy) {
             let usage = self.log.usage_mut();

@@ -51,12 +51,12 @@ use crate::state::{
 };
 use crate::store::absorber::Absorber;
 use crate::store::cleaner::Cleaner;
-use snapshot::CutFlags;
+use snapshot::SnapshotFlags;
 use sweep::Sweep;
 
 pub(crate) use adoption::{excess_of, excess_with_indexes};
 pub(crate) use copying::{
-    claim_spots, copy_adopted, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
+    copy_adopted, copy_for_scan, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
     without_replaces,
 };
 pub(crate) use objects::{CurrentObject, PendingObject};
@@ -131,7 +131,7 @@ pub struct Store {
     gate: AtomicU8,
     /// Sessions from before this time are outdated.
     sessions_since: AtomicU64,
-    cut: CutFlags,
+    cut: SnapshotFlags,
     locks: Arc<LockFilter>,
     uses: Arc<AccessTimes>,
     /// Whether a sorted index may have to be built or freed.
@@ -229,7 +229,7 @@ impl Store {
             tablets: ArcSwap::from_pointee(Tablets::new(hasher)),
             gate: AtomicU8::new(Gate::Open as u8),
             sessions_since: AtomicU64::new(0),
-            cut: CutFlags::default(),
+            cut: SnapshotFlags::default(),
             locks: Arc::clone(&locks),
             uses: Arc::clone(&uses),
             builds: AtomicBool::new(false),

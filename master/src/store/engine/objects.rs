@@ -142,10 +142,10 @@ impl Writer {
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.count_expired(old.len);
-                if self.departures.is_followed(owned.table()) {
+                if self.departures.has_subscriber(owned.table()) {
                     let object = self.entries(guard).object(old.reference);
                     let cause = cause_of_expiry(object.map_or(&[], |object| object.value));
-                    self.departures.forget_unfollowed(wall.now());
+                    self.departures.forget_unsubscribed(wall.now());
                     self.departures.record(owned, cause);
                 }
                 self.quotas.update(owned.table(), |counts| counts.expired += 1);
@@ -200,10 +200,7 @@ impl Writer {
             Some(old) => {
                 let replaced = self.index.replace(owned.hash(), old.reference, reference);
                 assert!(replaced, "the index lost the object that was found in it");
-                let takes = match replaces {
-                    true => OPTIONAL_LEN,
-                    false => tombstone_len(key_len),
-                };
+                let takes = if replaces { OPTIONAL_LEN } else { tombstone_len(key_len) };
                 self.account_removal(owned, &old, reference, takes);
             }
         }
@@ -259,7 +256,7 @@ impl Writer {
         if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
             && self.evictor.is_enabled()
         {
-            self.evictor.follow(owned, before, after);
+            self.evictor.record_change(owned, before, after);
         }
         if let KeyChange::Written { .. } | KeyChange::Removed { .. } = change
             && let Some(old) = old.filter(|old| old.may_have_parts)
@@ -345,12 +342,12 @@ impl Writer {
     ) -> Result<Visibility, RefusedOp> {
         if mutants::LOSE_TOMBSTONE.is_planted() {
             self.discard_object(owned.hash(), owned.key().len(), old);
-            return Ok(self.appended(self.log.appended_position()));
+            return Ok(self.ack_visibility(self.log.appended_position()));
         }
         let end = self.tombstone_and_unlink(call, owned, old)?;
         self.removals.record(owned, old.version);
         self.transactions.absences.removed(owned.hash(), end);
-        Ok(self.appended(end))
+        Ok(self.ack_visibility(end))
     }
 
     /// Removes an object, and counts it as evicted.
@@ -359,9 +356,10 @@ impl Writer {
         owned: Owned<'_>,
         old: &CurrentObject,
     ) -> Result<(), RefusedOp> {
-        match mutants::EVICT_UNLOGGED.is_planted() {
-            true => self.discard_object(owned.hash(), owned.key().len(), old),
-            false => _ = self.remove_object(None, owned, old)?,
+        if mutants::EVICT_UNLOGGED.is_planted() {
+            self.discard_object(owned.hash(), owned.key().len(), old);
+        } else {
+            _ = self.remove_object(None, owned, old)?;
         }
         self.quotas.update(owned.table(), |counts| counts.evicted += 1);
         self.departures.record(owned, DepartureCause::Evicted);
@@ -479,9 +477,10 @@ impl Writer {
         let segments = self.client_segment_limit();
         let clients = self.log.client_segment_count();
         let filling = self.log.segment_count() - clients;
-        let appended = match clients > segments && !self.is_head_reserved {
-            true => Err(AppendError::Full),
-            false => self.log.append(group, segments + filling),
+        let appended = if clients > segments && !self.is_head_reserved {
+            Err(AppendError::Full)
+        } else {
+            self.log.append(group, segments + filling)
         };
         let work = &mut self.account.cleaning;
         match &appended {
@@ -494,13 +493,13 @@ impl Writer {
 
     /// Makes sure that `len` bytes of a commit fit the head. Only a roll over is worth waiting for: with
     /// two phases, a commit also fits a log that has no further segment.
-    pub(crate) fn make_room_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
+    pub(crate) fn reserve_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
         let segments = self.client_segment_limit();
         let clients = self.log.client_segment_count();
         let filling = self.log.segment_count() - clients;
         let made = if clients > segments || len > self.log.segment_size() / COMMIT_DIVISOR {
             Err(AppendError::Full)
-        } else if len > self.log.room() {
+        } else if len > self.log.left_in_head() {
             self.log.roll(len, segments + filling)
         } else {
             Ok(())
@@ -511,7 +510,7 @@ impl Writer {
         })
     }
 
-    /// Runs the appends for which [`Self::make_room_in_head`] has made room. They succeed even if the
+    /// Runs the appends for which [`Self::reserve_in_head`] has made room. They succeed even if the
     /// growing index lowers the limit on segments.
     pub(crate) fn with_reserved_head<T>(&mut self, append: impl FnOnce(&mut Self) -> T) -> T {
         self.is_head_reserved = true;
@@ -523,16 +522,17 @@ impl Writer {
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.
     pub fn close_head(&mut self) {
         // As for an append, the survivor that is being filled is the cleaner's.
-        let filling = match mutants::HEAD_WAITS_FOR_SURVIVOR.is_planted() {
-            true => 0,
-            false => self.log.segment_count() - self.log.client_segment_count(),
+        let filling = if mutants::HEAD_WAITS_FOR_SURVIVOR.is_planted() {
+            0
+        } else {
+            self.log.segment_count() - self.log.client_segment_count()
         };
         let _ = self.log.roll(0, self.client_segment_limit() + filling);
     }
 
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
-    pub(crate) fn appended(&self, end: LogPosition) -> Visibility {
+    pub(crate) fn ack_visibility(&self, end: LogPosition) -> Visibility {
         if mutants::ACK_EARLY.is_planted() {
             return Visibility::Now(Durable::planted());
         }

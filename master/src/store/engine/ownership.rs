@@ -66,9 +66,10 @@ impl Store {
         if grants.iter().any(|grant| writer.sweep.is_pending(grant)) {
             writer.sweep(&self.pin(), usize::MAX);
             if let Some(left) = grants.iter().find(|grant| writer.sweep.is_pending(grant)) {
-                return Err(match writer.sweep.will_free_memory() {
-                    true => NotTaken::Sweeping(*left),
-                    false => NotTaken::Corrupt(*left),
+                return Err(if writer.sweep.will_free_memory() {
+                    NotTaken::Sweeping(*left)
+                } else {
+                    NotTaken::Corrupt(*left)
                 });
             }
         }
@@ -125,7 +126,7 @@ impl Store {
         }
         let ranges: Vec<TabletGrant> = dropped.iter().map(whole).collect();
         writer.completions.forget_ranges(&ranges);
-        writer.waits.follow_tablets(&served);
+        writer.waits.end_unserved(&served);
         writer.transactions.reservations.wake_all();
         self.tablets.store(Arc::new(served));
         for range in ranges {
@@ -145,7 +146,7 @@ impl Store {
         let mut writer = self.writer();
         if !mutants::MOVE_WITHOUT_FREEZE.is_planted() {
             self.change_tablets(&writer, |tablets| tablets.set_frozen(ranges));
-            writer.waits.follow_tablets(&self.tablets());
+            writer.waits.end_unserved(&self.tablets());
             writer.transactions.reservations.wake_all();
         }
         Handover {

@@ -59,9 +59,10 @@ impl Writer {
         let needs = need.total() - rounding + kept;
         let room = room(self, 0) + need.off_log - rounding;
         self.replays.promise(&mut self.account, id, MemoryNeed::default());
-        match needs <= room || mutants::ADMIT_UNMEASURED.is_planted() {
-            true => Ok(()),
-            false => Err(ReplayError::NoRoom { needs, room }),
+        if needs <= room || mutants::ADMIT_UNMEASURED.is_planted() {
+            Ok(())
+        } else {
+            Err(ReplayError::NoRoom { needs, room })
         }
     }
 
@@ -160,10 +161,7 @@ impl Writer {
     /// Handles a dropped table. Replays continue with their other tables.
     pub(super) fn drop_replays(&mut self, table: TableId) {
         for (id, is_over) in self.replays.drop_table(table) {
-            match is_over {
-                true => self.end_replay(id),
-                false => self.sweep_dropped(id),
-            }
+            if is_over { self.end_replay(id) } else { self.sweep_dropped(id) }
         }
     }
 

@@ -15,7 +15,7 @@ use crate::mutants;
 
 /// The snapshot state that threads read without the writer's lock.
 #[derive(Debug, Default)]
-pub(super) struct CutFlags {
+pub(super) struct SnapshotFlags {
     /// When the pause is due to end; 0 while there is none.
     paused_until: AtomicU64,
     is_exporting: AtomicBool,
@@ -23,7 +23,7 @@ pub(super) struct CutFlags {
     votes_end: AtomicU64,
 }
 
-impl CutFlags {
+impl SnapshotFlags {
     #[inline]
     pub(super) fn is_paused(&self) -> bool {
         self.paused_until.load(Ordering::Acquire) != 0

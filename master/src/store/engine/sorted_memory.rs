@@ -62,8 +62,9 @@ pub(crate) fn admit_value(
     let old = old.map(|old| sort_keys(old.value)).unwrap_or_default();
     let new = sort_keys(value);
     writer.charge(old.parsed + new.parsed);
-    match cost_of_sort_keys(&new) <= room + cost_of_sort_keys(&old) {
-        true => Ok(()),
-        false => Err(writer.no_memory()),
+    if cost_of_sort_keys(&new) <= room + cost_of_sort_keys(&old) {
+        Ok(())
+    } else {
+        Err(writer.no_memory())
     }
 }

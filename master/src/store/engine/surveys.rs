@@ -70,7 +70,7 @@ impl Store {
         let (served, _) = self.tablets().divide(table, &vec![(all.first, all.last)]);
         let hashes: u128 =
             served.iter().map(|(first, last)| u128::from(last.0 - first.0) + 1).sum();
-        // The objects of a takeover count as served from the start of its replay.
+        // The objects of a failover count as served from the start of its replay.
         let is_taking_over = writer.adoptions.has_table(table)
             && writer.replays.ranges().any(|range| range.table == table);
         let counts = writer.quotas.counts(table);

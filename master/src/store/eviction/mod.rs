@@ -21,8 +21,8 @@ use victims::{EvictionGoal, evict_towards};
 
 /// Eviction keeps `1 / MEMORY_HEADROOM` of the memory free. A fuller log costs too much cleaning.
 const MEMORY_HEADROOM: u64 = 10;
-/// Eviction lags behind writes, so it frees `1 / MARGIN_FOR_TAKEOVER` beyond a takeover's need.
-const MARGIN_FOR_TAKEOVER: u64 = 32;
+/// Eviction lags behind writes, so it frees `1 / MARGIN_FOR_FAILOVER` beyond a failover's need.
+const MARGIN_FOR_FAILOVER: u64 = 32;
 /// Until memory is exhausted, tables with a policy keep `1 / RETAINED_DIVISOR` of all data.
 const RETAINED_DIVISOR: u64 = 16;
 
@@ -124,7 +124,7 @@ fn excess_of_memory(writer: &Writer) -> u64 {
     let level = match writer.evictor.masters as u64 {
         masters @ 2.. => {
             // The large objects of a crashed master leave further ends of segments unused.
-            let kept = whole / MARGIN_FOR_TAKEOVER + writer.unused_ends() / (masters - 1);
+            let kept = whole / MARGIN_FOR_FAILOVER + writer.unused_ends() / (masters - 1);
             max_spreadable_bytes(whole.saturating_sub(kept), writer.account().budget(), masters)
         }
         _ => whole - whole / MEMORY_HEADROOM,

@@ -68,7 +68,7 @@ impl<'a> OnePhase<'a> {
         let keys = self.find_keys(writer)?;
         let log_bytes = admit(writer, &keys)?;
         if !mutants::COMMIT_SPANS_HEADS.is_planted() {
-            writer.make_room_in_head(log_bytes)?;
+            writer.reserve_in_head(log_bytes)?;
         }
         self.check_conflicts(writer, &keys)?;
 
@@ -88,7 +88,10 @@ impl<'a> OnePhase<'a> {
         });
         applied.expect("a commit that has passed its checks is applied whole");
         hidden.iter().for_each(|key| self.store.locks().add(key.owned.hash(), -1));
-        Ok(MutationAnswer::appended(COMMITTED, writer.appended(writer.log().appended_position())))
+        Ok(MutationAnswer::appended(
+            COMMITTED,
+            writer.ack_visibility(writer.log().appended_position()),
+        ))
     }
 
     /// Looks up all keys. That copies adopted objects, and removes overdue ones.

@@ -55,9 +55,10 @@ pub(crate) fn admit_lock(
     }
     // Other transactions are using the margin. Waiting for them could deadlock.
     let own = writer.transactions.records.bytes_of(participant.transaction);
-    match !is_within && own + bytes <= margin {
-        true => Err(RefusedOp(Status::Rejected)),
-        false => Err(writer.no_memory()),
+    if !is_within && own + bytes <= margin {
+        Err(RefusedOp(Status::Rejected))
+    } else {
+        Err(writer.no_memory())
     }
 }
 
@@ -71,9 +72,10 @@ fn has_room_for(writer: &Writer, participant: &Participant, lock: &Lock<'_>, byt
     if lock.growth == 0 {
         return bytes <= writer.room(bytes);
     }
-    let sort_keys = match writer.indexes.covers(participant.table) {
-        true => SortedIndexes::max_cost(lock.key),
-        false => 0,
+    let sort_keys = if writer.indexes.covers(participant.table) {
+        SortedIndexes::max_cost(lock.key)
+    } else {
+        0
     };
     !matches!(writer.log().frames, FrameBudget::Full { .. })
         && bytes + sort_keys <= writer.room(bytes)

@@ -47,10 +47,8 @@ impl Mutation<'_> {
         if prepare.commits {
             return self.commit_at_once(&intent, item.attributes.counter, given);
         }
-        let growth = match intent.change.writes() {
-            true => self.admit(intent.value, prepare.shrinks)?,
-            false => 0,
-        };
+        let growth =
+            if intent.change.writes() { self.admit(intent.value, prepare.shrinks)? } else { 0 };
         let lock = Lock {
             seen: self.current.map_or(Version(0), |old| old.version),
             expiry: self.deadline(intent.change, given)?,
@@ -76,7 +74,7 @@ impl Mutation<'_> {
         let record = new_record(writer.log(), owned, &value, is_reserved);
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
-        Ok(MutationAnswer::appended(version, writer.appended(end)))
+        Ok(MutationAnswer::appended(version, writer.ack_visibility(end)))
     }
 
     /// Applies the change of a transaction's only key. `given` is the deadline of the request.

@@ -26,9 +26,10 @@ impl Mutation<'_> {
         if !(MIN_KEY..=MAX_KEY).contains(&key_len) || content.value.len() > MAX_VALUE {
             return Err(RefusedOp(Status::TooLarge));
         }
-        match self.is_rejected() {
-            true => Ok(self.unchanged(Status::Rejected)),
-            false => self.put(content, None),
+        if self.is_rejected() {
+            Ok(self.unchanged(Status::Rejected))
+        } else {
+            self.put(content, None)
         }
     }
 
@@ -61,9 +62,10 @@ impl Mutation<'_> {
             && grows
             && !shrinks.memory
         {
-            return Err(RefusedOp(match recovering {
-                true => Status::RetryLater,
-                false => Status::OutOfMemory,
+            return Err(RefusedOp(if recovering {
+                Status::RetryLater
+            } else {
+                Status::OutOfMemory
             }));
         }
         let had = current.map_or(0, |old| owned.key().len() + old.value_len);
@@ -73,9 +75,10 @@ impl Mutation<'_> {
         }
         if current.is_none() && writer.index().is_crowded(owned.hash()) {
             // The key's transaction records share its hash, and will soon be removed.
-            return Err(RefusedOp(match writer.transactions.records.has_any(owned.location()) {
-                true => Status::RetryLater,
-                false => Status::Crowded,
+            return Err(RefusedOp(if writer.transactions.records.has_any(owned.location()) {
+                Status::RetryLater
+            } else {
+                Status::Crowded
             }));
         }
         if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
@@ -126,7 +129,7 @@ impl Mutation<'_> {
         let end = writer.append_object(self.guard, owned, new, current, completion)?;
         Ok(MutationAnswer {
             counter: sum,
-            ..MutationAnswer::appended(version, writer.appended(end))
+            ..MutationAnswer::appended(version, writer.ack_visibility(end))
         })
     }
 }
@@ -135,9 +138,10 @@ impl Mutation<'_> {
 #[inline]
 fn version_after(log: &Log, old: Version) -> Version {
     let safe = log.safe_version().0;
-    match mutants::REUSE_LOST_VERSION.is_planted() {
-        true => old.next(),
-        false => old.next().max(Version(safe - safe % LOST_VERSIONS)),
+    if mutants::REUSE_LOST_VERSION.is_planted() {
+        old.next()
+    } else {
+        old.next().max(Version(safe - safe % LOST_VERSIONS))
     }
 }
 

@@ -181,9 +181,8 @@ impl<'g> PageContext<'g> {
         let mut visited = 0;
         let mut last = Vec::new();
         let mut visit = |sort_key: &[u8]| {
-            let is_blocked = coming.as_deref().is_some_and(|coming| match is_reversed {
-                true => sort_key <= coming,
-                false => sort_key >= coming,
+            let is_blocked = coming.as_deref().is_some_and(|coming| {
+                if is_reversed { sort_key <= coming } else { sort_key >= coming }
             });
             let is_full = found.ends.len() == limit || found.bytes.len() >= MAX_SCAN_PAGE;
             let is_spent = visited == MAX_VISITED || self.work.get() >= max_work;
@@ -256,7 +255,7 @@ impl<'g> PageContext<'g> {
             }
             let actual = SortKeys::of([by].into_iter(), key, object.value);
             writer.charge(actual.parsed);
-            // Corrupt memory or a takeover can leave a sort key behind.
+            // Corrupt memory or a failover can leave a sort key behind.
             if actual.into_first().as_deref() != Some(sort_key) {
                 forget_adopted_sort_key(&mut writer.adoptions, self.table, by, sort_key);
                 continue;

@@ -1,10 +1,10 @@
 //! The replay of a standby. It adopts the segments that its follower has indexed, and replays only
-//! the others: the *tail*.
+//! the *unindexed* ones.
 //!
 //! # Invariants
-//! 1. After a second crash, the adopted segments are replayed without the tail. So each entry of the
-//!    tail that may kill an adopted object leaves a tombstone in this master's log (SAFETY 95).
-//! 2. An object of the tail is copied only if the index of the replicas has nothing newer.
+//! 1. After a second crash, the adopted segments are replayed without the unindexed segments. So each entry of the
+//!    unindexed segments that may kill an adopted object leaves a tombstone in this master's log (SAFETY 95).
+//! 2. An object of the unindexed segments is copied only if the index of the replicas has nothing newer.
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{DigestItem, Entry, Tombstone};
@@ -18,12 +18,12 @@ use crate::state::{Adoption, Adoptions, MemoryNeed, RefusedOp, ReplayError};
 use crate::store::engine::Store;
 use crate::store::follower::Follower;
 
-/// Entries of the tail that are processed under one hold of the writer's lock.
-const TAIL_BATCH: usize = 256;
+/// Entries of the unindexed segments that are processed under one hold of the writer's lock.
+const BATCH_ENTRIES: usize = 256;
 
 impl Replay {
-    /// Adopts the segments of `digest` that `follower` has indexed. Admits the replay of the tail
-    /// and of `end` further bytes, and returns the tail. `None` if the whole log must be replayed.
+    /// Adopts the segments of `digest` that `follower` has indexed. Admits the replay of the unindexed segments
+    /// and of `end` further bytes, and returns those segments. `None` if the whole log must be replayed.
     pub fn adopt(
         &mut self,
         store: &Store,
@@ -35,7 +35,7 @@ impl Replay {
     ) -> Option<Vec<DigestItem>> {
         let master = follower.master();
         let mut data = follower.into_data(digest, &self.scope.tablets)?;
-        let bytes = data.tail.iter().map(|item| u64::from(item.length)).sum::<u64>() + end;
+        let bytes = data.unindexed.iter().map(|item| u64::from(item.length)).sum::<u64>() + end;
         let mut writer = store.writer();
         if !writer.adoptions.may_adopt(writer.log(), data.indexed.len()) {
             return None;
@@ -55,7 +55,7 @@ impl Replay {
                 self.calls.replayed(&completion, LogPosition::ZERO, None);
             }
         }
-        Some(data.tail)
+        Some(data.unindexed)
     }
 
     /// Whether this replay has adopted segments. Each segment then needs [`Self::keep_tombstones`]
@@ -65,7 +65,7 @@ impl Replay {
         self.adopts
     }
 
-    /// Logs tombstones for the adopted objects that a tail segment's entries from `offset` remove.
+    /// Logs tombstones for the adopted objects that an unindexed segment's entries from `offset` remove.
     ///
     /// # Errors
     /// If memory runs out, or the replay was ended.
@@ -80,7 +80,7 @@ impl Replay {
         writer.replays().phase(self.id)?;
         let budget = writer.budget();
         for (count, (at, entry)) in segment.entries_from(offset).enumerate() {
-            if count == TAIL_BATCH || writer.has_spent(budget) {
+            if count == BATCH_ENTRIES || writer.has_spent(budget) {
                 parking_lot::MutexGuard::unlock_fair(writer);
                 return Ok(ReplayStep::At(at));
             }
@@ -103,7 +103,7 @@ impl Replay {
     }
 }
 
-/// The tombstone that a tail entry implies, if the removed object may be adopted.
+/// The tombstone that an unindexed entry implies, if the removed object may be adopted.
 fn tombstone_for_adopted<'e>(
     adoptions: &Adoptions,
     segment: &VerifiedSegment<'_>,

@@ -82,10 +82,7 @@ impl Replay {
         let mut writer = store.writer();
         let part = if is_drain { DRAIN_HEADROOM_DIVISOR } else { HEADROOM_DIVISOR };
         let kept = writer.account().budget() / part;
-        let room = match is_drain {
-            true => Writer::room_for_data,
-            false => Writer::room_for_replays,
-        };
+        let room = if is_drain { Writer::room_for_data } else { Writer::room_for_replays };
         writer.check_room(self.id, need, kept, room)?;
         writer.admit(self.id, need)
     }

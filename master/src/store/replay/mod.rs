@@ -77,7 +77,7 @@ pub struct FinishedReplay {
 pub struct Replay {
     id: ReplayId,
     scope: Scope,
-    /// Whether it has adopted most of the log (`takeover.rs`).
+    /// Whether it has adopted most of the log (`failover.rs`).
     adopts: bool,
     tombstones: Tombstones,
     /// Versions of new keys must be at least this.
@@ -150,10 +150,7 @@ impl Replay {
         let more = !writer.begin_replaying(self.id);
         let waits = more && !writer.is_sweeping();
         parking_lot::MutexGuard::unlock_fair(writer);
-        match waits {
-            true => Err(ReplayError::Corrupt),
-            false => Ok(more),
-        }
+        if waits { Err(ReplayError::Corrupt) } else { Ok(more) }
     }
 
     /// Replays a batch of the entries of a segment of the crashed master, from the one at `offset`
@@ -170,9 +167,10 @@ impl Replay {
     ) -> Result<ReplayStep, ReplayError> {
         let contents = segment.contents();
         let next = self.collect(store, segment, offset);
-        let progress = match self.batch.is_empty() {
-            true => BatchProgress::Applied,
-            false => self.apply(store, contents)?,
+        let progress = if self.batch.is_empty() {
+            BatchProgress::Applied
+        } else {
+            self.apply(store, contents)?
         };
         Ok(match progress {
             BatchProgress::Waits => ReplayStep::Wait(offset),

@@ -48,8 +48,5 @@ fn tablets_of(hasher: KeyHasher, lost: &[LostTablet]) -> Result<Tablets, ReplayE
     for tablet in lost {
         tablets.take(tablet.range, tablet.takeover).map_err(|_| ReplayError::Ranges)?;
     }
-    match tablets.iter().count() == lost.len() {
-        true => Ok(tablets),
-        false => Err(ReplayError::Ranges),
-    }
+    if tablets.iter().count() == lost.len() { Ok(tablets) } else { Err(ReplayError::Ranges) }
 }

@@ -45,10 +45,7 @@ impl Tombstones {
         fn get<'k>(dead: &BTreeMap<Key<'k>, Version>, key: &Key<'k>) -> Option<Version> {
             dead.get(key).copied()
         }
-        match self.dead.is_empty() {
-            true => None,
-            false => get(&self.dead, &key(owned)),
-        }
+        if self.dead.is_empty() { None } else { get(&self.dead, &key(owned)) }
     }
 
     /// Records that the key's versions up to `version` are removed.

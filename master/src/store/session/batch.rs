@@ -37,7 +37,7 @@ pub struct OperationBatch<'s> {
     pub(super) tablets: arc_swap::Guard<Arc<Tablets>>,
     pub(super) writer: Option<MutexGuard<'s, Writer>>,
     /// Bytes that the batch should clean. `None` if it has not held the writer's lock.
-    debt: Option<u64>,
+    assist_bytes: Option<u64>,
     /// The work of its finished holds of the writer's lock.
     work: u64,
     /// [`OperationBatch::work_meter`] when the current hold began.
@@ -53,7 +53,7 @@ pub struct OperationBatch<'s> {
     pub(super) decided: &'s mut DecidedChanges,
     pub(super) direct: Option<DirectReplies<'s>>,
     /// Buffer for the replies to dated reads.
-    pub(super) dated: Vec<u8>,
+    pub(super) date_buffer: Vec<u8>,
     /// The sender of the current envelope.
     pub(super) caller: CallingClient,
     /// The bytes of a verified envelope, from which the checksum of its last value follows.
@@ -134,7 +134,7 @@ impl<'s> OperationBatch<'s> {
     /// read the clock then.
     pub fn end(mut self, mut lease: impl FnMut() -> MasterLease) {
         let too_early = mutants::LEASE_BEFORE_LOOKING.is_planted().then(&mut lease);
-        if !self.scans.is_empty() && !self.output.is_over() {
+        if !self.scans.is_empty() && !self.output.is_full() {
             self.scans.step(
                 self.store,
                 self.peer,
@@ -146,20 +146,20 @@ impl<'s> OperationBatch<'s> {
         }
         self.turn.work += self.work;
         self.ended = true;
-        self.output.seal_or_hold(self.start, too_early.unwrap_or_else(lease));
+        self.output.finish_or_hold(self.start, too_early.unwrap_or_else(lease));
     }
 
     /// Whether pending replies have reached their limit, so that reading should pause.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.output.is_over() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
+        self.output.is_full() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
     }
 
     /// The bytes that this batch should clean (see [`Writer::cleaning_debt`]). `None` unless it had a
     /// mutation or read an overdue object.
     #[must_use]
     pub fn cleaning_debt(&self) -> Option<u64> {
-        self.debt
+        self.assist_bytes
     }
 
     /// The reads and the mutations so far, and the table of the last operation.
@@ -221,7 +221,7 @@ impl<'s> OperationBatch<'s> {
             self.sample(item);
         }
         match item.op {
-            _ if self.output.is_over() => self.output.refuse(reply, item.id, Status::RetryLater),
+            _ if self.output.is_full() => self.output.refuse(reply, item.id, Status::RetryLater),
             Op::Read if !self.peer.may(Op::Read, item.table) => {
                 self.output.refuse(reply, item.id, Status::Denied);
             }
@@ -272,7 +272,8 @@ impl<'s> OperationBatch<'s> {
                 eviction::evict(&mut writer, self.store, &self.guard, budget, self.wall.now());
             }
             self.work = self.work_with_hold(&writer);
-            self.debt = Some(MAX_ASSIST_BYTES.min(self.debt.unwrap_or(0) + writer.cleaning_debt()));
+            self.assist_bytes =
+                Some(MAX_ASSIST_BYTES.min(self.assist_bytes.unwrap_or(0) + writer.cleaning_debt()));
             if self.is_spent() {
                 MutexGuard::unlock_fair(writer);
             }
@@ -297,7 +298,7 @@ impl Drop for OperationBatch<'_> {
     fn drop(&mut self) {
         self.tally.finish(self.store.counts());
         if !self.ended {
-            self.output.seal_or_hold(self.start, MasterLease::Lost);
+            self.output.finish_or_hold(self.start, MasterLease::Lost);
         }
     }
 }
@@ -325,7 +326,7 @@ impl DataSession {
             guard: store.pin(),
             tablets: store.tablets(),
             writer: None,
-            debt: None,
+            assist_bytes: None,
             work: 0,
             locked_at: 0,
             turn: &mut self.turn,
@@ -338,10 +339,10 @@ impl DataSession {
             ended: false,
             begun: self.begun,
             direct: None,
-            dated: Vec::new(),
+            date_buffer: Vec::new(),
             caller: CallingClient::default(),
             verified: &[],
-            output: ReplySink::new(out, &mut self.held, self.room),
+            output: ReplySink::new(out, &mut self.held, self.max_output_bytes),
             syncing: &mut self.syncing,
             decided: &mut self.decided,
         }

@@ -56,15 +56,15 @@ impl OperationBatch<'_> {
         };
         match &watched {
             Ok((found, visibility)) if watch.purpose == WatchPurpose::Date => {
-                self.dated.clear();
+                self.date_buffer.clear();
                 let dates = writer.transactions.absences.dates(writer.log(), found, hash);
-                dates.write(&mut self.dated);
+                dates.write(&mut self.date_buffer);
                 if let WatchedKey::Object(found, _) = found {
-                    self.dated.extend_from_slice(found.object.value);
+                    self.date_buffer.extend_from_slice(found.object.value);
                 }
                 let dated = ResponseItem {
                     version: Version(1),
-                    ..response(item.id, Status::Ok, &self.dated)
+                    ..response(item.id, Status::Ok, &self.date_buffer)
                 };
                 self.output.put(self.decided.visibility(*visibility), false, reply, &dated);
             }
@@ -132,7 +132,7 @@ impl OperationBatch<'_> {
             return Ok(());
         }
         let visibility = match decision {
-            Decision::Commit => writer.appended(writer.log().appended_position()),
+            Decision::Commit => writer.ack_visibility(writer.log().appended_position()),
             // Nothing depends on these replies, so they need not delay later ones.
             _ => Visibility::UNCONDITIONAL,
         };
@@ -144,9 +144,10 @@ impl OperationBatch<'_> {
         let writer = self.writer.as_mut().expect("it is locked");
         let page = range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log().appended_position();
-        let visibility = match mutants::RANGE_BEFORE_DURABLE.is_planted() {
-            true => Visibility::UNCONDITIONAL,
-            false => self.store.durability().visibility(end),
+        let visibility = if mutants::RANGE_BEFORE_DURABLE.is_planted() {
+            Visibility::UNCONDITIONAL
+        } else {
+            self.store.durability().visibility(end)
         };
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &page));
         Ok(())

@@ -73,7 +73,7 @@ pub struct DataSession {
     waits: Arc<WaitInbox>,
     sampler: Sampler,
     /// Operations are refused while the output has more bytes than this.
-    room: usize,
+    max_output_bytes: usize,
     begun: Micros,
 }
 
@@ -91,7 +91,7 @@ impl DataSession {
             scans: Scans::default(),
             waits: WaitInbox::new(|| {}),
             sampler: Sampler::NEW,
-            room: MAX_UNSENT,
+            max_output_bytes: MAX_UNSENT,
             begun: Micros::NEVER,
         }
     }
@@ -109,9 +109,9 @@ impl DataSession {
         store.is_outdated(self.begun)
     }
 
-    /// Sets the output limit. Operations are refused while the output exceeds `room` bytes.
-    pub fn set_max_output_bytes(&mut self, room: usize) {
-        self.room = room;
+    /// Sets the output limit. Operations are refused while the output exceeds `max_output_bytes` bytes.
+    pub fn set_max_output_bytes(&mut self, max_output_bytes: usize) {
+        self.max_output_bytes = max_output_bytes;
     }
 
     /// Appends the replies that are ready to `out`, and works on scans. Returns whether it appended
@@ -131,23 +131,23 @@ impl DataSession {
         }
         self.peer.refresh(store);
         let start = out.len();
-        let mut output = ReplySink::new(out, &mut self.held, self.room);
+        let mut output = ReplySink::new(out, &mut self.held, self.max_output_bytes);
         let lease_state = lease();
         output.held.release(durability, lease_state, &mut output.replies);
         if !self.syncing.is_empty() {
             self.syncing.release(durability, lease_state, &mut output.replies);
         }
-        output.replies.seal();
-        if !self.scans.is_empty() && !output.is_over() {
+        output.replies.finish();
+        if !self.scans.is_empty() && !output.is_full() {
             let scanned = output.replies.len();
             if lease_state == MasterLease::Gone {
                 self.scans.refuse(&mut output);
             } else if lease_state == MasterLease::Held {
                 self.scans.step(store, &self.peer, &store.pin(), wall, &mut output, &mut self.turn);
-                output.seal_or_hold(scanned, lease());
+                output.finish_or_hold(scanned, lease());
             }
         }
-        output.replies.seal();
+        output.replies.finish();
         out.len() > start
     }
 
@@ -170,7 +170,10 @@ impl DataSession {
     /// output.
     #[must_use]
     pub fn can_scan(&self, unsent: usize) -> bool {
-        !self.scans.is_empty() && !self.scans.is_paused() && unsent <= self.room && !self.is_full()
+        !self.scans.is_empty()
+            && !self.scans.is_paused()
+            && unsent <= self.max_output_bytes
+            && !self.is_full()
     }
 
     /// How many replies wait for backups or the lease. Some that were held together count as one.
@@ -194,7 +197,7 @@ impl DataSession {
     /// Whether held replies have reached their limit, so that reading should pause.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.held.is_full(self.room) || self.syncing.is_full(self.room)
+        self.held.is_full(self.max_output_bytes) || self.syncing.is_full(self.max_output_bytes)
     }
 
     /// Sets the callback that runs, on any thread, when one of the session's waits ends.

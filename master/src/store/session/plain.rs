@@ -136,9 +136,10 @@ impl OperationBatch<'_> {
             return MutationAnswer::refused(Status::RetryLater);
         }
         // A call that has already run gets its result, even if the client has lost the right since.
-        let gate = match self.peer.may(rights_of(item), item.table) {
-            true => self.store.write_refusal(),
-            false => Some(Status::Denied),
+        let gate = if self.peer.may(rights_of(item), item.table) {
+            self.store.write_refusal()
+        } else {
+            Some(Status::Denied)
         };
 
         writer.call(owned, self.caller, item, gate, self.wall, |writer, call| {

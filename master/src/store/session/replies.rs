@@ -20,7 +20,7 @@
 //! # Invariants
 //! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease.
 //! 2. Held replies go out in the order in which they were held.
-//! 3. Held replies are bounded: [`ReplySink::is_over`] is checked before each operation.
+//! 3. Held replies are bounded: [`ReplySink::is_full`] is checked before each operation.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -82,7 +82,7 @@ impl<'o> Replies<'o> {
     #[inline(always)]
     pub(super) fn push(&mut self, _: Durable, header: &Header, item: &ResponseItem<'_>) {
         let len = item.encoded_len();
-        self.make_room(header, len);
+        self.open_envelope(header, len);
         if len > RESPONSE_SPLIT {
             // A large item fills its own envelope. Doubling the buffer would waste memory on slow
             // readers.
@@ -94,7 +94,7 @@ impl<'o> Replies<'o> {
     /// Adds the bytes of items to an envelope with this header.
     #[inline]
     fn push_bytes(&mut self, _: Durable, header: &Header, item: &[u8]) {
-        self.make_room(header, item.len());
+        self.open_envelope(header, item.len());
         self.out.extend_from_slice(item);
     }
 
@@ -118,7 +118,7 @@ impl<'o> Replies<'o> {
     }
 
     /// Finishes the last envelope.
-    pub(super) fn seal(&mut self) {
+    pub(super) fn finish(&mut self) {
         if let Some((start, _)) = self.open.take() {
             envelope::seal(self.out, start);
         }
@@ -126,7 +126,7 @@ impl<'o> Replies<'o> {
 
     /// Makes sure that an envelope with this header is open and has room for `len` bytes.
     #[inline]
-    fn make_room(&mut self, header: &Header, len: usize) {
+    fn open_envelope(&mut self, header: &Header, len: usize) {
         if let Some((start, open)) = &self.open
             && open == header
             && self.out.len() - start - HEADER_LEN + len <= RESPONSE_SPLIT
@@ -138,7 +138,7 @@ impl<'o> Replies<'o> {
 
     #[inline(never)]
     fn begin(&mut self, header: &Header) {
-        self.seal();
+        self.finish();
         self.open = Some((envelope::begin(self.out, *header), *header));
     }
 }
@@ -153,7 +153,7 @@ struct HeldReply {
     count: usize,
     /// The header of the reply's envelope; `None` if the bytes are whole envelopes.
     header: Option<Header>,
-    claim: HeldReplyKind,
+    kind: HeldReplyKind,
 }
 
 /// The kind of a reply, which decides whether it needs the lease.
@@ -197,10 +197,7 @@ impl HeldReplies {
 
     #[inline]
     fn reached(&self, durability: &Durability, position: LogPosition) -> Option<Durable> {
-        match self.awaits_disks {
-            false => durability.reached(position),
-            true => durability.synced(position),
-        }
+        if self.awaits_disks { durability.synced(position) } else { durability.reached(position) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -217,8 +214,8 @@ impl HeldReplies {
         self.count
     }
 
-    pub(super) fn is_full(&self, room: usize) -> bool {
-        self.count >= MAX_IN_FLIGHT_ITEMS || self.len() > room
+    pub(super) fn is_full(&self, max_output_bytes: usize) -> bool {
+        self.count >= MAX_IN_FLIGHT_ITEMS || self.len() > max_output_bytes
     }
 
     #[inline]
@@ -251,17 +248,17 @@ impl HeldReplies {
             len,
             count: 1,
             header: Some(*header),
-            claim: if appended { HeldReplyKind::Replicated } else { HeldReplyKind::Read },
+            kind: if appended { HeldReplyKind::Replicated } else { HeldReplyKind::Read },
         });
     }
 
     /// Takes whole envelopes back from the output, from `start` on.
-    fn take_back(&mut self, out: &mut Vec<u8>, start: usize, claim: HeldReplyKind) {
+    fn take_back(&mut self, out: &mut Vec<u8>, start: usize, kind: HeldReplyKind) {
         if start < out.len() {
             let position = LogPosition::ZERO;
             let len = out.len() - start;
             self.bytes.extend_from_slice(&out[start..]);
-            self.replies.push_back(HeldReply { position, len, count: 1, header: None, claim });
+            self.replies.push_back(HeldReply { position, len, count: 1, header: None, kind });
             self.count += 1;
             out.truncate(start);
         }
@@ -271,7 +268,7 @@ impl HeldReplies {
     #[inline]
     pub(super) fn has_none_ready(&self, durability: &Durability) -> bool {
         self.replies.front().is_none_or(|first| {
-            first.claim == HeldReplyKind::Replicated
+            first.kind == HeldReplyKind::Replicated
                 && self.reached(durability, first.position).is_none()
         })
     }
@@ -287,8 +284,8 @@ impl HeldReplies {
             let bytes = &self.bytes[self.sent..self.sent + first.len];
             // Without the lease, another master may have newer values. A replicated write needs
             // none: backups acknowledge nothing once they have fenced this master.
-            if first.claim != HeldReplyKind::Replicated && lease != MasterLease::Held {
-                if lease == MasterLease::Lost || first.claim == HeldReplyKind::Unreplicated {
+            if first.kind != HeldReplyKind::Replicated && lease != MasterLease::Held {
+                if lease == MasterLease::Lost || first.kind == HeldReplyKind::Unreplicated {
                     break;
                 }
                 replies.refuse(first.header.as_ref(), bytes);
@@ -297,7 +294,7 @@ impl HeldReplies {
                 if let Some(header) = &first.header {
                     replies.push_bytes(durable, header, bytes);
                 } else {
-                    replies.seal();
+                    replies.finish();
                     replies.out.extend_from_slice(bytes);
                 }
             }
@@ -329,15 +326,25 @@ pub(super) struct ReplySink<'s> {
     /// Whether a mutation has appended without backups to wait for.
     has_unreplicated: bool,
     /// The limit on bytes in the output.
-    room: usize,
+    max_output_bytes: usize,
     /// The status of the last answer.
     pub(super) status: Status,
 }
 
 impl<'s> ReplySink<'s> {
-    pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut HeldReplies, room: usize) -> Self {
+    pub(super) fn new(
+        out: &'s mut Vec<u8>,
+        held: &'s mut HeldReplies,
+        max_output_bytes: usize,
+    ) -> Self {
         held.end_run();
-        Self { replies: Replies::new(out), held, has_unreplicated: false, status: Status::Ok, room }
+        Self {
+            replies: Replies::new(out),
+            held,
+            has_unreplicated: false,
+            status: Status::Ok,
+            max_output_bytes,
+        }
     }
 
     /// Refuses the item `id`. A refusal reveals no object, so it does not wait for backups.
@@ -380,7 +387,7 @@ impl<'s> ReplySink<'s> {
         if (direct.lease)() != MasterLease::Held && !mutants::SEND_WITHOUT_LEASE.is_planted() {
             return false;
         }
-        self.replies.seal();
+        self.replies.finish();
         let out = &mut *self.replies.out;
         let start = envelope::begin(out, *header);
         item.write_front(out);
@@ -388,29 +395,29 @@ impl<'s> ReplySink<'s> {
         let before = out.len() + item.value.len();
         (direct.send)(out, item.value);
         // Sent bytes still count, or a fast reader could make one batch very long.
-        self.room = self.room.saturating_sub(before - out.len());
+        self.max_output_bytes = self.max_output_bytes.saturating_sub(before - out.len());
         true
     }
 
-    /// Seals the output. Without the lease, moves the envelopes from `start` on to the held
+    /// Finishes the output. Without the lease, moves the envelopes from `start` on to the held
     /// replies.
     #[inline]
-    pub(super) fn seal_or_hold(&mut self, start: usize, lease: MasterLease) {
-        self.replies.seal();
+    pub(super) fn finish_or_hold(&mut self, start: usize, lease: MasterLease) {
+        self.replies.finish();
         if lease != MasterLease::Held {
-            let claim = if self.has_unreplicated {
+            let kind = if self.has_unreplicated {
                 HeldReplyKind::Unreplicated
             } else {
                 HeldReplyKind::Read
             };
-            self.held.take_back(self.replies.out, start, claim);
+            self.held.take_back(self.replies.out, start, kind);
         }
     }
 
     /// Whether held or unsent replies exceed the limit, so that operations are refused.
     #[inline]
-    pub(super) fn is_over(&self) -> bool {
-        self.replies.len() > self.room || self.held.is_full(self.room)
+    pub(super) fn is_full(&self) -> bool {
+        self.replies.len() > self.max_output_bytes || self.held.is_full(self.max_output_bytes)
     }
 }
 

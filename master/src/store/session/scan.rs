@@ -33,7 +33,7 @@ use crate::index::Reference;
 use crate::log::Visibility;
 use crate::mutants;
 use crate::state::{Entries, LocatedObject, OccupiedSpots, RefusedOp, SLICE_WORK, WallClock};
-use crate::store::engine::{Store, claim_spots};
+use crate::store::engine::{Store, copy_for_scan};
 use crate::store::expiry;
 
 /// Maximum concurrent scans per connection.
@@ -78,7 +78,7 @@ struct OpenPage {
     /// The last spot that the page may cover. `None` until the locks are checked.
     end: Option<Spot>,
     /// The spot up to which adopted objects were copied into the log for this page.
-    claimed: Option<Spot>,
+    copied_until: Option<Spot>,
     pauses: u32,
     /// The spots that this step must visit. `None` once the table is known to have no list of them.
     occupied: Option<OccupiedSpots>,
@@ -159,7 +159,7 @@ impl Scans {
             wait: LogPosition::ZERO,
             last: Spot(0),
             end: None,
-            claimed: None,
+            copied_until: None,
             pauses: 0,
             occupied: Some(OccupiedSpots::default()),
         });
@@ -302,8 +302,8 @@ impl OpenPage {
     ) -> PageProgress {
         let is_adopting = store.tablets().is_adopting;
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
-        if is_adopting && self.claimed < Some(*spots.end()) {
-            return self.claim_adopted(store, guard);
+        if is_adopting && self.copied_until < Some(*spots.end()) {
+            return self.copy_adopted_objects(store, guard);
         }
         let entries = store.entries(guard);
         scratch.bucket.iter().for_each(|reference| entries.prefetch(*reference));
@@ -351,11 +351,11 @@ impl OpenPage {
 
     /// Copies the next adopted objects into the log, where the scan finds them.
     #[cold]
-    fn claim_adopted(&mut self, store: &Store, guard: &Guard) -> PageProgress {
-        let from = self.claimed.and_then(Spot::next).unwrap_or(self.at);
-        match claim_spots(store, guard, self.table, from) {
+    fn copy_adopted_objects(&mut self, store: &Store, guard: &Guard) -> PageProgress {
+        let from = self.copied_until.and_then(Spot::next).unwrap_or(self.at);
+        match copy_for_scan(store, guard, self.table, from) {
             Ok((last, work)) => {
-                self.claimed = Some(last);
+                self.copied_until = Some(last);
                 PageProgress::Changed(work)
             }
             Err(RefusedOp(status)) => PageProgress::Refused(status),

@@ -48,7 +48,7 @@ impl OperationBatch<'_> {
                     continue;
                 }
             };
-            if self.output.is_over() {
+            if self.output.is_full() {
                 self.output.refuse(&open.reply, open.id, Status::RetryLater);
             } else if self.peer.may(Op::Wait, open.table) {
                 self.answer_wait(&open, true);

@@ -245,9 +245,12 @@ impl<C: LinkCarrier> DataConnection<C> {
         let mut operations = self.session.begin(master.store(), WallClock(&time), out);
         operations.answer_waits();
         let (reads, mutations, table) = operations.counts();
-        operations.end(|| match mutants::WAIT_WITHOUT_LEASE.is_planted() {
-            true => MasterLease::Held,
-            false => master.lease(clock()),
+        operations.end(|| {
+            if mutants::WAIT_WITHOUT_LEASE.is_planted() {
+                MasterLease::Held
+            } else {
+                master.lease(clock())
+            }
         });
         let now = clock();
         if let held @ 1.. = self.session.held_replies() - held {
