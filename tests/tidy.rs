@@ -45,6 +45,16 @@ const LAYERS: [&[&str]; 5] = [
     &["testkit", "tools"],
     &["benches", "checks"],
 ];
+/// The modules of the master, from the lowest layer to the highest. `master/src/lib.rs` explains them.
+const MASTER_LAYERS: [&[&str]; 7] = [
+    &["mutants", "locks"],
+    &["index", "lease"],
+    &["log"],
+    &["state"],
+    &["store"],
+    &["replication", "recovery", "moves", "standby"],
+    &["core"],
+];
 /// The one crate with `unsafe` in it.
 const UNSAFE_CRATE: &str = "base/memory/";
 /// The crates that programs may use. `tests/interface/` holds their public items.
@@ -187,6 +197,90 @@ fn every_dependency_between_top_folders_points_down() {
     }
     // The client's examples start a cluster as an application's tests do.
     assert_eq!(upward, ["dev-dependencies of client: testkit"]);
+}
+
+/// The paths in some code, with the braces of imports expanded.
+fn paths_in(code: &str) -> Vec<String> {
+    let is_separator = |c: char| !c.is_alphanumeric() && !"_:".contains(c);
+    let mut prefixes = vec![String::new()];
+    let mut paths = Vec::new();
+    for piece in code.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        let path = format!("{}{word}", prefixes.last().unwrap());
+        if piece.ends_with("::{") {
+            prefixes.push(path);
+        } else if !word.is_empty() {
+            paths.push(path);
+        }
+        if piece.ends_with('}') && prefixes.len() > 1 {
+            prefixes.pop();
+        }
+    }
+    paths
+}
+
+/// The pairs of a child of the master's module `parent`, and another item of `parent` that it names.
+fn dependencies_in_master(parent: &[&str]) -> BTreeSet<(String, String)> {
+    let mut pairs = BTreeSet::new();
+    for source in sources().iter().filter(|source| !source.path.contains("tests")) {
+        let Some(file) = source.path.strip_prefix("master/src/") else { continue };
+        let module =
+            Vec::from_iter(file.trim_end_matches(".rs").trim_end_matches("/mod").split('/'));
+        let lines = source.text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let text = Vec::from_iter(lines.take_while(|line| *line != "mod tests {")).join("\n");
+        for path in paths_in(&text).iter().filter(|path| path.contains("::")) {
+            let mut target = module.clone();
+            for name in path.split("::") {
+                match name {
+                    "crate" => target.clear(),
+                    "super" => _ = target.pop(),
+                    _ => target.push(name),
+                }
+            }
+            if let Some([user, ..]) = module.strip_prefix(parent)
+                && let Some([used, ..]) = target.strip_prefix(parent)
+                && user != used
+            {
+                pairs.insert(((*user).to_owned(), (*used).to_owned()));
+            }
+        }
+    }
+    pairs
+}
+
+/// A re-export is a dependency too, so no module can pass on an item of a higher layer.
+#[test]
+fn every_dependency_in_the_master_points_down() {
+    assert_eq!(
+        paths_in("use super::{a::{B, C}, d};"),
+        ["use", "super::a::B", "super::a::C", "super::d"]
+    );
+    let layer = |name: &str| MASTER_LAYERS.iter().position(|layer| layer.contains(&name));
+    let mut upward = dependencies_in_master(&[]);
+    assert!(upward.len() > 20, "the dependencies were not found");
+    upward.retain(|(user, used)| layer(used).is_none() || layer(used) >= layer(user));
+    assert_eq!(upward, BTreeSet::new(), "a module names only those of lower layers");
+}
+
+#[test]
+fn the_features_of_the_master_form_no_circle() {
+    for folder in ["state", "store"] {
+        let mut pairs = dependencies_in_master(&[folder]);
+        for (user, used) in &pairs {
+            let path = Path::new("master/src").join(folder).join(used);
+            let is_module = path.is_dir() || path.with_extension("rs").exists();
+            assert!(is_module, "{folder}::{user} must name the module of {used}, not a re-export");
+        }
+        // The store keeps the progress of these two tasks, each behind a lock of its own.
+        pairs
+            .retain(|(user, used)| user != "engine" || !["cleaner", "absorber"].contains(&&**used));
+        // A module that depends on nothing is in no circle. Without it, others depend on nothing.
+        for _ in 0..pairs.len() {
+            let users = BTreeSet::from_iter(pairs.iter().map(|(user, _)| user.clone()));
+            pairs.retain(|(_, used)| users.contains(used));
+        }
+        assert_eq!(pairs, BTreeSet::new(), "these dependencies in {folder} lead into a circle");
+    }
 }
 
 #[test]
