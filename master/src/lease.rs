@@ -44,6 +44,7 @@ impl LeaseEnd {
     /// The state of the lease at `now`. Read the clock after the lookup.
     #[inline]
     pub(crate) fn at(&self, now: Micros) -> MasterLease {
+        // A store on every read would pass this cache line between all workers.
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -67,6 +68,7 @@ impl LeaseEnd {
             return;
         }
         let ends = until.max(now);
+        // A lease that was over and stays over does not extend the wait of its readers.
         if before > now || until > now {
             self.wait_deadline.store((ends + grace).0, Ordering::Release);
         }

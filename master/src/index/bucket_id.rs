@@ -76,13 +76,11 @@ impl Growth {
         (1 << self.level) + self.split
     }
 
-    /// The bucket of `hash`.
     #[inline]
     pub(super) fn bucket_id(self, hash: KeyHash) -> BucketId {
         self.bucket_id_at(hash.spot())
     }
 
-    /// The bucket of a spot.
     #[inline]
     pub(super) fn bucket_id_at(self, spot: Spot) -> BucketId {
         let bucket = top_bits(spot, self.level);

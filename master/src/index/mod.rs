@@ -9,6 +9,21 @@
 //! have moved, and the reader retries. The caller compares the key of each hit, so a word from
 //! another chain does no harm.
 //!
+//! Doubling a table of 100 million keys at once would stop the writer for seconds. So the index uses linear
+//! hashing, and splits one bucket at a time. Say that it had 4 buckets, and has split the first:
+//!
+//! ```text
+//!  top bits of the spot   000   001   01    10    11
+//!  level 2                            [1]   [2]   [3]     bucket 1 splits next
+//!  level 3                [0]   [1]
+//!
+//!  a bucket, 64 bytes     | word | word | word | word | word | word | word | version, link |
+//!  a word                 | tag: 16 bits | slot: 25 bits | offset: 23 bits |
+//! ```
+//!
+//! A spot that begins with 001 belongs to bucket 0 of level 2. That is split, so the reader takes one more
+//! bit, and finds bucket 1 of level 3. Keys are only in the log. The tag saves reading those of other words.
+//!
 //! # Invariants
 //! 1. Every entry is in exactly one word of its hash's chain. A moving entry is briefly in two.
 //! 2. Removing or moving a word stores a new version in the chain's first bucket before the old
@@ -56,7 +71,6 @@ pub fn bytes_for(entries: u64) -> u64 {
 const ENTRIES: usize = WORDS_PER_LINE - 1;
 /// Buckets of a chain that the fast path searches. They hold nearly all keys.
 const LIKELY_BUCKETS: usize = 2;
-/// Bytes of a bucket.
 const BUCKET_BYTES: u64 = 64;
 /// Bytes that [`Index::populate_ahead`] keeps resident ahead of growth, a quarter of a second's
 /// worth at two million inserts a second.
@@ -135,6 +149,8 @@ impl Index {
                 }
                 Reference::of_word(word).filter(|&reference| matches(reference))
             });
+            // The caller has compared the key of a hit, so it is right whatever has moved. A miss
+            // may have overlooked a moving word.
             if found.is_some() || self.unchanged(&chain, hash.spot()) {
                 return found;
             }
@@ -189,7 +205,6 @@ impl Index {
         }
     }
 
-    /// Prefetches the bucket of `hash`.
     #[inline]
     pub fn prefetch(&self, hash: KeyHash) {
         let bucket_id = Growth::of_word(self.growth.load(Ordering::Acquire)).bucket_id(hash);
@@ -225,6 +240,7 @@ impl Index {
         let level = growth.level + 1;
         let next = 2 * growth.split;
         self.populate(level, next..next + count);
+        // Near the end of a level, the next splits reach into the level after it.
         self.populate(level + 1, 0..(next + count).saturating_sub(1 << level));
     }
 
@@ -255,13 +271,11 @@ impl Index {
         true
     }
 
-    /// Entries in the index.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// Whether the index has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

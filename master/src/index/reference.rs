@@ -6,9 +6,7 @@ use ramkeep_memory::Slot;
 
 /// Bits of the offset inside a segment.
 pub const OFFSET_BITS: u32 = 23;
-/// Bits of the slot number.
 pub const SLOT_BITS: u32 = 25;
-/// Bits of a reference.
 pub const REFERENCE_BITS: u32 = OFFSET_BITS + SLOT_BITS;
 
 const _: () = assert!(REFERENCE_BITS == 48);
@@ -33,14 +31,12 @@ impl Reference {
         Self(u64::from(slot.0) << OFFSET_BITS | offset as u64)
     }
 
-    /// The slot of its segment.
     #[must_use]
     #[inline]
     pub fn slot(self) -> Slot {
         Slot((self.0 >> OFFSET_BITS) as u32)
     }
 
-    /// The offset in its segment.
     #[must_use]
     #[inline]
     pub fn offset(self) -> usize {

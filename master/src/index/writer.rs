@@ -114,7 +114,6 @@ impl IndexWriter {
         }
     }
 
-    /// The index that this writes to.
     #[must_use]
     pub fn index(&self) -> &Arc<Index> {
         &self.index
@@ -132,6 +131,7 @@ impl IndexWriter {
     ) -> Result<(), IndexFull> {
         let bucket_id = self.growth.bucket_id(hash);
         let word = bucket_id.tag(hash) << REFERENCE_BITS | reference.bits();
+        // The word goes in before any split, which could replace `bucket_id`.
         self.add(bucket_id, word)?;
         self.entries += 1;
         for _ in 0..SPLITS_PER_INSERT {
@@ -202,7 +202,6 @@ impl IndexWriter {
         self.corrupt.take()
     }
 
-    /// Whether the index has this entry.
     #[must_use]
     #[inline]
     pub fn has(&self, hash: KeyHash, reference: Reference) -> bool {
@@ -216,6 +215,7 @@ impl IndexWriter {
         let Some(found) = self.find(bucket_id, hash, old) else {
             return false;
         };
+        // No word moves, so the version stays. A reader gets the old entry or the new one.
         found.store(bucket_id.tag(hash) << REFERENCE_BITS | new.bits(), Ordering::Release);
         true
     }
@@ -241,6 +241,8 @@ impl IndexWriter {
         }
         let meta = &first[META];
         let link = meta.load(Ordering::Relaxed) & LINK_MASK;
+        // A reader may have passed the gap already. If it then sees the zero, it must also see the
+        // new version, so that it retries.
         meta.store(version | link, Ordering::Release);
         last_word.store(0, Ordering::Release);
         let emptied = last.filter(|&last| is_empty(self.index.overflow.line(last)));
@@ -347,6 +349,8 @@ impl IndexWriter {
         }
         let overflow = self.free.take().ok_or(IndexFull)?;
         fill(index.overflow.line(overflow), &[word], Overflow::link(None));
+        // The link comes last, so that no reader enters a bucket with the words of its earlier
+        // chain.
         set_link(line, Some(overflow));
         Ok(())
     }
@@ -370,6 +374,8 @@ impl IndexWriter {
         for child in bucket_id.children() {
             self.gather(child, &mut scratch);
         }
+        // The new chain is built while readers use the old ones, so it cannot reuse their overflow
+        // buckets.
         let enough = self.free.left() >= scratch.words.len() / ENTRIES;
         let keeps = bucket_id.split_keeps_tags();
         let merges = enough && (keeps || self.retag(bucket_id, &mut scratch.words, hashes));
@@ -387,6 +393,8 @@ impl IndexWriter {
         self.growth = growth;
         let state = &self.index.growth;
         state.store(growth.word(), Ordering::Release);
+        // Readers may still walk the old chain. The new state makes them retry, so only now may its
+        // buckets be reused.
         let before = scratch.overflow.drain(..);
         before.for_each(|overflow| self.free.recycle(overflow));
         self.publish_stats();

@@ -49,6 +49,7 @@ impl Log {
     /// Appends a digest without the adopted segments, and returns where it ends. `None`: it needs a
     /// new head, which the log cannot have within `segments` yet.
     pub(crate) fn disown(&mut self, segments: usize) -> Option<LogPosition> {
+        // The mark stays until the coordinators have ended the adoption (`unmark_takeover`).
         let mark = TakeoverMark::of(&self.adopted).map(TakeoverMark::to_item);
         let adopted = std::mem::replace(&mut self.adopted, Vec::from_iter(mark));
         let Some(end) = self.append_digest(segments) else {

@@ -22,9 +22,7 @@ const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= LOST_VERSI
 /// The log's owner and size limits.
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The master.
     pub master: ServerId,
     /// Certifies segments; none for a log without replicas.
     pub key: Option<CertificateKey>,

@@ -1,5 +1,17 @@
 //! The durable position. The writer advances it, and readers show nothing beyond it.
 //!
+//! A reader takes no lock, so it can find an entry that the backups do not have yet. Say that the head has
+//! 1,000 bytes:
+//!
+//! ```text
+//!  0                400               900          1,000
+//!  |-- on disks ----|-- on backups ---|-- only here --|
+//!                 synced            durable        appended
+//! ```
+//!
+//! An object that ends at 700 is shown at once, and one that ends at 950 waits. A miss has no entry to go
+//! by, so it waits for the newest removal of any key. Only transactions, snapshots and the like wait for disks.
+//!
 //! # Invariants
 //! 1. A slot's durable length and the durable position only grow while the slot holds the same
 //!    segment; a slot changes its segment only while no reader can see it.
@@ -181,6 +193,8 @@ impl Durability {
     #[inline]
     pub fn entry(&self, slot: Slot, end: u32) -> Visibility {
         let state = &self.slots[slot.0 as usize];
+        // The slot's length decides, and not the log's position: that needs no segment id, and
+        // holds for survivors too.
         if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
             return Visibility::Now(Durable(()));
         }
@@ -199,7 +213,6 @@ impl Durability {
         self.visibility(removal)
     }
 
-    /// The segment that `slot` holds.
     #[inline]
     pub(crate) fn segment_in(&self, slot: Slot) -> SegmentId {
         SegmentId(self.slots[slot.0 as usize].segment.load(Ordering::Relaxed))

@@ -50,6 +50,7 @@ impl Log {
         // The mark of a takeover outlasts its adoption, and is no segment.
         let named = self.digest().into_iter().filter(|item| !item.segment.is_adopted());
         let mut lengths: BTreeMap<_, _> = named.map(|item| (item.segment, item.length)).collect();
+        // A digest lists its own head with length 0.
         lengths.insert(self.head.id, self.head.length());
         self.export = Export { lengths, aside: BTreeMap::new() };
     }
@@ -116,6 +117,7 @@ impl Log {
     /// Keeps the copy of a segment, if the export still needs exactly these bytes.
     pub(crate) fn put_aside(&mut self, id: SegmentId, copy: Vec<u8>) {
         let length = self.export.lengths.get(&id);
+        // The copy was made without the lock, so the export may have ended or been replaced.
         if length.is_some_and(|length| *length as usize == copy.len()) {
             self.export.aside.insert(id, Arc::new(copy));
         }

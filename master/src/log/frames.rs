@@ -11,7 +11,6 @@
 /// The availability of frames on the backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FrameBudget {
-    /// Backups have enough frames.
     #[default]
     Enough,
     /// Frames are scarce. Holds the segment limit for clients while the cleaner works.

@@ -38,7 +38,6 @@ impl SizeClasses {
         ((self.small * parts) << (class / CLASSES_PER_OCTAVE)) / CLASSES_PER_OCTAVE as u64
     }
 
-    /// Whether an entry counts as large.
     #[inline]
     pub(crate) fn is_large(self, len: u64) -> bool {
         len > self.small
@@ -48,7 +47,6 @@ impl SizeClasses {
 /// A histogram of large objects by size class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LargeObjects {
-    /// The number of objects in all classes.
     count: u64,
     counts: [u32; CLASSES],
     bytes: [u64; CLASSES],
@@ -102,6 +100,7 @@ impl LargeObjects {
         let mut left = segments as u64;
         let mut waste = 0;
         if self.count > 0 {
+            // In the worst case, the largest objects are the ones that miss the end of a segment.
             for class in (0..CLASSES).rev() {
                 let ends = left.min(u64::from(self.counts[class]));
                 waste += self.bytes[class].min(ends * scale.longest(class));

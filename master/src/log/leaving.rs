@@ -109,6 +109,8 @@ impl CleaningState {
 
     /// Number of sources that are ready to leave the log.
     pub(super) fn ready(&self) -> usize {
+        // Survivors are filled in the order of their ids. So if a source's last survivor is below
+        // all unsafe ones, all its entries are safe.
         let not_safe = self.unreplicated.first().copied().into_iter().chain(self.filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
@@ -123,6 +125,8 @@ impl CleaningState {
 
     /// Whether a digest that omits the first `left_out` sources names a closed segment.
     pub(super) fn names(&self, id: SegmentId, left_out: usize) -> bool {
+        // Sources are numbered from the start of the log's life, and `gone` of them have left the
+        // queue.
         let first_named = self.steps.gone + left_out as u64;
         !self.unreplicated.contains(&id)
             && self.source_numbers.get(&id).is_none_or(|number| *number >= first_named)
@@ -154,7 +158,6 @@ impl CleaningState {
     }
 }
 
-/// A segment that can be cleaned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CleanableSegment {
     pub(crate) id: SegmentId,
@@ -240,7 +243,6 @@ impl Log {
         }
     }
 
-    /// The counters of the cleaner's progress.
     #[must_use]
     pub fn cleaner_steps(&self) -> CleanerSteps {
         self.leaving.steps
@@ -275,10 +277,14 @@ impl Log {
             let slot = closed.slot.slot();
             let live = live_bytes(slot);
             let free = size.saturating_sub(live);
+            // All other tombstones die when their objects' segments are cleaned, so they are a
+            // possible gain.
             let lasting = corrupt.iter().map(|of| self.usage.tombstones_of(slot, *of));
             tombstones += self.usage.tombstones(slot) - lasting.sum::<u64>();
             all += free;
             segments += 1;
+            // Such a segment counts towards the gain above, but only a later survivor may take its
+            // entries (invariant 1).
             if *id >= below && !mutants::SURVIVOR_BELOW_SOURCE.is_planted() {
                 continue;
             }
@@ -360,6 +366,8 @@ impl Log {
 
     /// Registers a segment as the current source. Returns false if it is known to be corrupt.
     pub(crate) fn begin_source(&mut self, id: SegmentId) -> bool {
+        // The cleaner verifies without the lock, and another thread may have found damage
+        // meanwhile.
         if self.leaving.corrupt.contains(&id) {
             return false;
         }
@@ -417,6 +425,7 @@ impl Log {
             return false;
         }
         let is_there = self.slots.contains_key(&victim);
+        // Sources leave in order, so another source leaves no later than the current one.
         is_there && !leaving.is_source(victim)
     }
 
@@ -428,6 +437,8 @@ impl Log {
 
     /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
     pub(crate) fn omit_cleaned(&mut self, segments: usize) {
+        // Only one omitting digest is tracked. Appending another would postpone the freeing that
+        // waits for the first.
         if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
             return;
         }
@@ -455,6 +466,8 @@ impl Log {
             return;
         };
         let sources = self.leaving.sources.iter().take(omitted);
+        // A source that a snapshot still reads also keeps the later ones, because they leave in
+        // order.
         let count = sources.take_while(|source| !self.export.holds(source.id)).count();
         self.leaving.left_out = (count < omitted).then_some((omitted - count, end));
         for source in self.leaving.sources.drain(..count) {

@@ -105,17 +105,11 @@ pub enum AppendError {
     DigestTooLong,
 }
 
-/// Why a log could not be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// The segment size is out of range or differs from the memory's slot size.
     #[error("a log can't have segments of {segment_size} bytes in slots of {slot_size}")]
-    Size {
-        /// The requested size.
-        segment_size: u32,
-        /// The size of the memory's slots.
-        slot_size: usize,
-    },
+    Size { segment_size: u32, slot_size: usize },
     /// There is no memory for the first segment.
     #[error("the log has no memory for its first segment")]
     NoMemory,
@@ -217,6 +211,7 @@ impl Log {
         }
         let slot = self.head.slot();
         let last = self.head.append(group, len);
+        // No acknowledgement will ever come, so the entries are as durable as they can get.
         if !self.is_replicated() {
             self.durability.set_head_durable(slot, self.head.length());
         }
@@ -328,6 +323,8 @@ impl Log {
         let Some(previous) = self.previous.take_if(|previous| previous.id == id) else {
             return;
         };
+        // `set_durable` ignores closed segments, so this is the last chance to show its end to
+        // readers.
         self.durability.set_head_durable(previous.slot(), previous.length());
         let (id, closed) = previous.close();
         self.closed.insert(id, closed);
@@ -359,7 +356,6 @@ impl Log {
         &self.durability
     }
 
-    /// The memory that the segments are in.
     #[must_use]
     pub fn memory(&self) -> &SegmentMemory {
         &self.memory
@@ -410,19 +406,18 @@ impl Log {
         (self.config.segment_size as usize).saturating_sub(fixed_len(segments + self.adopted.len()))
     }
 
-    /// Bytes of a segment.
     #[must_use]
     #[inline]
     pub fn segment_size(&self) -> usize {
         self.config.segment_size as usize
     }
 
-    /// Maximum number of segments in the log.
     #[must_use]
     #[inline]
     pub(crate) fn max_segments(&self) -> usize {
         match self.adopted.len() {
             0 => self.config.max_segments,
+            // Adopted segments take no memory here, but they take places in the digest.
             adopted => self.config.max_segments.min(segment_limit(self.segment_size()) - adopted),
         }
     }
@@ -452,7 +447,6 @@ impl Log {
         &mut self.usage
     }
 
-    /// The live bytes of a segment.
     #[must_use]
     pub fn live_bytes(&self, id: SegmentId) -> Option<u64> {
         self.info(id).map(|info| self.usage.live(info.slot))
@@ -500,6 +494,7 @@ impl Log {
     #[cold]
     pub(crate) fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
         let segments = self.segment_count() + 1;
+        // The lasting refusals come first, so that no client retries a group that can never fit.
         if len + fixed_len(SEGMENTS_OF_A_ROLL) > self.segment_size() {
             return Err(AppendError::TooLarge);
         }
@@ -529,6 +524,7 @@ impl Log {
         let sealed = std::mem::replace(&mut self.head, head);
         let sealed_id = sealed.id;
         self.leaving.rolled(sealed_id);
+        // The new head's digest must name the sealed one, with its certificate.
         self.previous = Some(sealed);
         self.begin_head();
         if !self.is_replicated() {

@@ -13,10 +13,8 @@ use super::config::LogConfig;
 /// Bytes hashed at a time. BLAKE3 is fastest on aligned runs of many chunks.
 const HASH_BLOCK: usize = 64 << 10;
 
-/// A description of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Head or survivor.
     pub kind: SegmentKind,
     /// The memory slot that holds the segment.
     pub slot: Slot,
@@ -136,6 +134,7 @@ impl OpenSegment {
         claim: impl FnOnce(u32) -> Claim,
     ) -> Certificate {
         let claim = claim(self.length());
+        // The hash is incremental, so a certificate costs only the bytes since the last one.
         self.hash(memory, self.appender.written());
         let Some(certifier) = &self.certifier else {
             return Certificate::NONE;

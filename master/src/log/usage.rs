@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. An object is live in the segment that the index points to. A tombstone is live while its
 //!    object's segment is in the log, unless both are in the same segment.
-//! 2. Live completions are counted in [`crate::store::calls`].
+//! 2. Live completions are counted in `state/completions.rs`.
 //! 3. The table of tombstones is quadratic in the slots. Only cells that count a tombstone are ever
 //!    written, so its other pages take no RAM.
 
@@ -11,7 +11,6 @@ use ramkeep_memory::Slot;
 
 use super::large::{LargeObjects, SizeClasses};
 
-/// The live bytes of one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotUsage {
     objects: u64,
@@ -48,7 +47,6 @@ impl Usage {
         }
     }
 
-    /// The size classes of this log.
     #[inline]
     pub(crate) fn scale(&self) -> SizeClasses {
         self.scale
@@ -65,6 +63,7 @@ impl Usage {
         if former.tombstones > 0 {
             self.all_tombstones -= former.tombstones;
             let row = self.row(slot);
+            // Writing a zero over a zero would make the page resident (invariant 3).
             for cell in self.tombstones[row].iter_mut().filter(|cell| **cell > 0) {
                 *cell = 0;
             }
@@ -102,6 +101,7 @@ impl Usage {
     /// Counts a tombstone in `slot` for an object in the slot `victim`.
     #[inline]
     pub(crate) fn add_tombstone(&mut self, slot: Slot, victim: Slot, len: usize) {
+        // A tombstone in its object's own segment leaves together with it, and is never copied.
         if slot != victim {
             self.slots[slot.0 as usize].tombstones += len as u64;
             self.all_tombstones += len as u64;

@@ -1,6 +1,17 @@
 //! This master's part in a move of tablets (`docs/design/moves.md`). No IO: the server carries the
 //! pulls and their replies.
 //!
+//! Stopping a tablet while 1 GiB is copied would block its clients for seconds. So the source goes on
+//! serving, and notes the keys that change after they were sent:
+//!
+//! ```text
+//!  the source   sends                                            its clients
+//!  walks        all objects, in parts of at most 64 KiB          are served
+//!  catches up   the keys that have changed meanwhile             are served
+//!  is frozen    the last changes, saved results, safe version    retry
+//!  has released nothing: the coordinators have committed         go to the target
+//! ```
+//!
 //! # Invariants
 //! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
 //! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
@@ -65,6 +76,7 @@ impl Mover {
         if order.stage != MoveStage::Copying {
             return self.end(store, me, order);
         }
+        // Orders can arrive late. No decision would ever end a move that began a second time.
         if self.last >= Some(order.id) && !mutants::MOVE_BEGINS_AGAIN.is_planted() {
             return OrderReply::CannotMove("it is over".to_owned());
         }

@@ -23,7 +23,6 @@ const PART_BUCKETS: usize = 256;
 const HIGH_BACKLOG: usize = 1 << 20;
 const WALK_INTERVAL: u64 = 16;
 
-/// The progress of an outflow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutflowProgress {
     /// Whether the walk of the index is over.
@@ -32,7 +31,6 @@ pub(crate) struct OutflowProgress {
     pub(crate) behind: usize,
 }
 
-/// Appends an entry to a part.
 pub(crate) fn put_entry(part: &mut Vec<u8>, entry: &NewEntry<'_>) {
     extract::append(part, 0, &[]);
     let start = part.len();
@@ -75,7 +73,6 @@ pub(crate) fn read_outflow(
     Some(OutflowProgress { is_walked, behind })
 }
 
-/// Builds one part of a move.
 struct PartBuilder<'a> {
     writer: &'a mut Writer,
     outflow: &'a mut Outflow,

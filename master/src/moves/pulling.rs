@@ -16,7 +16,6 @@ use super::{MAX_PULLED, POLL_INTERVAL};
 
 /// The smallest part that the target asks for.
 const MIN_PART: usize = 4 << 10;
-/// The smallest window.
 const MIN_PULLED: usize = 4 * MIN_PART;
 /// Number of parts per window, so that a slow link gets small parts.
 const PARTS_PER_WINDOW: usize = 8;
@@ -24,7 +23,6 @@ const PARTS_PER_WINDOW: usize = 8;
 /// would only keep its worker from its clients.
 const NEAR_RTT: Duration = Duration::from_micros(500);
 
-/// A part that has arrived.
 #[derive(Debug)]
 pub(super) struct PulledPart {
     pub(super) reply: PullReply,

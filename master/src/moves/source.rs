@@ -29,7 +29,6 @@ const MAX_PARTS_WITHOUT_PROGRESS: u32 = 64;
 /// Maximum bytes of unacknowledged parts. At this limit the source builds no new part.
 const MAX_UNACKED_BYTES: usize = 2 * MAX_PULLED;
 
-/// The source's side of a move.
 #[derive(Debug, Default)]
 pub(crate) struct Source {
     kept: UnackedParts,
@@ -105,6 +104,7 @@ impl Source {
         gives_way: bool,
     ) -> Option<&[u8]> {
         self.kept.forget_below(pull.window.map_or(pull.part, |window| window.received));
+        // Building a part consumes changed keys, so a repeated pull must get the same bytes.
         if self.kept.takes(pull.part) && self.failure.is_none() {
             let mut entries = Vec::with_capacity(PART_BYTES);
             let reply = self.next_part(now, store, ranges, pull, gives_way, &mut entries)?;
@@ -141,6 +141,8 @@ impl Source {
             let (bytes, objects) = estimate(store, ranges);
             return Some(PullReply::Size { bytes, objects });
         }
+        // Clients wait during the freeze. So it begins only when little is left to send, and to
+        // sync on either side.
         if pull.is_ready && self.frozen.is_none() && self.is_caught_up() && self.sync_backlog(store)
         {
             self.frozen = Some((now, store.freeze(ranges)));

@@ -43,7 +43,6 @@ enum TargetStep {
     Failed(String),
 }
 
-/// The target's side of a move.
 #[derive(Debug)]
 pub(crate) struct Target {
     replay: Replay,

@@ -21,7 +21,6 @@ const MIN_LIST_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of segments that add one [`MIN_LIST_INTERVAL`] to the interval. A listing names every
 /// segment, and both sides handle it under locks that writes need.
 const SEGMENTS_PER_INTERVAL: usize = 2_048;
-/// Maximum interval between listings.
 const MAX_LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// A standby that answers no listing for this long is replaced.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,6 +121,7 @@ impl Appointer {
         if let Some(next) = all.iter().find(|server| !self.refused.contains_key(server)) {
             return Some((*next, self.may_share));
         }
+        // The second round has failed too, in which servers may stand by for several masters.
         if self.may_share {
             self.obstacle = Some(match self.refused.first_key_value() {
                 Some((server, why)) => format!("no server accepts; server {server}: {why}"),
@@ -138,7 +138,6 @@ impl Appointer {
         self.may_share = may_share;
     }
 
-    /// Handles the reply to the last listing.
     pub(crate) fn handle_reply(&mut self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
         self.is_in_flight = false;
         let why = match reply {

@@ -29,7 +29,6 @@ const LISTINGS_PER_LOAN: u64 = 16;
 /// The steps of one follower in a turn.
 const STEPS: usize = 2;
 
-/// One followed master.
 #[derive(Debug, Default)]
 struct Followed {
     last_listing: Micros,
@@ -71,7 +70,6 @@ fn memory_for(size: &DataSize, sorted: u64) -> u64 {
     crate::index::bytes_for(size.objects.objects).saturating_add(size.sorted.max(sorted))
 }
 
-/// The followed masters.
 #[derive(Debug, Default)]
 pub(crate) struct Following {
     masters: Mutex<BTreeMap<ServerId, Followed>>,
@@ -126,6 +124,7 @@ impl Following {
         let is_wanted = |position: u64, id: SegmentId| {
             known.is_none_or(|known| {
                 let is_held = matches!(known.log.segments.get(&id), Some(Some(_)));
+                // The position spreads the renewals over the listings.
                 let is_due = (position + known.listings).is_multiple_of(LISTINGS_PER_LOAN);
                 known.damaged != Some(id) && (!is_held || is_due)
             })
@@ -172,7 +171,6 @@ impl Following {
         });
     }
 
-    /// Whether a follower has work.
     pub(crate) fn has_work(&self) -> bool {
         self.masters.lock().values().any(|followed| followed.has_work)
     }
@@ -223,6 +221,7 @@ impl Following {
         let update = std::mem::take(&mut followed.has_update).then(|| followed.log.clone());
         let sweeps = update.is_some() && followed.listings.is_multiple_of(LISTINGS_PER_SWEEP);
         let shared = Arc::clone(&followed.follower);
+        // Workers need this map for listings, so it is unlocked during the indexing (invariant 1).
         drop(masters);
         let turn = FollowerTurn::run(store, master, &mut shared.lock(), update, sweeps);
         let mut masters = self.masters.lock();
@@ -231,6 +230,7 @@ impl Following {
         };
         followed.indexed = turn.indexed.unwrap_or(followed.indexed);
         followed.sorted = turn.sorted;
+        // A listing may have arrived during the turn.
         followed.has_work = turn.has_more || followed.has_update;
         if let Some(DamagedLoan(segment)) = turn.damaged {
             tracing::warn!(%master, %segment, "a replica is damaged; its master is told");

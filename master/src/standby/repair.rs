@@ -76,7 +76,6 @@ impl Repair {
         Some((self.from, BackupRequest::Fetch { master, segment, offset, length: PART }))
     }
 
-    /// Handles the reply to the last request.
     pub(crate) fn handle_answer(&mut self, answer: Option<&(BackupResponse, &[u8])>) {
         self.is_in_flight = false;
         let (Some(wanted), Some(mut contents)) = (self.wanted, self.contents.take()) else {

@@ -9,16 +9,13 @@ use crate::log::Visibility;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RefusedOp(pub(crate) Status);
 
-/// The result of a mutation.
 #[derive(Clone, Copy, Debug)]
 pub struct MutationAnswer {
-    /// Success, or the reason for failure.
     pub status: Status,
     /// The version that the reply carries. Its meaning depends on the [`Status`].
     pub version: Version,
     /// The new value of a counter.
     pub counter: Option<i64>,
-    /// When the client may see the result.
     pub visibility: Visibility,
     /// Whether an entry was appended. If not, the operation counts as a read (SAFETY 1).
     pub appended: bool,

@@ -1,6 +1,17 @@
 //! Saved results of clients' calls. A repeated call gets its result and does not run again (RIFL,
 //! Lee et al., SOSP 2015, sections 3 and 4).
 //!
+//! A client that gets no reply cannot know whether its increment has run, so it sends it again. Each request
+//! also has an *ack id*, up to which the client has all replies:
+//!
+//! ```text
+//!  request          what happens                      results kept
+//!  call 7, ack 5    runs; the reply is lost           6 7
+//!  call 7, ack 6    gets the saved result             7
+//!  call 8, ack 7    runs                              8
+//!  call 7, ack 5    a late duplicate: `Stale`         8
+//! ```
+//!
 //! # Invariants
 //! 1. Every call that has run and is not acknowledged has a result here. The result is saved before
 //!    the writer is unlocked.
@@ -92,11 +103,9 @@ pub(crate) enum CallAdmission {
     Untracked,
     /// The call has already run.
     Known(SavedResult),
-    /// The call is refused with this status.
     Refused(Status),
 }
 
-/// The saved result of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SavedResult {
     rpc: RpcId,
@@ -179,7 +188,6 @@ impl ResultCounts {
     }
 }
 
-/// The calls of one client.
 #[derive(Debug, Default)]
 struct ClientCalls {
     ack: RpcId,
@@ -205,6 +213,7 @@ impl ClientCalls {
 
     #[inline]
     fn find(&self, rpc: RpcId) -> Result<usize, usize> {
+        // Calls mostly arrive in order, so a new one needs no search.
         match self.saved.back() {
             Some(last) if last.rpc >= rpc => {
                 self.saved.binary_search_by_key(&rpc, |saved| saved.rpc)
@@ -265,6 +274,8 @@ impl Completions {
         if mutants::FORGET_UNACKNOWLEDGED.is_planted() {
             calls.forget(RpcId(rpc.0 - 1), &mut self.kept);
         }
+        // The client has finished this call, so this is a late duplicate. Its result is forgotten,
+        // and it must not run again.
         if rpc <= calls.ack {
             return CallAdmission::Refused(Status::Stale);
         }
@@ -280,6 +291,8 @@ impl Completions {
         }
         let missing = (older as usize).saturating_sub(older_saved);
         let share = || self.limit.div_ceil(self.indexes.len());
+        // The oldest call always runs. Otherwise a full table could keep the ack id from ever
+        // advancing.
         let may_run = older == 0
             || may_save(self.kept.results, self.limit, missing)
             || may_save(calls.saved.len(), share(), missing);
@@ -350,6 +363,7 @@ impl Completions {
         if !self.ended.learn(ended) {
             return;
         }
+        // The cached index may be given to another client.
         self.last = None;
         let known = self.indexes.range(ended.from..ended.below);
         let over = known.filter(|(client, _)| self.ended.has(**client));
@@ -363,7 +377,6 @@ impl Completions {
         }
     }
 
-    /// Forgets the results for keys in `ranges`.
     pub(crate) fn forget_ranges(&mut self, ranges: &[TabletGrant]) {
         let mut ranges = ranges.to_vec();
         ranges.sort_unstable();

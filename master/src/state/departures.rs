@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. Keys are kept only while a front asks for those of their table, and each is handed out once.
-//! 2. They move with their ranges, because fronts ask only the owners of a table. The target subscribes to the
-//!    table from the commit on, because keys can expire there before a front asks (SAFETY 128).
+//! 2. They move with their ranges, because fronts ask only the owners of a table. The target keeps new
+//!    ones from the commit on, because keys can expire there before a front asks (SAFETY 128).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -112,13 +112,11 @@ impl<'g> Entries<'g> {
         }
     }
 
-    /// The hash of an object's key.
     #[inline]
     pub(crate) fn hash(self, object: &Object<'_>) -> KeyHash {
         self.hasher.hash(object.table, object.key)
     }
 
-    /// Prefetches the key of an object.
     #[inline]
     pub(crate) fn prefetch_key(self, reference: Reference) {
         for offset in [0, SHORT_KEY_END] {

@@ -1,5 +1,15 @@
 //! The account of a master's memory: the budget, the live data, and the cleaner's reserve.
 //!
+//! A log that is full of live data cannot be cleaned, because cleaning needs space to copy into. So clients
+//! get less than the budget. Say that it is 1,024 MiB, with segments of 8 MiB and an index of 60 MiB:
+//!
+//! ```text
+//!  | index | cleaner and heads | margin | capacity: live data, reservations, room |
+//!     60       48 (6 segments)    28.5                 about 883
+//! ```
+//!
+//! *Room* is the part of the capacity that is still free.
+//!
 //! # Invariants
 //! 1. Segments, index and the state of replays together stay within the budget.
 //! 2. Live data and the reservations of replays never fill the log. So the cleaner can always gain
@@ -33,7 +43,6 @@ pub(crate) struct Account {
     pub(crate) reserved: u64,
     /// Entries of all live objects.
     pub(crate) live: u64,
-    /// Number of live objects.
     pub(crate) objects: u64,
     /// Keys and values of all live objects.
     pub(crate) payload: u64,
@@ -41,7 +50,6 @@ pub(crate) struct Account {
     pub(crate) kept: u64,
     /// Memory reserved for all admitted replays.
     pub(crate) promised: MemoryNeed,
-    /// The cleaner's statistics.
     pub(crate) cleaning: CleaningStats,
 }
 
@@ -85,7 +93,6 @@ impl Account {
         capacity.saturating_sub(taken)
     }
 
-    /// Counts a new object.
     #[inline]
     pub(crate) fn added(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
         self.reserved += charged_len(key_len, entry_len) - entry_len as u64;
@@ -94,7 +101,6 @@ impl Account {
         self.objects += 1;
     }
 
-    /// Stops counting an object.
     #[inline]
     pub(crate) fn removed(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
         self.reserved -= charged_len(key_len, entry_len) - entry_len as u64;

@@ -1,4 +1,14 @@
-//! The state of each feature.
+//! The data structure of each feature. None of them knows the store or takes the writer's lock: a method
+//! gets the other parts that it needs as arguments. `store/engine/` owns them, and keeps them consistent.
+//!
+//! | subject | modules |
+//! |---|---|
+//! | keys and results | `tablets`, `entries`, `answer`, `completions`, `removals` |
+//! | limits | `memory`, `quotas`, `evictor`, `cleaner_pace`, `work` |
+//! | features of clients | `transactions`, `waits`, `deadlines`, `clock`, `sorted`, `small_tables` |
+//! | hints for Redis fronts | `redis_garbage`, `departures` |
+//! | tablets that come and go | `replays`, `adoption`, `outgoing` |
+//! | statistics | `counts`, `samples` |
 
 mod adoption;
 mod answer;

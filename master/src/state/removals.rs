@@ -27,7 +27,6 @@ pub(crate) struct Removals {
 }
 
 impl Removals {
-    /// Records the removal of a key's object.
     #[inline]
     pub(crate) fn record(&mut self, owned: Owned<'_>, version: Version) {
         if !self.restored.contains(&owned.table()) {
@@ -71,7 +70,6 @@ impl Removals {
         self.tables.get(&table).copied().unwrap_or_default()
     }
 
-    /// Forgets a dropped table.
     pub(crate) fn drop_table(&mut self, table: TableId) {
         self.tables.remove(&table);
         if self.restored.remove(&table) {

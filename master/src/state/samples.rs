@@ -12,7 +12,6 @@ const SAMPLE_INTERVAL: u32 = 64;
 /// Capacity of the ring buffer.
 const MAX_SAMPLES: usize = 1_024;
 
-/// A sampled operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     table: TableId,

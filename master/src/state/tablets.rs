@@ -24,21 +24,18 @@ pub struct Owned<'k> {
 }
 
 impl<'k> Owned<'k> {
-    /// The table.
     #[must_use]
     #[inline]
     pub fn table(self) -> TableId {
         self.table
     }
 
-    /// The key's hash.
     #[must_use]
     #[inline]
     pub fn hash(self) -> KeyHash {
         self.hash
     }
 
-    /// The key.
     #[must_use]
     #[inline]
     pub fn key(self) -> &'k [u8] {
@@ -69,10 +66,8 @@ impl<'k> Owned<'k> {
     }
 }
 
-/// A tablet of this master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnedTablet {
-    /// The tablet's table and hash range.
     pub range: TabletGrant,
     /// The log's end when the tablet was taken. Recovery ignores its earlier entries (SAFETY 20).
     pub takeover: LogPosition,
@@ -82,14 +77,11 @@ pub struct OwnedTablet {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} overlaps a tablet that is owned or recovered already", describe(.grant))]
 pub struct Overlap {
-    /// The grant.
     pub grant: TabletGrant,
 }
 
-/// Why tablets can't be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
-    /// The range overlaps another tablet.
     #[error(transparent)]
     Overlaps(#[from] Overlap),
     /// This master has no finished replay of the tablet.
@@ -123,7 +115,6 @@ pub struct Tablets {
 }
 
 impl Tablets {
-    /// An empty set of tablets.
     pub(crate) fn new(hasher: KeyHasher) -> Self {
         Self {
             hasher,
@@ -238,7 +229,6 @@ impl Tablets {
         false
     }
 
-    /// All tablets.
     pub fn iter(&self) -> impl Iterator<Item = &OwnedTablet> + '_ {
         self.owned.iter()
     }

@@ -1,5 +1,15 @@
 //! Copies the live objects of the adopted segments into the log, while clients use them.
 //!
+//! Adopted segments cannot be cleaned, and a master can adopt only one log at a time. So the adoption must
+//! end, but clients are served already and need not wait for that.
+//!
+//! ```text
+//!  wait for a restart -> wait for memory -> grow the index -> copy, 64 objects at a time -> digest
+//! ```
+//!
+//! Say that 6 GiB are adopted, and 4 GiB are free. The absorber reports an *excess* of 2 GiB and a margin.
+//! The leader moves that much to other masters, and then the copying begins.
+//!
 //! # Invariants
 //! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved.
 //!    Until then the leader moves ranges away (SAFETY 26). If it does not, sorted indexes are
@@ -59,6 +69,7 @@ impl Absorber {
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
         let since = adoption.awaits_move.unwrap_or(now);
+        // A move is preferred at first, because an evicted index fails all its ranges.
         let excess = if now.since(since) < MOVE_TIMEOUT {
             excess_with_indexes(&writer, &adoption.remainder)
         } else {
@@ -80,6 +91,8 @@ impl Absorber {
     /// Copies a batch. Returns false if it must wait.
     fn step(&mut self, now: Micros, store: &Store) -> bool {
         let appended = || store.writer().log().appended_position();
+        // The copies share the head with the writes of clients, which wait behind them for the
+        // backups.
         if self.lead.must_wait(now, store.durability().position(), appended) {
             return false;
         }
@@ -120,6 +133,8 @@ impl Absorber {
             if !adoption.damaged.contains(&indexed.id) {
                 return Some((slot, indexed.id, indexed.replica.contents.clone()));
             }
+            // The damaged segment starts over later. Objects that were copied already are skipped
+            // then.
             self.slots.rotate_left(1);
             self.at = 0;
         }
@@ -163,6 +178,8 @@ fn absorb_batch(
         // A move may have begun since the last check.
         let may_copy = !writer.moves_mut().is_active() && !writer.indexes.free_unused();
         let adoption = writer.adoptions.active.as_ref().filter(|_| may_copy).ok_or(at)?;
+        // The object must be its key's newest, still belong here, and not have been copied or
+        // overwritten by a client.
         let is_wanted = adoption.replicas.has(hash, Reference::new(slot, at))
             && adoption.covers(object.table, hash)
             && writer.current(&guard, Owned::adopted(&object, hash)).is_none();
@@ -191,7 +208,6 @@ pub enum StandbyStep {
     },
     /// The copying waits for backups, a move or a repair.
     Waits,
-    /// There is nothing to do.
     Idle,
 }
 
@@ -204,10 +220,12 @@ impl Store {
             return StandbyStep::Idle;
         };
         let is_copied = absorber.as_ref().is_some_and(|absorber| absorber.slots.is_empty());
+        // If all tablets have moved away or were dropped, nothing needs a copy.
         if is_copied || adoption.tablets.iter().next().is_none() {
             let Some(ended) = writer.end_adoption(self) else {
                 return StandbyStep::Waits;
             };
+            // `ended` holds the index of a whole log, which is freed without the lock.
             drop(writer);
             tracing::info!(master = %ended.master, "the adopted segments are no longer needed");
             *absorber = None;

@@ -1,6 +1,19 @@
 //! Follows the log of a live master: indexes the segments that it closes, and drops those that its
 //! cleaner frees. Nothing here is durable, and any inconsistency restarts the follower.
 //!
+//! The follower has only closed segments, and gets them late. Say that the cleaner copies `x` from segment 1
+//! into survivor 66, and a client then removes `x`:
+//!
+//! ```text
+//!  segment   has               state at the standby
+//!  1         x, version 4      indexed
+//!  66        x, version 4      listed, but the replica has not arrived
+//!  129       tombstone of x    indexed
+//! ```
+//!
+//! When 66 arrives, its `x` loses against the tombstone, which the index keeps for this purpose. Had the
+//! follower dropped 129 first, `x` would be back.
+//!
 //! # Invariants
 //! 1. Segments are indexed in ascending order, and never past a missing one. A survivor may arrive
 //!    late, with objects that have since died. So no segment is dropped while there is a gap below
@@ -41,7 +54,6 @@ const MAX_PINNED: usize = 16;
 pub struct FollowedLog {
     /// Its closed segments, each with this server's replica once that is ready.
     pub segments: BTreeMap<SegmentId, Option<LentReplica>>,
-    /// Its tablets.
     pub tablets: Vec<LostTablet>,
     /// Its live data.
     pub size: DataSize,
@@ -124,7 +136,6 @@ impl Follower {
         })
     }
 
-    /// The followed master.
     #[must_use]
     pub fn master(&self) -> ServerId {
         self.master
@@ -186,9 +197,13 @@ impl Follower {
             if mutants::FOLLOW_RETURNED_RANGE.is_planted() {
                 self.tablets.remove_range(&lost.range);
             }
+            // The index may hold the range's objects from before it left, and they may have been
+            // removed elsewhere since.
             self.is_invalidated |= self.tablets.overlapping(&lost.range).is_some()
                 || self.tablets.take(lost.range, lost.takeover).is_err();
             if !mutants::FOLLOW_SKIPS_NEW_TABLET.is_planted() {
+                // These segments were indexed while the tablet was unknown, so its entries were
+                // skipped.
                 let since = self.slots.range(lost.takeover.segment()..);
                 self.unfinished.extend(since.map(|(id, _)| *id));
                 self.pending.extend(self.unfinished.difference(&self.unlisted));
@@ -244,7 +259,6 @@ impl Follower {
         worked
     }
 
-    /// Bytes of its sorted indexes.
     #[must_use]
     pub fn sorted_bytes(&self) -> u64 {
         self.replicas.sorted.bytes()
@@ -258,6 +272,8 @@ impl Follower {
         let skips = mutants::FOLLOW_PAST_GAP.is_planted();
         let mut pending = self.pending.iter().map(|id| (id, &self.log.segments[id]));
         let next = pending.find(|(_, replica)| replica.is_some() || !skips);
+        // A pending segment below an indexed one is a late survivor. Its objects may have died, and
+        // a freed segment may hold the only proof.
         let may_drop = next.is_none_or(|(id, _)| *id > self.highest)
             || mutants::DROP_BEFORE_SURVIVORS.is_planted();
         if may_drop && let Some(id) = self.unlisted.first() {
@@ -268,6 +284,8 @@ impl Follower {
             (Some(slot), _) => *slot,
             (None, Some(replica)) => self.replicas.slots.add(id, replica.clone()),
             (None, None) => {
+                // Each freed segment that is kept occupies a frame which the backup needs. Starting
+                // over releases them.
                 self.is_invalidated |= self.unlisted.len() > MAX_PINNED;
                 return None;
             }
@@ -288,6 +306,8 @@ impl Follower {
             let (entry, len) = entry::read(&contents[at..]).map_err(|_| DamagedLoan(id))?;
             let is_own_header = matches!(&entry, Entry::SegmentHeader(header)
                 if header.master == self.master && header.segment == id);
+            // Checksums show that entries are intact. Only the header shows that the frame holds
+            // the right segment.
             if is_own_header != (at == 0) {
                 return Err(DamagedLoan(id));
             }
@@ -320,6 +340,8 @@ impl Follower {
             self.tablets.tablet_of(table, hash).is_some_and(|tablet| at >= tablet.takeover);
         match entry {
             Entry::Completion(completion) => {
+                // An ack id holds for all calls of its client, so it applies even if the entry's
+                // tablet does not count.
                 if self.calls.apply_ack(completion) && counts {
                     self.calls.replayed(completion, LogPosition::ZERO, None);
                 }
@@ -343,6 +365,7 @@ impl Follower {
     fn drop_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
         let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
         let id = indexed.id;
+        // Survivors have usually replaced all its live entries, so the walk often ends early.
         if indexed.references == 0 {
             self.replicas.slots.release(walk.slot);
             self.slots.remove(&id);
@@ -384,6 +407,8 @@ impl Follower {
         let is_held = |item: &&DigestItem| self.slots.contains_key(&item.segment);
         let (indexed, unindexed): (Vec<DigestItem>, Vec<DigestItem>) =
             digest.iter().partition(is_held);
+        // The digest is the crashed master's own word. A replica that differs from it is not a part
+        // of the log.
         let fits = |item: &DigestItem| {
             let held = self.replicas.slots.at(self.slots[&item.segment]);
             self.is_indexed(item.segment)

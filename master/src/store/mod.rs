@@ -1,11 +1,18 @@
-//! The store: log, index and tablets of a master, and the operations on them.
+//! The store: joins the log, the index and the features' state, and runs operations on them.
 //!
-//! Readers hold a guard and take no lock. Every change goes through the [`Writer`], and each
-//! mutation has a file in `ops/`. Each operation needs an [`Owned`], and each reply needs a
-//! [`Durable`].
+//! Readers hold a guard and take no lock. Every change goes through the [`Writer`]. Each operation needs an
+//! [`Owned`], and each reply needs a [`Durable`].
 //!
-//! Each feature keeps its state private to its own module. `engine/` composes the features, and
-//! only it sees the fields of [`Store`] and [`Writer`].
+//! ```text
+//!  for clients         in the background     for another master's data
+//!  session/            cleaner/              absorber.rs
+//!  ops/, ranges/       eviction/             replay/
+//!  read.rs             expiry.rs             follower.rs
+//!  -------------------------------------------------------------------
+//!  engine/             `Store` and `Writer`
+//! ```
+//!
+//! The engine calls nothing above the line. It only keeps the progress of the cleaner and of the absorber.
 
 mod absorber;
 mod cleaner;

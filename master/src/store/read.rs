@@ -12,9 +12,7 @@ use crate::store::engine::Store;
 /// The result of a read, and when a client may see it.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAnswer<'g> {
-    /// The object, if the key exists.
     pub object: Option<Object<'g>>,
-    /// When the client may see the result.
     pub visibility: Visibility,
 }
 

@@ -12,7 +12,7 @@ use crate::state::answer::RefusedOp;
 use crate::state::quotas::Quotas;
 use crate::state::tablets::Owned;
 
-/// The refusal that fails a failover. The damaged segment may be freed, and impossible to refetch.
+/// The refusal that ends a failover. The damaged segment may be freed, and impossible to refetch.
 pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
 
 /// A verified object in an adopted segment.
@@ -91,6 +91,8 @@ impl Adoptions {
     ) -> Result<bool, RefusedOp> {
         let outdates = self.query(|adoption| {
             Ok(adoption.newest(owned)?.map(|known| {
+                // At the same version, the replayed object is a copy. It is needed if the original
+                // lies in a segment that is not adopted.
                 let stays = known.is_tombstone || adoption.is_adopted(&known);
                 known.version > version || (known.version == version && stays)
             }))

@@ -20,7 +20,7 @@
 //! # Invariants
 //! 1. A key of an adopted tablet has the object of the master's own index, or else that of the
 //!    adopted segments. An adopted object is copied into the log before anything changes it
-//!    (`copying.rs`).
+//!    (`store/engine/copying.rs`).
 //! 2. Each digest names the adopted segments until all their live objects are earlier in the log. So
 //!    every prefix of the log is complete (SAFETY 98).
 //! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
@@ -52,7 +52,6 @@ pub use replicas::{DamagedLoan, LentReplica};
 pub(crate) use replicas::{IndexedReplica, KeyEntry, ReplicaIndex};
 pub(crate) use sort_keys::{adopted_set, forget_adopted_sort_key};
 
-/// The writer's adoption state.
 #[derive(Debug, Default)]
 pub(crate) struct Adoptions {
     pub(crate) active: Option<Box<Adoption>>,

@@ -29,7 +29,6 @@ const SORTED_BUCKETS: usize = 16;
 pub struct LentReplica {
     /// The certificate that its master has sent.
     pub certificate: Certificate,
-    /// Its bytes.
     pub contents: Bytes,
 }
 
@@ -225,6 +224,8 @@ impl ReplicaIndex {
                 true
             }
             Ok(_) => false,
+            // The damaged entry may be another key's. An intact match later in the chain still
+            // counts.
             Err(damaged) => {
                 found = Err(damaged);
                 false
@@ -239,6 +240,8 @@ impl ReplicaIndex {
         new: &KeyEntry<'_>,
         hash: KeyHash,
     ) -> Result<bool, DamagedLoan> {
+        // At equal versions a survivor's copy wins, so its source loses its references and can be
+        // dropped.
         let rank = |entry: &KeyEntry<'_>| {
             let segment = self.slots.segment_of(entry.reference);
             (entry.version, entry.is_tombstone, segment, entry.reference.offset())

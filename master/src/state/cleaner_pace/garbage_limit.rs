@@ -1,6 +1,15 @@
 //! The limit that keeps a log near its live data, however large its budget is. Backups hold the dead
 //! entries too, so each segment beyond the data costs its size several times.
 //!
+//! Say that a master with 64 GiB of memory has 2,400 MiB of live data:
+//!
+//! ```text
+//!  dead entries above   what happens
+//!    300 MiB            the cleaner works while writes pause
+//!    800 MiB            it works under writes too
+//!  1,200 MiB            writers assist it
+//! ```
+//!
 //! # Invariants
 //! 1. The limit only starts cleaning. No write is refused or told to wait because of it.
 //! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.

@@ -1,4 +1,12 @@
-//! How hard the cleaner works.
+//! Backpressure from the cleaner: how many segments it keeps free, and how much writers must help.
+//!
+//! Writers can fill segments faster than one thread frees them, and would then stall all at once. So they
+//! *assist* earlier: after a batch, its worker cleans for a moment. With a target of 16 free segments:
+//!
+//! ```text
+//!  free segments                      16 to 8   6   4   0
+//!  bytes cleaned per byte written           0   4   8   16
+//! ```
 
 mod garbage_limit;
 mod write_rate;
@@ -85,11 +93,13 @@ impl CleanerPace {
     ) -> u64 {
         let work = account.cleaning;
         let before = std::mem::replace(&mut self.at_last_assist, work);
+        // A refused write has appended nothing, so the rule below would ask no help of it.
         if work.waits > before.waits {
             return MAX_ASSIST_BYTES;
         }
         let free = clients.saturating_sub(log.client_segment_count());
         let least = min_free_segments(log, account, clients);
+        // The help grows with the shortage, so writers slow down gradually.
         let lacking = least.saturating_sub(free) as u64;
         let written = work.written - before.written;
         let for_length = written * self.assist_rate;

@@ -60,7 +60,7 @@ impl DueHashes {
         Some(now + RECHECK_INTERVAL)
     }
 
-    /// Subscribes to a table from here on. Returns whether the search must look for hashes that were skipped.
+    /// Subscribes to a table. Returns whether the search must look for hashes that were skipped.
     pub(super) fn subscribe(&mut self, table: TableId, now: WallTime) -> bool {
         for (_, (_, keys)) in self.tables.extract_if(.., |_, (timer, _)| !timer.is_active(now)) {
             self.bytes -= keys.iter().map(|key| size(key)).sum::<usize>();

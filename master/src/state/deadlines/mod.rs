@@ -45,7 +45,7 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Records the [`due_time`](super::due_time) of an object that the cleaner has copied.
+    /// Records the [`due_time`] of an object that the cleaner has copied.
     pub(crate) fn record_copy(&mut self, segment: SegmentId, at: Reference, due: WallTime) {
         self.ranges.add(DueRange::of(segment, at, due));
     }

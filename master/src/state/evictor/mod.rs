@@ -48,7 +48,6 @@ impl EvictionScope {
     }
 }
 
-/// The writer's eviction state.
 #[derive(Debug)]
 pub(crate) struct Evictor {
     pub(crate) policies: BTreeMap<TableId, EvictionPolicy>,
@@ -85,7 +84,7 @@ impl Evictor {
         !self.policies.is_empty()
     }
 
-    /// Whether a writer should call [`evict`].
+    /// Whether a writer should do a step of eviction.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.is_enabled() && self.bytes_until_check == 0

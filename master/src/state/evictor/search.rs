@@ -1,4 +1,7 @@
 //! Finds keys that were not used for long, without a list in the order of use.
+//!
+//! Such a list would make every read take a lock. The search instead cycles through the hash index, whose
+//! order is random, and chooses the oldest 16 of every 96 keys.
 
 use std::time::Duration;
 

@@ -15,7 +15,6 @@ use ramkeep_wire::{KeyHash, TableId};
 
 /// Number of keys per cache line of 32 cells.
 const KEYS_PER_LINE: u64 = 10;
-/// Minimum number of cache lines.
 const MIN_LINES: usize = 64;
 /// The cells use at most `1 / MEMORY_DIVISOR` of the memory.
 const MEMORY_DIVISOR: u64 = 16;

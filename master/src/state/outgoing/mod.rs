@@ -1,5 +1,4 @@
-//! The store's part in moves of tablets (`docs/design/moves.md`): which ranges it offers, how they
-//! leave, and what it remembers of them. Ranges arrive by a replay.
+//! What the writer remembers of the ranges that leave it by a move (`docs/design/moves.md`).
 
 mod outflow;
 mod shedding;

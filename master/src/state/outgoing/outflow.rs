@@ -1,4 +1,4 @@
-//! Tracks the keys that the source of a move has yet to send. `source.rs` encodes them.
+//! Tracks the keys that the source of a move has yet to send. `moves/parts.rs` encodes them.
 //!
 //! # Invariants
 //! 1. Each key of the ranges is ahead of the cursor, is marked dirty, or was sent in its current
@@ -39,6 +39,7 @@ impl Outflow {
     /// Records a write to a key, or the removal of its version `removed`.
     #[inline(never)]
     pub(crate) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
+        // The walk will find a key ahead of its cursor in the state that it has then.
         let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
         let is_missed = removed > Version(0) && mutants::MOVE_MISSES_REMOVALS.is_planted();
         let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
@@ -59,6 +60,7 @@ impl Outflow {
 
     /// Takes one of the keys to send.
     pub(crate) fn pop(&mut self) -> Option<(TableId, Vec<u8>, Version)> {
+        // Changes were dropped, so the move must fail. A falling backlog would hide that.
         if self.behind > MAX_BACKLOG {
             return None;
         }

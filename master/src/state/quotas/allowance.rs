@@ -4,6 +4,15 @@
 //! To raise its allowance, a master runs a *survey*: it sends its *claim* to the other masters, and
 //! they answer with theirs. It then takes its claim, or else what the others have left of the quota.
 //!
+//! Asking the others for each write would cost a round trip, and fixed shares would refuse writes while the
+//! table is half empty. Say that two masters share a quota of 100 MiB, and A surveys:
+//!
+//! ```text
+//!  | A has 30 | A claims 10 more | unclaimed: 10 | B may keep 10 more | B has 40 |
+//! ```
+//!
+//! A then writes without asking, and surveys again when it has used half of its 10 MiB.
+//!
 //! # Invariants
 //! 1. An open claim is part of every answer. So of two masters that survey at once, at least one
 //!    sees the other's claim, and the allowances add up to the quota at most (SAFETY 122).
@@ -120,7 +129,6 @@ impl Allowance {
         self.is_due = true;
     }
 
-    /// Whether a survey should begin.
     pub(super) fn is_due(&self) -> bool {
         self.is_due
     }
@@ -322,8 +330,8 @@ impl Allowance {
     }
 
     /// The bytes to leave for `missing` hashes that no answer covers: the last claims of the absent
-    /// masters, and at least the hashes' share of the quota. So two sides of a network fault cannot both take
-    /// the free room.
+    /// masters, and at least the hashes' share of the quota. So two sides of a network fault
+    /// cannot both take the free room.
     fn reserve_for(&mut self, missing: u128) -> u64 {
         if missing == 0 {
             self.claims.clear();

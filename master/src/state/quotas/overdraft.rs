@@ -1,4 +1,5 @@
-//! A bounded debt, by which a transaction may exceed the memory or a quota (SAFETY 80).
+//! Lets a transaction exceed the memory or a quota by a fixed amount, if its client declares that it frees
+//! as much elsewhere. Only removed data makes that amount available again (SAFETY 80).
 
 use crate::mutants;
 

@@ -9,7 +9,6 @@ use crate::state::tablets::describe;
 /// Why a replay has failed. Its entries are swept once it is abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// Memory ran out during the replay.
     #[error("the master has no memory left for the replay")]
     OutOfMemory,
     /// Admission found too little memory. Nothing was appended.

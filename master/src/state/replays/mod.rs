@@ -24,7 +24,6 @@ pub(crate) use error::retry_or_fail;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplayId(u64);
 
-/// The phase of a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplayPhase {
     /// Old objects of the ranges are being swept.
@@ -104,7 +103,6 @@ impl Replays {
         self.known.iter().any(runs)
     }
 
-    /// The ranges of all replays.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = &TabletGrant> {
         self.known.iter().flat_map(|known| &known.ranges)
     }

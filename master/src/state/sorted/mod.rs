@@ -4,7 +4,7 @@
 //! 1. A built index has the sort key of every object of its table that the hash index has, also of
 //!    those that are replayed or not yet swept. Both change under one hold of the writer's lock.
 //! 2. Their memory counts against the budget, like that of the hash index. They are evicted when
-//!    data needs the memory (`room.rs`).
+//!    data needs the memory (`memory.rs`).
 
 mod build;
 mod memory;
@@ -28,7 +28,6 @@ pub(crate) use memory::{RebuildCondition, build_headroom, cost_of_sort_keys};
 pub(crate) use set::{SortedSet, union};
 pub(crate) use sort_key::{Interval, SortKeys, intervals, split};
 
-/// The build state of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BuildState {
     /// The objects from this spot on may be missing.

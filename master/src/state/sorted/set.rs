@@ -65,7 +65,6 @@ impl SortedSet {
         (len as u64 + 2) * 3 / 2
     }
 
-    /// Bytes of memory in use.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }

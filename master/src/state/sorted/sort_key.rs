@@ -20,7 +20,6 @@ use serde_json::value::RawValue;
 
 const NUMBER: u8 = 1;
 const TEXT: u8 = SORTED_TEXT;
-/// The longest prefix.
 pub(super) const MAX_PREFIX: usize = 3 + 2 * MAX_INDEXED_TEXT;
 
 /// The sort keys from `first` on, and below `end`.

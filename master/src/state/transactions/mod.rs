@@ -1,4 +1,4 @@
-//! A master's part in transactions (`docs/design/transactions.md`). The prepare is in `ops/`.
+//! A master's part in transactions (`docs/design/transactions.md`). Its operations are in `store/ops/`.
 //!
 //! # Invariants
 //! 1. A key stays locked from its yes vote until its decision is applied. Nothing else changes a
@@ -31,7 +31,6 @@ pub(crate) use validation::WatchedKey;
 /// The unit of locking: a table and a key hash.
 pub(crate) type KeyLocation = (TableId, KeyHash);
 
-/// The writer's transaction state.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     pub(crate) records: Records,

@@ -25,7 +25,6 @@ const STARVATION_TIMEOUT: Duration = Duration::from_millis(50);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum time for the other waiting readers to retry once one reader is served.
 const RETRY_WINDOW: Duration = Duration::from_millis(10);
-/// The longest pause.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of waiting readers that a master tracks.
 const MAX_WAITING_READERS: usize = 1_024;
@@ -33,7 +32,6 @@ const MAX_WAITING_READERS: usize = 1_024;
 /// The kind of a waiting reader. Readers with the same kind and target share an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReaderKind {
-    /// A plain read.
     Plain,
     /// A transaction's read without a reservation. It retries at once, so it succeeds in gaps
     /// between locks that a plain read misses.

@@ -82,7 +82,6 @@ pub(crate) type RecordId = (Participant, RecordKind);
 pub(crate) struct Records {
     known: BTreeMap<RecordId, KnownRecord>,
     filter: Arc<LockFilter>,
-    /// The number of the next record.
     next: u64,
     /// Total bytes of the records' entries.
     pub(crate) bytes: u64,
@@ -191,7 +190,6 @@ impl Records {
         self.of(location).next().is_some()
     }
 
-    /// Whether a key has a lock.
     pub(crate) fn is_locked(&self, location: KeyLocation) -> bool {
         self.of(location).any(|(id, _)| id.1 == RecordKind::Lock)
     }

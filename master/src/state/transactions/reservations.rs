@@ -36,7 +36,6 @@ const MAX_READER_AGE: Duration = Duration::from_millis(500);
 const MAX_READER_RESERVATION: Duration = Duration::from_millis(1_500);
 /// Maximum hold of a waiting reservation. A client that does not retry by then counts as dead.
 const MAX_WAITING_HOLD: Duration = Duration::from_millis(500);
-/// Interval at which expired reservations are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 /// Granularity of the correction for a client's clock skew, in microseconds.
 const SKEW_STEP: i128 = 100_000;

@@ -38,7 +38,6 @@ enum LiveKind {
     Completion(TableId, ClientId, RpcId),
 }
 
-/// The outcome of relocating a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RelocationProgress {
     /// The batch is done.
@@ -85,6 +84,8 @@ impl RelocationBatch {
             }
             at += len;
         }
+        // The link to an overflow bucket is in the first bucket, which has had time to arrive by
+        // now.
         let index = store.index();
         let hashes = self.candidates.iter().map(|candidate| candidate.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
@@ -105,6 +106,7 @@ impl RelocationBatch {
         for candidate in &self.candidates[self.done..] {
             let entry = &contents[candidate.at..candidate.at + candidate.len];
             if let Some(entry) = candidate.entry_to_relocate(writer, tablets, source, entry) {
+                // A survivor opens only for a live entry, so none is ever empty.
                 if survivor.is_none() {
                     let segments = writer.cleaner_segment_limit();
                     *survivor = writer.log_mut().open_survivor(segments);
@@ -157,6 +159,8 @@ impl LiveEntry {
             let takeover = takeover.or_else(|| writer.replays().replayed_since(table, self.hash));
             // A segment is shorter than 16 MiB.
             let position = LogPosition::new(source.id, self.at as u32);
+            // A recovery ignores entries from before the takeover. In a survivor, such an entry
+            // could land after it, and count again.
             takeover.is_some_and(|takeover| position >= takeover)
                 || mutants::RELOCATE_OVER_TAKEOVER.is_planted()
         };
@@ -167,6 +171,8 @@ impl LiveEntry {
         };
         let counts = match self.what {
             LiveKind::Object(replaces) => {
+                // Entries have no mark of death. An object is live exactly if the index points at
+                // this copy.
                 let is_shown = writer.index().has(self.hash, Reference::new(source.slot, self.at))
                     || mutants::RELOCATE_THE_DEAD.is_planted()
                     || mutants::SHOW_COPIES_UNASKED.is_planted();
@@ -177,6 +183,8 @@ impl LiveEntry {
                         (true, false) => {
                             Some(NewEntry::Object(Object { replaces: None, ..object }))
                         }
+                        // The object is dead, but the version that it replaced is still in the log
+                        // and must stay dead.
                         (false, true) => object.tombstone().map(NewEntry::Tombstone),
                         (false, false) => None,
                     };
@@ -223,9 +231,11 @@ impl LiveEntry {
             }
             LiveKind::Object(_) | LiveKind::Tombstone(..) => return,
         };
+        // The copy must count as durable before the index leads readers to it.
         writer.log().relocated(survivor);
         let lasting = self.len - usize::from(replaces.is_some()) * OPTIONAL_LEN;
         writer.object_relocated(self.hash, Reference::new(source.slot, self.at), copy, lasting);
+        // Deadlines are tracked by their place in the log, which has changed.
         if let Some(due) = due_time_of_entry(entry) {
             writer.deadlines.record_copy(survivor.id, copy, due);
         }

@@ -2,11 +2,27 @@
 //! and write (Rumble et al., FAST'14, section 3; without compaction, since replicas are in memory,
 //! too).
 //!
+//! An overwrite leaves a dead entry behind, but memory is reused only in whole segments. Say that three
+//! segments of 8 MiB are each a quarter live:
+//!
+//! ```text
+//!  sources    |a...b...|  |..c....d|  |.e..f...|      24 MiB
+//!  survivor   |abcdef  |                               8 MiB
+//!
+//!  choose a source -> verify it -> relocate it in batches -> seal a full survivor
+//! ```
+//!
+//! Copying 6 MiB has gained 18. At three quarters live, the same gain would take 54 MiB of copies, which all
+//! go to the backups too. This write amplification is why the cleaner waits as long as it can.
+//!
+//! It works when free segments run short, or the log has too much garbage (`shrinking.rs`). If it falls
+//! behind, writers help (`state/cleaner_pace/`). `log/leaving.rs` tells how the sources are then freed.
+//!
 //! # Invariants
 //! 1. The cleaner verifies a whole segment before it relocates any entry, so corrupt memory never
 //!    gets a new certificate.
 //! 2. The writer's lock is held for [`batch::ENTRIES`] entries or [`batch::BYTES`] at a time.
-//! 3. A survivor has content only of segments with lower ids ([`super::log`]).
+//! 3. A survivor has content only of segments with lower ids ([`crate::log`]).
 //! 4. A corrupt segment stays until a backup supplies an intact copy. The cleaner then relocates
 //!    from that copy.
 //! 5. A segment leaves unread only if it has no live object, tombstone or completion (SAFETY 65).
@@ -40,7 +56,6 @@ const MAX_UNREPLICATED: usize = 4;
 /// Bytes of a source that one step verifies. A whole segment takes milliseconds.
 const VERIFIED_BYTES: usize = 32 << 10;
 
-/// The outcome of one cleaner step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleaned {
     /// There is more to do.
@@ -53,7 +68,6 @@ pub enum Cleaned {
     Idle,
 }
 
-/// The target of a cleaner step.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CleanerGoal {
     /// Number of segments to keep free for clients. `None` derives it from the log.
@@ -94,7 +108,7 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Cleans about `assist_bytes` bytes on behalf of a writer.
+    /// Cleans about `assist_bytes` on behalf of a writer.
     pub(crate) fn assist(&mut self, store: &Store, assist_bytes: u64) -> Cleaned {
         // Check for work only rarely, because the check takes the writer's lock.
         if let Some(deferred_assist_bytes) = &mut self.deferred_assist_bytes {
@@ -121,6 +135,8 @@ impl Cleaner {
 
     pub(crate) fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         let cleaned = match self.source {
+            // A source that a snapshot needs keeps all later ones in the log, so its copy comes
+            // first.
             _ if self.aside.step(store) => Cleaned::Worked,
             None if self.copy.is_some() => self.begin_repairing(store),
             None => self.begin(store, goal),
@@ -143,6 +159,8 @@ impl Cleaner {
         let wanted =
             goal.free.unwrap_or_else(|| free_target(writer.log(), writer.account(), clients));
         let is_enough = writer.log().client_segment_count() + wanted <= clients;
+        // `Full` is the result of an earlier search. Only another search can find that there is
+        // garbage again.
         let is_needed = !is_enough || matches!(writer.log().frames, FrameBudget::Full { .. });
         let is_elastic = writer.pace().is_elastic;
         let may_shrink = (goal.shrinks || is_elastic)
@@ -158,6 +176,8 @@ impl Cleaner {
             return if is_needed { Cleaned::Waits } else { Cleaned::Idle };
         }
         let length = if is_elastic && !is_needed { writer.log().segment_count() } else { clients };
+        // Sources stay until their survivor is sealed. A low limit frees them sooner, but leaves
+        // more survivors half empty.
         let limit = (length / WAITING_DIVISOR).clamp(MIN_WAITING_SOURCES, MAX_WAITING_SOURCES);
         let choice = if is_needed {
             self.choose(&mut writer, limit)
@@ -167,12 +187,14 @@ impl Cleaner {
                 .unwrap_or_else(|| self.choose_to_shrink(&writer, limit))
         };
         match choice {
+            // Nothing is copied from it, so it needs no verification.
             CleanerChoice::Clean(source) if is_dead(&writer, &source) => {
                 writer.log_mut().begin_source(source.id);
                 writer.emptied(&source);
                 Cleaned::Worked
             }
             CleanerChoice::Clean(source) => {
+                // A closed segment never changes, so it is verified without the lock.
                 drop(writer);
                 self.verify(store, source, 0)
             }
@@ -196,6 +218,7 @@ impl Cleaner {
                 CleanerChoice::Clean(source)
             }
             None if held > 0 => CleanerChoice::Seal,
+            // Memory is about to be freed, so it is too early to call the log full.
             None if writer.log().waiting_sources() > 0 => CleanerChoice::Idle(Cleaned::Waits),
             None => {
                 writer.log_mut().frames.nothing_to_clean(segments);
@@ -224,6 +247,8 @@ impl Cleaner {
                 }
             }
         }
+        // A registered source must leave the log, so it is registered only when all of it has
+        // proved intact.
         if at < length {
             self.source = Some(source);
             self.verifying = Some(at);
@@ -239,6 +264,7 @@ impl Cleaner {
         let Some((id, contents)) = &self.copy else {
             return Cleaned::Worked;
         };
+        // The open survivor is too old for these entries (invariant 3).
         if self.survivor.as_ref().is_some_and(|survivor| survivor.id <= *id) {
             return self.seal(store);
         }
@@ -266,6 +292,7 @@ impl Cleaner {
         };
         let mut writer = store.writer();
         writer.drop_cleaned();
+        // Tablets change under the writer's lock, so these stay current for the whole batch.
         let tablets = store.tablets();
         let survivor = &mut self.survivor;
         let moved = self.batch.relocate(&mut writer, &tablets, source, contents, survivor);
@@ -274,6 +301,8 @@ impl Cleaner {
             writer.emptied(source);
             self.source = None;
         }
+        // After an ordinary unlock, this thread could take the lock again before a sleeping worker
+        // wakes.
         parking_lot::MutexGuard::unlock_fair(writer);
         if let Some(survivor) = &mut self.survivor {
             survivor.hash_blocks(store.memory());
@@ -286,6 +315,7 @@ impl Cleaner {
                 }
                 Cleaned::Worked
             }
+            // The batch remembers its place, and goes on in the next survivor.
             RelocationProgress::Full => self.seal(store),
             RelocationProgress::NoSurvivor => Cleaned::Waits,
         }
@@ -295,6 +325,7 @@ impl Cleaner {
     fn seal(&mut self, store: &Store) -> Cleaned {
         if let Some(mut survivor) = self.survivor.take() {
             let config = *store.writer().log().config();
+            // Sealing hashes the rest of the survivor, so it runs between two holds of the lock.
             survivor.seal(&config, store.memory());
             store.writer().log_mut().add_survivor(survivor);
         }
@@ -322,7 +353,7 @@ impl Store {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
 
-    /// Lets a writer clean `assist_bytes` bytes (see [`Writer::cleaning_debt`]). Returns at once if another
+    /// Lets a writer clean `assist_bytes` (see [`Writer::cleaning_debt`]). Returns at once if another
     /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
     /// too.
     pub fn help(&self, assist_bytes: u64) -> Cleaned {

@@ -1,8 +1,9 @@
-//! Cleaning that costs little or nothing, and needs no limit: dead and sparse segments leave, so that
-//! memory is reused before fresh pages are taken.
+//! Chooses sources while enough segments are free. Dead and sparse segments cost little or nothing to
+//! clean, and their memory is then reused before fresh pages are taken. A log above its garbage limit also
+//! gives up fuller segments.
 //!
 //! # Invariants
-//! 1. While clients write, only dead segments leave. That copies and reads nothing.
+//! 1. Within the garbage limit, only dead segments leave while clients write. That copies nothing.
 //! 2. A quiet master also cleans sparse segments, but only two or more together. Two fit one
 //!    survivor, so the log gets shorter and the cleaning ends.
 
@@ -56,6 +57,7 @@ impl Cleaner {
         if log.survivor_blocks(limit) {
             return CleanerChoice::Seal;
         }
+        // A search visits every segment under the writer's lock.
         if self.searched == Some(outline) {
             return CleanerChoice::Idle(Cleaned::Idle);
         }
@@ -63,6 +65,7 @@ impl Cleaner {
         let held = log.held_sources();
         let mut found = log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         let first = found.next();
+        // One sparse segment alone would only turn into one sparse survivor.
         let gains = |source: &_| held > 0 || is_dead(writer, source) || found.next().is_some();
         match first.filter(gains) {
             Some(source) if held < MAX_WAITING_SOURCES || is_dead(writer, &source) => {
@@ -88,6 +91,7 @@ impl Cleaner {
         if surplus_segments(writer.log(), live, WHILE_WRITING) > 0 {
             return self.choose_best(writer, limit);
         }
+        // Under writes, entries keep dying. Packing would copy what would soon be free anyway.
         if writer.pace().write_rate.is_writing() {
             return None;
         }

@@ -1,4 +1,4 @@
-//! Connects an adoption (`standby/`) with the log, the account, the quotas and the tablets.
+//! Connects an adoption (`state/adoption/`) with the log, the account, the quotas and the tablets.
 
 use bytes::Bytes;
 use ramkeep_wire::certificate::Claim;
@@ -93,6 +93,8 @@ impl Writer {
         len: usize,
     ) {
         self.adoptions.record_tombstone(hash, victim, len);
+        // The cleaner cannot drop this tombstone before the adoption ends, so it takes memory like
+        // live data.
         self.account.reserved += len as u64;
         if let Some(adopted) = self.log.slot_of(SegmentId::ADOPTED) {
             self.log.usage_mut().add_tombstone(at.slot(), adopted, len);

@@ -40,6 +40,7 @@ impl Writer {
             CallAdmission::Fresh(call) => Some(call),
             CallAdmission::Untracked => None,
             CallAdmission::Known(saved) => {
+                // The first run may not be durable yet, and a retry must not reveal it earlier.
                 let visibility = self.log.durability().visibility(saved.until);
                 let answer = MutationAnswer::new(saved.status, saved.version, visibility);
                 return MutationAnswer { counter: saved.counter(), ..answer };
@@ -47,6 +48,7 @@ impl Writer {
             CallAdmission::Refused(status) => return MutationAnswer::refused(status),
         };
         let written = self.account.cleaning.written;
+        // The gate comes after the lookup: a call that has run must not be told that it failed.
         let mut answer = match gate {
             Some(status) => MutationAnswer::refused(status),
             None => run(self, call).unwrap_or_else(MutationAnswer::from),
@@ -61,6 +63,8 @@ impl Writer {
         } else {
             self.quotas.end_wait(item.table, write);
         }
+        // The client repeats such a call under the same id, and would get a saved `RetryLater` for
+        // ever.
         if let Some(call) = call
             && answer.status != Status::RetryLater
         {
@@ -130,12 +134,15 @@ impl Writer {
 
     fn vote(&mut self, participant: &Participant, may_append: bool) -> Option<Vote> {
         let records = &self.transactions.records;
+        // A commit that is half applied has both records, and is decided.
         if records.has(participant, RecordKind::Commit) {
             return Some(Vote::Committed);
         }
         if records.has(participant, RecordKind::Lock) {
             return Some(Vote::Locked);
         }
+        // The prepare may still be on its way. A logged result makes it vote no, also after a
+        // crash.
         if let Some(veto) = self.completions.veto(participant)
             && !mutants::GONE_WITHOUT_VETO.is_planted()
         {

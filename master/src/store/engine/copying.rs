@@ -26,6 +26,7 @@ pub(crate) fn uncopied(
     guard: &Guard,
     owned: Owned<'_>,
 ) -> Result<Option<AdoptedObject>, RefusedOp> {
+    // An object in the log is a copy of the adopted one, or newer.
     if !writer.adoptions.is_active() || writer.current(guard, owned).is_some() {
         return Ok(None);
     }
@@ -94,6 +95,7 @@ pub(crate) fn copy_adopted(
         None => _ = append(writer)?,
     }
     writer.count_copy(&object, hash);
+    // The append has put the sort keys into the master's own indexes.
     if let Some(adoption) = &mut writer.adoptions.active
         && adoption.replicas.sorted.covers(object.table)
     {
@@ -137,6 +139,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
                 Some(Ok(())) | None => {}
             }
         }
+        // A record leaves the list only after its copy, so a call that had to wait resumes with it.
         if let Some(adoption) = &mut writer.adoptions.active {
             adoption.replicas.records.remove(&reference);
         }

@@ -13,7 +13,6 @@ use crate::mutants;
 use crate::state::{RefusedOp, whole};
 
 impl Writer {
-    /// The memory statistics of this master.
     #[must_use]
     pub fn stats(&self) -> MasterStats {
         let index = self.index_bytes();

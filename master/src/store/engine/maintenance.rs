@@ -41,6 +41,7 @@ impl Store {
         let ahead = filled + usize::from(next_head) + POPULATED_FOR_REPLAYS.min(promised);
         let needed = writer.log.segment_count() + ahead;
         let limit = writer.segments().min(writer.pace.resident_limit(now, needed));
+        // Faulting in or releasing a segment takes too long to hold the lock.
         drop(writer);
         self.memory().release_beyond(limit) || self.memory().populate_next(ahead, limit)
     }
@@ -154,6 +155,8 @@ impl Writer {
     /// Drops cleaned segments from the digest, and frees them once that is durable.
     pub(crate) fn drop_cleaned(&mut self) {
         let segments = self.cleaner_segment_limit();
+        // The first call makes way for the next digest. The second serves a log without backups,
+        // whose digest is durable at once.
         self.log.free_omitted();
         self.log.omit_cleaned(segments);
         self.log.free_omitted();

@@ -69,11 +69,8 @@ const INDEX_SHARE: u64 = 2;
 /// The store's owner and memory budget.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The cluster's random secrets.
     pub secrets: Secrets,
-    /// The master.
     pub master: ServerId,
     /// Certifies segments; none when there are no replicas, so that nothing is waited for.
     pub key: Option<CertificateKey>,
@@ -81,25 +78,20 @@ pub struct StoreConfig {
     pub memory: u64,
     /// Bytes of a segment, at most [`SEGMENT_SIZE`].
     pub segment_size: u32,
-    /// The id of the log's first segment.
     pub first_segment: SegmentId,
 }
 
-/// Why a store could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The budget is too small for an empty store.
     #[error("{memory} bytes of memory are too few: an empty master needs {least}")]
     TooSmall {
-        /// The budget.
         memory: u64,
         /// The minimum budget.
         least: u64,
     },
-    /// The system refuses address space.
     #[error("the master could not reserve address space for its memory: {0}")]
     Address(#[from] io::Error),
-    /// The log cannot be created.
     #[error(transparent)]
     Log(#[from] LogError),
 }
@@ -108,7 +100,6 @@ pub enum StoreError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Gate {
-    /// Mutations are accepted.
     Open = 0,
     /// This master may not serve yet, or no longer.
     NotReady = 1,
@@ -201,6 +192,7 @@ impl Store {
         let slots = slots_for(config.memory, segment_size);
         let buckets = config.memory / INDEX_SHARE / size_of::<ramkeep_memory::CacheLine>() as u64;
         let (index, index_writer) = Index::new(usize::try_from(buckets).unwrap_or(usize::MAX))?;
+        // With fewer segments the cleaner could not free any.
         let least = index.bytes() + MIN_SEGMENTS as u64 * segment_size;
         if config.memory < least {
             return Err(StoreError::TooSmall { memory: config.memory, least });
@@ -283,13 +275,14 @@ impl Store {
         }
     }
 
-    /// The current access rules.
     pub(crate) fn access(&self) -> arc_swap::Guard<Arc<Access>> {
         self.access.load()
     }
 
     /// Replaces the access rules, and waits for mutations that run under the old rules.
     pub fn set_access(&self, access: Access) {
+        // A batch reloads the rules when it takes the lock. So once this thread has the lock, no
+        // mutation uses the old ones.
         self.access.store(Arc::new(access));
         let mut writer = self.writer();
         writer.quotas.divide(&self.access(), &self.tablets());
@@ -318,7 +311,6 @@ impl Store {
         self.memory.pin()
     }
 
-    /// The current tablets.
     #[must_use]
     pub fn tablets(&self) -> arc_swap::Guard<Arc<Tablets>> {
         self.tablets.load()
@@ -335,14 +327,12 @@ impl Store {
         &self.memory
     }
 
-    /// The log's durable position.
     #[must_use]
     #[inline]
     pub fn durability(&self) -> &Durability {
         &self.durability
     }
 
-    /// The memory statistics of this master.
     #[must_use]
     pub fn stats(&self) -> MasterStats {
         self.writer().stats()
@@ -469,7 +459,6 @@ impl Store {
 }
 
 impl Writer {
-    /// The log.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log

@@ -128,6 +128,8 @@ impl Writer {
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<Option<CurrentObject>, RefusedOp> {
+        // Conditions and versions are checked against the log's own index, so the object must be
+        // there.
         if self.adoptions.is_active() {
             copy_if_adopted(self, guard, owned, false)?;
         }
@@ -139,6 +141,7 @@ impl Writer {
                 {
                     return Err(RefusedOp(Status::RetryLater));
                 }
+                // A flipped bit in the deadline must not remove the object.
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.count_expired(old.len);
@@ -170,6 +173,8 @@ impl Writer {
         let key_len = owned.key().len();
         let value_len = new.value_len;
         let replaces = object.object().is_some_and(|object| object.replaces.is_some());
+        // The field `replaces` counts as a tombstone: the cleaner drops it once the old segment has
+        // left.
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| charged_len(key_len, old.len));
         // The object is last in its group, so the whole group is durable when the object is.
@@ -190,6 +195,7 @@ impl Writer {
         self.log.usage_mut().add_object(reference.slot(), len);
         match current {
             None => {
+                // An insert may split buckets, and some splits read the keys of other entries.
                 let entries = Entries::new(&self.hasher, self.log.memory(), guard);
                 let hashes = CountedHashes::new(entries);
                 let inserted = self.index.insert(owned.hash(), reference, &hashes);
@@ -242,6 +248,7 @@ impl Writer {
             KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, None),
         };
         match change {
+            // Clients cannot scan locks and commit records.
             _ if table.is_shadow() => {}
             KeyChange::Written { old: Some(_), .. } => {}
             KeyChange::Written { owned, .. } => self.small_tables.added(table, owned.hash().spot()),
@@ -250,6 +257,7 @@ impl Writer {
             }
             KeyChange::Discarded { hash, .. } => self.small_tables.removed(table, hash.spot()),
         }
+        // Most overwrites keep the size, and so skip the lookup of the table.
         if before != after {
             self.quotas.replaced(table, before, after);
         }
@@ -301,7 +309,6 @@ impl Writer {
         new.iter().for_each(|new| records.added(new, quotas));
     }
 
-    /// Whether an entry matches its checksum.
     pub(crate) fn has_valid_checksum(&mut self, guard: &Guard, at: Reference) -> bool {
         let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
         let len = bytes.and_then(|bytes| entry::verify(bytes).ok());
@@ -476,7 +483,10 @@ impl Writer {
         }
         let segments = self.client_segment_limit();
         let clients = self.log.client_segment_count();
+        // The open survivor comes from the cleaner's reserve, so it does not count against clients.
         let filling = self.log.segment_count() - clients;
+        // The limit falls when the index grows. Writers then wait for the cleaner even if the head
+        // has space.
         let appended = if clients > segments && !self.is_head_reserved {
             Err(AppendError::Full)
         } else {

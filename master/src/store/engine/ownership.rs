@@ -73,11 +73,14 @@ impl Store {
                 });
             }
         }
+        // All grants go into a copy, so a refusal of one publishes none.
         let mut tablets = Tablets::clone(&self.tablets.load());
         let now = writer.log.appended_position();
         let taken = grants
             .iter()
             .map(|grant| {
+                // A replayed tablet's entries begin where its replay began. With a later takeover,
+                // a recovery would skip them.
                 let began = writer.replays.takeover(grant)?;
                 Ok(tablets.take(*grant, began.unwrap_or(now))?)
             })
@@ -102,6 +105,7 @@ impl Store {
         writer.quotas.divide(&self.access(), &tablets);
         writer.deadlines.tablets_taken();
         writer.transactions.absences.tablets_taken(writer.log.appended_position());
+        // Readers take no lock, so the tablets are published when all else is ready.
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }
@@ -128,6 +132,8 @@ impl Store {
         writer.completions.forget_ranges(&ranges);
         writer.waits.end_unserved(&served);
         writer.transactions.reservations.wake_all();
+        // This precedes the sweep. A reader that misses a swept object then sees that the tablet
+        // has gone (SAFETY 37).
         self.tablets.store(Arc::new(served));
         for range in ranges {
             writer.sweep.add(range);
@@ -161,6 +167,7 @@ impl Store {
         let mut writer = self.writer();
         let outflow = writer.moves.abort();
         self.change_tablets(&writer, |tablets| tablets.set_frozen(&[]));
+        // Expiry has skipped the frozen ranges, and must look at them again.
         writer.deadlines.tablets_taken();
         // Its keys are freed without the lock.
         drop(writer);
@@ -172,6 +179,7 @@ impl Store {
         let writer = &mut *self.writer();
         writer.moves.commit(ranges);
         writer.adoptions.disown(&mut writer.quotas, ranges);
+        // The estimate needs the tablets as they were before the move.
         writer.quotas.release(ranges, &self.tablets());
         self.change_tablets(writer, |tablets| tablets.release(ranges, target));
         writer.completions.forget_ranges(ranges);
@@ -220,7 +228,7 @@ impl Store {
         (tablets, writer.log.appended_position())
     }
 
-    /// Keeps the departures of ranges that this master is about to serve, and follows their tables.
+    /// Keeps the departures of ranges that this master is about to serve, and subscribes to more.
     pub(crate) fn keep_departures(&self, pages: Vec<MovedDepartures>) {
         let mut writer = self.writer();
         for MovedDepartures { table, keys } in pages {

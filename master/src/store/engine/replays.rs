@@ -99,6 +99,8 @@ impl Writer {
         bytes: u64,
         append: impl FnOnce(&mut Self) -> Result<bool, E>,
     ) -> Result<(), E> {
+        // Reserved bytes count as used. They are released first, or the append would not find them
+        // free.
         let scale = self.log.usage().scale();
         let Some(withdrawal) = self.replays.withdraw(&mut self.account, id, scale, bytes) else {
             return append(self).map(drop);

@@ -93,6 +93,7 @@ impl Store {
         offset: u32,
         take: impl FnOnce(&[u8]) -> T,
     ) -> Option<T> {
+        // The guard comes first, so the slot stays readable if the segment leaves after the lookup.
         let guard = self.pin();
         let (length, bytes) = self.writer().log.exported_bytes(segment)?;
         let first = Some(offset).filter(|offset| *offset < length)? as usize;

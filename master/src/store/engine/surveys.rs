@@ -1,4 +1,4 @@
-//! The store's part in the surveys by which masters divide quotas (`room/allowance.rs`).
+//! The store's part in the surveys by which masters divide quotas (`state/quotas/allowance.rs`).
 
 use std::sync::atomic::Ordering;
 

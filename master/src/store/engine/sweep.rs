@@ -21,7 +21,6 @@ use super::objects::CurrentObject;
 use crate::index::Reference;
 use crate::state::{Entries, LocatedObject, WorkBudget, overlap, single_hash, work};
 
-/// The result of sweeping one bucket.
 struct SweptBucket {
     /// Its last spot. `None`: the budget was spent first, and the bucket has to be swept again.
     end: Option<Spot>,
@@ -118,6 +117,7 @@ impl Sweep {
             self.first_waiting = None;
             return Some(());
         };
+        // A whole round has removed nothing and ended at the same corrupt object.
         if swept.waits && is_first {
             return None;
         }
@@ -162,6 +162,8 @@ impl Sweep {
         let mut any = false;
         let mut end = Some(*spots.end());
         for &reference in &bucket {
+            // An unfinished bucket starts over, so each visit must remove something before it may
+            // stop.
             if any && writer.has_spent(budget) {
                 end = None;
                 break;

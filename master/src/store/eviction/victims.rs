@@ -1,4 +1,4 @@
-//! Chooses and removes keys. A search cycles through the index, and evicts each sample's oldest.
+//! Samples the keys that may be evicted, and removes those that the search chooses.
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::WallTime;
@@ -21,7 +21,6 @@ pub(super) struct EvictionGoal {
     pub(super) skips_collections: bool,
 }
 
-/// The context of one eviction step.
 struct EvictionStep<'a> {
     store: &'a Store,
     guard: &'a Guard,

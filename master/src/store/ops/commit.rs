@@ -103,6 +103,8 @@ impl<'a> OnePhase<'a> {
         self.store.prefetch(self.guard, &all);
         let mut locations = Vec::from_iter(all.iter().map(|owned| owned.location()));
         locations.sort_unstable();
+        // All keys are looked up before any changes, so a second change of one key would use a
+        // stale object.
         if locations.windows(2).any(|two| two[0] == two[1]) {
             return Err(DECLINED);
         }
@@ -128,6 +130,8 @@ impl<'a> OnePhase<'a> {
     fn check_conflicts(&self, writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<(), RefusedOp> {
         let mut passes = true;
         for FoundKey { part, owned, current } in keys {
+            // The loop goes on after a conflict, so that the reservations of the other keys end
+            // too.
             passes &= writer.transactions.takes_turn(
                 owned.location(),
                 part.change,

@@ -98,6 +98,8 @@ fn apply(
         copy_if_adopted(writer, guard, owned, true)?;
     }
     let current = writer.current(guard, owned);
+    // Nothing else changes a locked key. So another version means that an earlier attempt has
+    // applied the change.
     if current.map_or(Version(0), |old| old.version) != lock.seen {
         return Ok(None);
     }
@@ -141,7 +143,6 @@ fn end_record(
     writer.tombstone_and_unlink(None, owned, record).map(drop)
 }
 
-/// The entry of a new record.
 pub(crate) fn new_record<'a>(
     log: &Log,
     owned: Owned<'a>,

@@ -1,4 +1,4 @@
-//! The mutations, one file each. A new one needs its file and an arm in [`mutate`].
+//! The operations that need the writer, one file each. A new mutation needs its file and an arm in [`mutate`].
 //!
 //! # Invariants
 //! 1. A mutation that is refused has changed nothing, but it may have removed an overdue object.

@@ -36,6 +36,7 @@ impl Mutation<'_> {
     /// Sets the key's value, and copies the deadline of the object that it replaces.
     pub(super) fn write_keeping_ttl(&mut self, content: ObjectContent<'_>) -> MutationResult {
         let expiry = self.current.and_then(|old| old.expiry);
+        // The old deadline is about to get a new checksum, which would hide a flipped bit.
         if let (Some(old), Some(_)) = (self.current, expiry) {
             self.writer.verify(self.guard, old.reference)?;
         }
@@ -107,6 +108,7 @@ impl Mutation<'_> {
             |old| version_after(writer.log(), old.version),
         );
         let version = content.version.unwrap_or(next);
+        // Versions stop at their maximum, and none may be used twice.
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
         }

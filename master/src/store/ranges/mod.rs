@@ -57,7 +57,6 @@ impl Candidates {
     }
 }
 
-/// The context for building one page.
 struct PageContext<'a> {
     store: &'a Store,
     guard: &'a Guard,
@@ -75,7 +74,6 @@ fn parse(item: &Item<'_>) -> Result<RangeRequest, RefusedOp> {
     request.ok_or(RefusedOp(Status::Invalid))
 }
 
-/// Builds the page for a range request.
 pub(crate) fn range_page(
     writer: &mut Writer,
     store: &Store,

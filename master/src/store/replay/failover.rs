@@ -2,9 +2,9 @@
 //! the *unindexed* ones.
 //!
 //! # Invariants
-//! 1. After a second crash, the adopted segments are replayed without the unindexed segments. So each entry of the
-//!    unindexed segments that may kill an adopted object leaves a tombstone in this master's log (SAFETY 95).
-//! 2. An object of the unindexed segments is copied only if the index of the replicas has nothing newer.
+//! 1. After a second crash, only the adopted segments of that log are replayed. So each unindexed entry
+//!    that may kill an adopted object leaves a tombstone in this master's log (SAFETY 95).
+//! 2. An unindexed object is copied only if the index of the replicas has nothing newer.
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{DigestItem, Entry, Tombstone};
@@ -22,8 +22,8 @@ use crate::store::follower::Follower;
 const BATCH_ENTRIES: usize = 256;
 
 impl Replay {
-    /// Adopts the segments of `digest` that `follower` has indexed. Admits the replay of the unindexed segments
-    /// and of `end` further bytes, and returns those segments. `None` if the whole log must be replayed.
+    /// Adopts the segments of `digest` that `follower` has indexed. Admits the replay of the others
+    /// and of `end` further bytes, and returns the others. `None` if the whole log must be replayed.
     pub fn adopt(
         &mut self,
         store: &Store,

@@ -14,7 +14,8 @@ const MIN_WINDOW: usize = 256 << 10;
 const MAX_WINDOW: usize = 2 << 20;
 
 /// Keeps a replay near the durable position. After each half of the window, the half before it
-/// must be durable.
+/// must be durable. With a window of 1 MiB, the replay appends 512 KiB while the backups receive the
+/// previous 512 KiB, so that neither side is idle.
 #[derive(Debug)]
 pub(crate) struct ReplayLead {
     window: TransferWindow,

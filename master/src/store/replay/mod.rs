@@ -1,5 +1,15 @@
 //! Replay: copies a crashed master's entries from verified segments into this master's log.
 //!
+//! Segments arrive from many backups in any order, and waiting for the oldest would waste that parallelism.
+//! So versions decide. Say that `x` was written twice and then removed:
+//!
+//! ```text
+//!  arrives               the replay
+//!  x, version 4          appends it
+//!  tombstone of x, 5     removes version 4, and remembers "dead up to 5"
+//!  x, version 5          skips it
+//! ```
+//!
 //! # Invariants
 //! 1. For each key the highest version wins; at equal versions the tombstone wins. So the result
 //!    does not depend on the order of segments, nor on repeats.
@@ -52,14 +62,12 @@ pub(crate) use lead::ReplayLead;
 /// Buckets swept under one hold of the writer's lock.
 const PURGE_BUCKETS: usize = 256;
 
-/// The outcome of one replay step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayStep {
     /// Continue at this offset.
     At(usize),
     /// The replay must wait for backups or the cleaner. Retry at this offset.
     Wait(usize),
-    /// The segment is replayed.
     Done,
 }
 
@@ -97,7 +105,6 @@ pub struct Replay {
     expected: u64,
 }
 
-/// An entry to replay.
 #[derive(Clone, Copy, Debug)]
 struct WantedEntry {
     offset: u32,
@@ -109,7 +116,6 @@ struct WantedEntry {
 }
 
 impl Replay {
-    /// The replay's id.
     #[must_use]
     pub fn id(&self) -> ReplayId {
         self.id

@@ -34,7 +34,6 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    /// Bytes of memory in use.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -89,7 +89,6 @@ impl Winners {
 pub(super) struct ChosenObjects(BTreeMap<SegmentId, Vec<u32>>);
 
 impl ChosenObjects {
-    /// How many objects are chosen.
     pub(super) fn count(&self) -> u64 {
         self.0.values().map(|offsets| offsets.len() as u64).sum()
     }

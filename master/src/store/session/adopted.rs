@@ -22,6 +22,7 @@ impl OperationBatch<'_> {
         }
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
+        // Locking has reloaded the tablets.
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return false;
         };

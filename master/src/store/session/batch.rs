@@ -1,4 +1,24 @@
 //! Runs the operations that one connection has read together.
+//!
+//! A lookup misses the cache twice, for the bucket and for the object. So a batch works in *windows* of 32
+//! items, whose misses overlap. A window also shares one hold of the writer's lock:
+//!
+//! ```text
+//!  parse and hash 32 | prefetch buckets | prefetch objects | read  write  read  write  read
+//!  the writer's lock                                               |-----------------|
+//! ```
+//!
+//! # Invariants
+//! 1. The writer is locked from the first mutation of a window to its last one. Checksums, parsing,
+//!    key hashes and prefetching need no lock.
+//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
+//!    mutations, in the state that the writer's lock keeps from changing.
+//! 3. An operation that appended nothing is answered only if the master lease was held after its
+//!    lookup (SAFETY 1). An append needs its backups instead of the lease.
+//! 4. A client's calls run only if its client lease has a valid seal.
+//! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
+//! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
+//!    goes on from there in a later batch, so the items keep their order.
 
 use std::sync::Arc;
 
@@ -104,14 +124,17 @@ impl<'s> OperationBatch<'s> {
     ) -> Result<Option<usize>, DataError> {
         let reply = header.reply(Kind::DataResponse);
         let mut items = Items::read(payload)?;
+        // A connection nearly always repeats its lease, so its keyed hash is verified once.
         if items.lease != *self.lease {
             self.store.verify_lease(items.lease, self.peer.user())?;
             *self.lease = items.lease;
         }
         self.caller = CallingClient { client: items.lease.client, ack: items.ack };
+        // Items vary in length, so those of earlier turns are parsed to be skipped.
         for _ in 0..done {
             items.next_into(&mut None)?;
         }
+        // A single item has no other whose cache misses could overlap with its own.
         if items.remaining() > 1 {
             return self.run_in_windows(&reply, &mut items, done);
         }
@@ -146,6 +169,8 @@ impl<'s> OperationBatch<'s> {
         }
         self.turn.work += self.work;
         self.ended = true;
+        // A thread can be paused at any point. Only a lease that is held after the lookups proves
+        // that no other master served these keys during them.
         self.output.finish_or_hold(self.start, too_early.unwrap_or_else(lease));
     }
 
@@ -202,6 +227,7 @@ impl<'s> OperationBatch<'s> {
                 }
                 self.run_item(reply, item, hashes[at]);
                 let Some(writer) = &self.writer else { continue };
+                // The lock is kept across reads between mutations, which saves taking it again.
                 if at >= last_mutation || exceeds_budget(self.work_with_hold(writer)) {
                     self.unlock();
                     if self.is_spent() && done + at + 1 < count {
@@ -259,6 +285,7 @@ impl<'s> OperationBatch<'s> {
             let writer = self.store.writer();
             self.locked_at = self.work_meter(&writer);
             self.writer = Some(writer);
+            // Tablets and rights may have changed since the batch began (invariant 2).
             self.tablets = self.store.tablets();
             self.peer.refresh(self.store);
         }
@@ -274,6 +301,7 @@ impl<'s> OperationBatch<'s> {
             self.work = self.work_with_hold(&writer);
             self.assist_bytes =
                 Some(MAX_ASSIST_BYTES.min(self.assist_bytes.unwrap_or(0) + writer.cleaning_debt()));
+            // After a long hold, the lock goes straight to a waiting thread.
             if self.is_spent() {
                 MutexGuard::unlock_fair(writer);
             }

@@ -1,17 +1,5 @@
-//! One connection's data operations: envelopes of items in, envelopes of results out, and the
-//! replies that wait in between.
-//!
-//! # Invariants
-//! 1. The writer is locked from the first mutation of a window to its last one. Checksums, parsing,
-//!    key hashes and prefetching need no lock.
-//! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
-//!    mutations, in the state that the writer's lock keeps from changing.
-//! 3. An operation that appended nothing is answered only if the master lease was held after its
-//!    lookup (SAFETY 1). An append needs its backups instead of the lease.
-//! 4. A client's calls run only if its client lease has a valid seal.
-//! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
-//! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
-//!    goes on from there in a later batch, so the items keep their order.
+//! What one connection keeps between its batches: the replies that wait, its scans and its waits.
+//! `batch.rs` runs the operations, and [`DataSession::release`] sends what has become ready since.
 
 mod adopted;
 mod batch;
@@ -109,7 +97,7 @@ impl DataSession {
         store.is_outdated(self.begun)
     }
 
-    /// Sets the output limit. Operations are refused while the output exceeds `max_output_bytes` bytes.
+    /// Sets the output limit. Operations are refused while the output exceeds `max_output_bytes`.
     pub fn set_max_output_bytes(&mut self, max_output_bytes: usize) {
         self.max_output_bytes = max_output_bytes;
     }

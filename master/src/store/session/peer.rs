@@ -12,7 +12,6 @@ use crate::store::engine::Store;
 #[derive(Debug)]
 pub(super) struct DataPeer(Option<LimitedUser>);
 
-/// A client with limited rights.
 #[derive(Debug)]
 struct LimitedUser {
     user: String,

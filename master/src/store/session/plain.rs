@@ -18,6 +18,8 @@ use crate::store::ops::{self, rights_of};
 impl OperationBatch<'_> {
     #[inline]
     pub(super) fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        // The locks come before the lookup. In the other order, a commit could apply and unlock in
+        // between, and the read would return the old value.
         let is_changing = self.store.locks().may_have(hash) && self.is_changing(item, hash);
         if self.tablets.is_adopting && !is_changing && self.read_adopted(reply, item, hash) {
             return;
@@ -87,6 +89,7 @@ impl OperationBatch<'_> {
             && let (Some(direct), Visibility::Now(durable)) = (self.direct, read.visibility)
             && self.output.send(durable, direct, reply, item)
         {
+            // The earlier replies have left with this one, under a lease that was checked for them.
             self.start = self.output.replies.len();
         } else {
             self.output.put(self.decided.visibility(read.visibility), false, reply, &item);
@@ -111,6 +114,7 @@ impl OperationBatch<'_> {
     pub(super) fn read_overdue(&mut self, reply: &Header, id: u32, owned: Owned<'_>) {
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
+        // One reading of the clock serves both steps, so a new object cannot expire between them.
         let now = self.wall.now();
         let wall = WallClock(&|| now);
         match expiry::expire_for_reader(writer, self.store, &self.guard, owned, wall) {
@@ -124,6 +128,8 @@ impl OperationBatch<'_> {
 
     #[inline(never)]
     pub(super) fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
+        // The checksum of a large value follows from that of its envelope, which saves a pass over
+        // it under the lock.
         let fills_envelope = item.value.len() >= LARGE_VALUE.max(self.verified.len() / 2);
         let value_sum =
             fills_envelope.then(|| checksum_of_tail(self.verified, item.value)).flatten();

@@ -175,7 +175,6 @@ pub(super) struct HeldReplies {
     bytes: Vec<u8>,
     /// Bytes before this are sent.
     sent: usize,
-    /// How many replies wait.
     count: usize,
     /// Whether the last run may grow. It ends with its batch, so later writes never delay it.
     is_running: bool,
@@ -209,7 +208,6 @@ impl HeldReplies {
         self.bytes.len() - self.sent
     }
 
-    /// How many replies wait.
     pub(super) fn count(&self) -> usize {
         self.count
     }
@@ -325,7 +323,6 @@ pub(super) struct ReplySink<'s> {
     pub(super) held: &'s mut HeldReplies,
     /// Whether a mutation has appended without backups to wait for.
     has_unreplicated: bool,
-    /// The limit on bytes in the output.
     max_output_bytes: usize,
     /// The status of the last answer.
     pub(super) status: Status,

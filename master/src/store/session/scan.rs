@@ -40,7 +40,6 @@ use crate::store::expiry;
 pub const MAX_SCANS: usize = 16;
 /// Buckets of the index scanned in one step.
 const BUCKETS_PER_STEP: usize = 32;
-/// Buckets scanned for one page.
 const BUCKETS_PER_PAGE: usize = 8_192;
 /// A page ends early after this many pauses, so that its client sees progress.
 const MAX_PAUSES: u32 = 16;
@@ -58,7 +57,6 @@ struct OpenPage {
     header: Header,
     id: u32,
     table: TableId,
-    /// The hash ranges to scan.
     hashes: Vec<RangeInclusive<KeyHash>>,
     bounds: ScanBounds,
     /// The next spot to scan.
@@ -84,7 +82,6 @@ struct OpenPage {
     occupied: Option<OccupiedSpots>,
 }
 
-/// The state of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PageProgress {
     /// More buckets remain.
@@ -222,6 +219,8 @@ impl Scans {
                 PageProgress::Until(_) | PageProgress::Refused(_) => break,
             }
         }
+        // If the range has left during this step, the sweep may have taken objects that the page
+        // should have.
         if matches!(progress, PageProgress::Until(_))
             && !scan.is_owned(store)
             && !mutants::PAGE_IGNORES_DROP.is_planted()
@@ -300,6 +299,8 @@ impl OpenPage {
         wall: WallClock<'_>,
         scratch: &mut ScanScratch,
     ) -> PageProgress {
+        // This is read before the bucket. Otherwise the adoption could end in between, and its last
+        // copies be missed.
         let is_adopting = store.tablets().is_adopting;
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
         if is_adopting && self.copied_until < Some(*spots.end()) {

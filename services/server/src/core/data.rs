@@ -1,5 +1,11 @@
 //! The data requests of one connection: runs them in batches, and holds replies that must wait.
 //!
+//! ```text
+//!  DataPort         shell    reads the clocks, and paces scans; the simulator takes its place
+//!  DataConnection   server   starts replication, checks the lease, and arranges wakes
+//!  DataSession      master   keeps the replies that wait, and lends itself to each `OperationBatch`
+//! ```
+//!
 //! # Invariants
 //! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
@@ -166,6 +172,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 ended = clock();
                 master.lease(ended)
             });
+            // The lease check has read the clock, so the statistics need not.
             let ran = ended;
             if reads + mutations > 0 {
                 master.priority().record_request(ran);
