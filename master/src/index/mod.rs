@@ -271,18 +271,15 @@ impl Index {
         true
     }
 
-    #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Bytes of the buckets in use, overflow buckets included.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         let buckets = Growth::of_word(self.growth.load(Ordering::Acquire)).buckets();
         (buckets + self.overflow_in_use.load(Ordering::Relaxed)) * BUCKET_BYTES

@@ -31,13 +31,11 @@ impl Reference {
         Self(u64::from(slot.0) << OFFSET_BITS | offset as u64)
     }
 
-    #[must_use]
     #[inline]
     pub fn slot(self) -> Slot {
         Slot((self.0 >> OFFSET_BITS) as u32)
     }
 
-    #[must_use]
     #[inline]
     pub fn offset(self) -> usize {
         (self.0 & ((1 << OFFSET_BITS) - 1)) as usize

@@ -114,7 +114,6 @@ impl IndexWriter {
         }
     }
 
-    #[must_use]
     pub fn index(&self) -> &Arc<Index> {
         &self.index
     }

@@ -117,7 +117,6 @@ impl Durability {
     }
 
     /// The log is durable up to here.
-    #[must_use]
     #[inline]
     pub fn position(&self) -> LogPosition {
         LogPosition(self.position.load(Ordering::Acquire))
@@ -137,7 +136,6 @@ impl Durability {
     }
 
     /// A power failure leaves the log complete at least up to here.
-    #[must_use]
     #[inline]
     pub fn synced_position(&self) -> LogPosition {
         // The writer enables disk syncs before it advances the durable position, so read that
@@ -164,7 +162,6 @@ impl Durability {
     }
 
     /// The position of the pending sync request, if the disks have not reached it.
-    #[must_use]
     pub fn awaited_sync(&self) -> Option<LogPosition> {
         let awaited = self.last_awaited();
         (awaited.0 > self.on_disks.load(Ordering::Relaxed)).then_some(awaited)

@@ -243,7 +243,6 @@ impl Log {
         }
     }
 
-    #[must_use]
     pub fn cleaner_steps(&self) -> CleanerSteps {
         self.leaving.steps
     }

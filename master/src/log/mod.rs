@@ -135,7 +135,7 @@ pub struct Log {
     safe_version: Version,
     /// The safe version that heads record. It includes those of replays that are not served yet.
     recorded_version: Version,
-    usage: Usage,
+    pub(crate) usage: Usage,
     leaving: CleaningState,
     export: Export,
     pub(crate) frames: FrameBudget,
@@ -223,7 +223,6 @@ impl Log {
     }
 
     /// The segment that takes appends.
-    #[must_use]
     pub fn head(&self) -> SegmentId {
         self.head.id
     }
@@ -234,7 +233,6 @@ impl Log {
     }
 
     /// The previous head, if it is sealed but not durably closed yet.
-    #[must_use]
     pub fn previous_head(&self) -> Option<SegmentId> {
         self.previous.as_ref().map(|previous| previous.id)
     }
@@ -245,7 +243,6 @@ impl Log {
     }
 
     /// How many segments the log has, with the survivor that is being filled.
-    #[must_use]
     pub fn segment_count(&self) -> usize {
         self.client_segment_count() + usize::from(self.leaving.is_filling())
     }
@@ -338,38 +335,32 @@ impl Log {
     }
 
     /// The current end of the log.
-    #[must_use]
     #[inline]
     pub fn appended_position(&self) -> LogPosition {
         LogPosition::new(self.head.id, self.head.length())
     }
 
     /// Whether a new head may use the frames that backups reserve for cleaning.
-    #[must_use]
     pub fn opens_for_cleaner(&self) -> bool {
         self.frames.are_scarce()
     }
 
     /// The durable position, shared with readers.
-    #[must_use]
     pub fn durability(&self) -> &Arc<Durability> {
         &self.durability
     }
 
-    #[must_use]
     pub fn memory(&self) -> &SegmentMemory {
         &self.memory
     }
 
     /// Whether there are backups to wait for.
-    #[must_use]
     #[inline]
     pub fn is_replicated(&self) -> bool {
         self.config.key.is_some()
     }
 
     /// The lower bound for a new key's version.
-    #[must_use]
     #[inline]
     pub fn safe_version(&self) -> Version {
         self.safe_version
@@ -390,7 +381,6 @@ impl Log {
     }
 
     /// Bytes that can be appended to the head.
-    #[must_use]
     #[inline]
     pub(crate) fn left_in_head(&self) -> usize {
         // Writers must not fill the head before the mark is in it, or none of their replies could
@@ -406,13 +396,11 @@ impl Log {
         (self.config.segment_size as usize).saturating_sub(fixed_len(segments + self.adopted.len()))
     }
 
-    #[must_use]
     #[inline]
     pub fn segment_size(&self) -> usize {
         self.config.segment_size as usize
     }
 
-    #[must_use]
     #[inline]
     pub(crate) fn max_segments(&self) -> usize {
         match self.adopted.len() {
@@ -433,18 +421,6 @@ impl Log {
     pub(crate) fn unused_ends(&self, objects: u64) -> u64 {
         let segments = objects as usize / self.segment_size() + 1;
         self.usage.waste(segments)
-    }
-
-    /// The live bytes of each segment.
-    #[inline]
-    pub(crate) fn usage(&self) -> &Usage {
-        &self.usage
-    }
-
-    /// The live bytes of each segment, for updates together with the index.
-    #[inline]
-    pub(crate) fn usage_mut(&mut self) -> &mut Usage {
-        &mut self.usage
     }
 
     #[must_use]

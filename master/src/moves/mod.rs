@@ -144,6 +144,10 @@ impl Mover {
             (None, _) => {}
         }
         // The leader plans the next move by the memory in use, so that must be right again.
-        if order.from == me && store.sweeps() { OrderReply::Moving(0) } else { OrderReply::Done }
+        if order.from == me && store.writer().is_sweeping() {
+            OrderReply::Moving(0)
+        } else {
+            OrderReply::Done
+        }
     }
 }

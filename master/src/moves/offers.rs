@@ -102,7 +102,7 @@ fn adopted_among(store: &Store, tablets: &[SizedTablet]) -> Vec<SizedTablet> {
 /// Chooses the hottest range that has at most `per_mille` of the recent operations and holds at
 /// most `bytes`.
 pub(crate) fn offer_hot(store: &Store, per_mille: u16, bytes: u64) -> Option<TabletGrant> {
-    let mut samples = store.samples().lock().locations();
+    let mut samples = store.samples.lock().locations();
     samples.sort_unstable();
     let limit = samples.len() * usize::from(per_mille) / 1_000;
     // A thin range would get next to nothing of its table's quota.

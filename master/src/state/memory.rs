@@ -76,7 +76,7 @@ impl Account {
         let usable = segments.saturating_sub(OVERHEAD_SEGMENTS) * log.new_head_capacity(segments);
         let usable = usable as u64 - usable as u64 / HEADROOM_DIVISOR;
         let MemoryNeed { large, small, .. } = &self.promised;
-        usable.saturating_sub(log.usage().waste_with(segments, large, *small, next))
+        usable.saturating_sub(log.usage.waste_with(segments, large, *small, next))
     }
 
     /// How many results may be saved. Their completions fill three quarters of the free margin.

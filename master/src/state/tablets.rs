@@ -24,19 +24,16 @@ pub struct Owned<'k> {
 }
 
 impl<'k> Owned<'k> {
-    #[must_use]
     #[inline]
     pub fn table(self) -> TableId {
         self.table
     }
 
-    #[must_use]
     #[inline]
     pub fn hash(self) -> KeyHash {
         self.hash
     }
 
-    #[must_use]
     #[inline]
     pub fn key(self) -> &'k [u8] {
         self.key
@@ -126,7 +123,6 @@ impl Tablets {
     }
 
     /// Whether the master has adopted segments.
-    #[must_use]
     pub fn is_adopting(&self) -> bool {
         self.is_adopting
     }

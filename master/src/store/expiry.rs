@@ -148,7 +148,6 @@ pub(crate) fn expire_for_reader(
 
 impl Store {
     /// When the next object may become overdue.
-    #[must_use]
     pub fn next_expiry(&self) -> WallTime {
         self.writer().deadlines.next_due()
     }

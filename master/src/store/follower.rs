@@ -136,25 +136,21 @@ impl Follower {
         })
     }
 
-    #[must_use]
     pub fn master(&self) -> ServerId {
         self.master
     }
 
     /// Whether this follower cannot continue, and must be replaced.
-    #[must_use]
     pub fn is_invalidated(&self) -> bool {
         self.is_invalidated
     }
 
     /// How many listed segments are indexed, and how many are not.
-    #[must_use]
     pub fn progress(&self) -> (usize, usize) {
         (self.log.segments.len() - self.pending.len(), self.pending.len())
     }
 
     /// Whether it is between two segments, where its progress changes.
-    #[must_use]
     pub fn is_between_segments(&self) -> bool {
         self.walk.is_none() && !self.is_caught_up
     }
@@ -259,9 +255,8 @@ impl Follower {
         worked
     }
 
-    #[must_use]
     pub fn sorted_bytes(&self) -> u64 {
-        self.replicas.sorted.bytes()
+        self.replicas.sorted.bytes
     }
 
     fn is_indexed(&self, id: SegmentId) -> bool {

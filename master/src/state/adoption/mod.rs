@@ -43,7 +43,6 @@ use crate::mutants;
 use crate::state::memory::Account;
 use crate::state::quotas::Quotas;
 use crate::state::replays::{ReplayId, Replays};
-use crate::state::sorted::SortedIndexes;
 use crate::state::tablets::{Tablets, whole, width};
 
 pub(crate) use lookup::{AdoptedObject, AdoptedVictim, DAMAGED};
@@ -166,10 +165,6 @@ impl Adoption {
     pub(crate) fn overlaps(&self, range: &TabletGrant) -> bool {
         self.tablets.overlapping(range).is_some()
     }
-
-    pub(crate) fn remainder(&self) -> &Remainder {
-        &self.remainder
-    }
 }
 
 impl Adoptions {
@@ -223,15 +218,6 @@ impl Adoptions {
     /// The adoption, once all its tablets are served or given up.
     pub(crate) fn served(&self, replays: &Replays) -> Option<&Adoption> {
         self.active.as_deref().filter(|adoption| !replays.has(adoption.replay))
-    }
-
-    /// The sorted indexes of the adopted segments.
-    pub(crate) fn sorted(&self) -> Option<&SortedIndexes> {
-        Some(&self.active.as_ref()?.replicas.sorted)
-    }
-
-    pub(crate) fn sorted_mut(&mut self) -> Option<&mut SortedIndexes> {
-        Some(&mut self.active.as_mut()?.replicas.sorted)
     }
 
     /// Whether some objects of a table may be only in adopted segments.

@@ -285,7 +285,7 @@ impl ReplicaIndex {
         }
         self.drop_reference(reference);
         // A damaged entry leaves its sort keys behind, which does no harm.
-        if self.sorted.bytes() > 0
+        if self.sorted.bytes > 0
             && self.slots.entry(reference).is_ok()
             && let Some(object) = self.slots.object(reference)
         {

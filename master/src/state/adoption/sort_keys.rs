@@ -30,13 +30,13 @@ pub(crate) fn adopted_set<'a>(
     by: &SortedBy,
 ) -> Result<Option<&'a SortedSet>, RefusedOp> {
     let is_read = adoptions.has_table(table) && !mutants::RANGE_SKIPS_ADOPTED.is_planted();
-    let Some(sorted) = adoptions.sorted().filter(|_| is_read) else {
+    let Some(adoption) = adoptions.active.as_ref().filter(|_| is_read) else {
         return Ok(None);
     };
     let is_complete = |index: &SortedIndex| {
         index.state == BuildState::Built || mutants::RANGE_OF_UNSORTED_ADOPTED.is_planted()
     };
-    let mut all = sorted.tables.get(&table).into_iter().flatten();
+    let mut all = adoption.replicas.sorted.tables.get(&table).into_iter().flatten();
     let index = all.find(|index| index.by == *by && is_complete(index));
     Ok(Some(&index.ok_or(RefusedOp(Status::RetryLater))?.set))
 }
@@ -48,7 +48,8 @@ pub(crate) fn forget_adopted_sort_key(
     by: &SortedBy,
     sort_key: &[u8],
 ) {
-    if let Some(sorted) = adoptions.sorted_mut() {
+    if let Some(adoption) = &mut adoptions.active {
+        let sorted = &mut adoption.replicas.sorted;
         let all = sorted.tables.get_mut(&table).into_iter().flatten();
         for index in all.filter(|index| index.by == *by) {
             index.change(&mut sorted.bytes, |set| set.remove(sort_key));

@@ -61,10 +61,6 @@ pub(crate) struct CleanerPace {
 }
 
 impl CleanerPace {
-    pub(crate) fn make_elastic(&mut self) {
-        self.is_elastic = true;
-    }
-
     /// Counts bytes that a client's mutation has appended. Expiry and moves append too, but they slow
     /// down together with the cleaner.
     #[inline]

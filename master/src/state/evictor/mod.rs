@@ -137,10 +137,6 @@ impl Evictor {
         }
     }
 
-    pub(crate) fn set_masters(&mut self, masters: usize) {
-        self.masters = masters;
-    }
-
     /// Advances the LRU clock, and grows the table of access times for new keys, within `room`.
     pub(crate) fn update_lru_clock(&mut self, counts: &TableCounts, room: u64) {
         let tick = (counts.bytes / TICKS_PER_TURNOVER).max(1);

@@ -73,11 +73,6 @@ impl SortedIndex {
 
 impl SortedIndexes {
     #[inline]
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    #[inline]
     pub(crate) fn unused_bytes(&self) -> u64 {
         self.unused_bytes
     }

@@ -222,7 +222,7 @@ impl LiveEntry {
             (LiveKind::Object(_) | LiveKind::Completion(..), _) => (None, 0),
         };
         if let Some(victim) = victim.and_then(|victim| writer.log().slot_of(victim)) {
-            writer.log_mut().usage_mut().add_tombstone(slot, victim, takes);
+            writer.log_mut().usage.add_tombstone(slot, victim, takes);
         }
         let replaces = match self.what {
             LiveKind::Object(replaces) if !matches!(entry, NewEntry::Tombstone(_)) => replaces,

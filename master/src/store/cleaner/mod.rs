@@ -335,7 +335,7 @@ impl Cleaner {
 
 /// Whether nothing in a segment would be relocated.
 fn is_dead(writer: &Writer, source: &CleanableSegment) -> bool {
-    let tombstones = writer.log().usage().tombstones(source.slot);
+    let tombstones = writer.log().usage.tombstones(source.slot);
     let forgotten = u64::from(mutants::UNREAD_WITH_TOMBSTONES.is_planted()) * tombstones;
     writer.live_bytes(source.slot) == forgotten
 }

@@ -97,7 +97,7 @@ impl Writer {
         // live data.
         self.account.reserved += len as u64;
         if let Some(adopted) = self.log.slot_of(SegmentId::ADOPTED) {
-            self.log.usage_mut().add_tombstone(at.slot(), adopted, len);
+            self.log.usage.add_tombstone(at.slot(), adopted, len);
         }
     }
 }
@@ -123,7 +123,6 @@ impl Store {
     }
 
     /// The crashed master whose segments are adopted, and the progress of absorbing them.
-    #[must_use]
     pub fn absorbing(&self) -> Option<(ServerId, Absorbing)> {
         self.writer().adoptions.progress()
     }
@@ -135,7 +134,6 @@ impl Store {
     }
 
     /// The last adoption, if it has ended.
-    #[must_use]
     pub fn ended_adoption(&self) -> Option<EndedAdoption> {
         self.writer().adoptions.ended()
     }
@@ -206,6 +204,6 @@ pub(crate) fn excess_of(writer: &Writer, need: &MemoryNeed) -> u64 {
 /// Like [`excess_of`], but without evicting sorted indexes.
 pub(crate) fn excess_with_indexes(writer: &Writer, remainder: &Remainder) -> u64 {
     let mut need = remainder.need();
-    need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes.bytes();
+    need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes.bytes;
     excess_of(writer, &need)
 }

@@ -154,7 +154,6 @@ impl Writer {
 
 impl Store {
     /// The number of the next record. `None` if there is no lock and no commit record.
-    #[must_use]
     pub fn next_record(&self) -> Option<u64> {
         let records = &self.writer().transactions.records;
         (!records.is_empty()).then_some(records.next_number())

@@ -13,7 +13,6 @@ use crate::mutants;
 use crate::state::{RefusedOp, whole};
 
 impl Writer {
-    #[must_use]
     pub fn stats(&self) -> MasterStats {
         let index = self.index_bytes();
         let segments = self.log.segment_count();
@@ -29,13 +28,13 @@ impl Writer {
             under_replicated: 0,
             room: self.room_for_data(0),
             unused: self.log.unused_ends(self.account.live),
-            tombstones: self.log.usage().all_tombstones(),
+            tombstones: self.log.usage.all_tombstones(),
             results: self.completions.bytes(),
             rotten: self.log.corrupt().len() as u32,
             cleaning: self.account.cleaning,
         };
         if let Some(adoption) = self.adoptions.served(&self.replays) {
-            adoption.remainder().add_to(&mut stats);
+            adoption.remainder.add_to(&mut stats);
         }
         stats
     }
@@ -49,7 +48,7 @@ impl Writer {
     #[inline]
     pub(crate) fn index_bytes(&self) -> u64 {
         self.index.index().bytes()
-            + self.indexes.bytes()
+            + self.indexes.bytes
             + self.indexes.unused_bytes()
             + self.evictor.bytes()
     }
@@ -69,19 +68,19 @@ impl Writer {
         if mutants::NO_RESTART_RESERVE.is_planted() {
             return self.room_for_replays(next);
         }
-        let off_log = self.indexes.bytes() + self.index.index().bytes() / INDEX_RESERVE;
+        let off_log = self.indexes.bytes + self.index.index().bytes() / INDEX_RESERVE;
         self.room_beside(off_log, next).saturating_sub(self.account.budget() / RESTART_RESERVE)
     }
 
     /// Like [`Self::room`], but includes the reserve for restarts.
     pub(crate) fn room_for_replays(&self, next: u64) -> u64 {
-        self.room_beside(self.indexes.bytes(), next)
+        self.room_beside(self.indexes.bytes, next)
     }
 
     /// Like [`Self::room_for_replays`], but assumes that all sorted indexes are evicted.
     pub(crate) fn room_for_data(&self, next: u64) -> u64 {
         let stay = mutants::INDEXES_BEFORE_DATA.is_planted();
-        self.room_beside(u64::from(stay) * self.indexes.bytes(), next)
+        self.room_beside(u64::from(stay) * self.indexes.bytes, next)
     }
 
     #[inline]
@@ -93,8 +92,7 @@ impl Writer {
 
     /// Bytes that may be unused at the ends of segments when the log has its maximum size.
     pub(crate) fn unused_ends(&self) -> u64 {
-        let usage = self.log.usage();
-        usage.waste(self.segments())
+        self.log.usage.waste(self.segments())
     }
 
     /// Whether the log has too many segments, even without those about to leave.
@@ -176,12 +174,12 @@ impl Writer {
 
     /// Bytes of the live objects, tombstones and completions in a slot.
     pub(crate) fn live_bytes(&self, slot: Slot) -> u64 {
-        self.log.usage().live(slot) + self.completions.bytes_in(slot)
+        self.log.usage.live(slot) + self.completions.bytes_in(slot)
     }
 
     /// Bytes that the log would have without its dead entries.
     pub(crate) fn live_log_bytes(&self) -> u64 {
         let objects = self.account.live + self.log.unused_ends(self.account.live);
-        objects + self.log.usage().all_tombstones() + self.completions.bytes()
+        objects + self.log.usage.all_tombstones() + self.completions.bytes()
     }
 }

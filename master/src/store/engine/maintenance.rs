@@ -58,7 +58,7 @@ impl Store {
     /// Makes the cleaner keep the log near the size of its live data, and releases the memory of
     /// free segments. Otherwise a log grows to its budget, and stays resident.
     pub fn follow_data(&self) {
-        self.writer().pace.make_elastic();
+        self.writer().pace.is_elastic = true;
     }
 
     /// Marks a segment's memory as corrupt, so that the cleaner does not relocate from it.
@@ -84,7 +84,7 @@ impl Store {
 
     /// Makes eviction keep space for the crash of one of `masters` masters. With 1 it keeps none.
     pub fn keep_room_for_recovery(&self, masters: usize) {
-        self.writer().evictor.set_masters(masters);
+        self.writer().evictor.masters = masters;
     }
 
     /// Ends the waits that are old, one wait of each connection, and the parked reads. The server
@@ -113,7 +113,6 @@ impl Store {
     }
 
     /// The status report of this master's sorted indexes.
-    #[must_use]
     pub fn index_report(&self) -> IndexReport {
         self.writer().indexes.report()
     }
@@ -126,14 +125,12 @@ impl Writer {
     }
 
     /// Whether writers would soon wait if background work paused between its slices.
-    #[must_use]
     pub fn is_maintenance_urgent(&self) -> bool {
         self.deadlines.is_urgent
             || self.pace.is_urgent(&self.log, &self.account, self.client_segment_limit())
     }
 
     /// Whether background work keeps up with the writers even if its pauses are long.
-    #[must_use]
     pub fn are_writes_light(&self) -> bool {
         self.pace.write_rate.is_light()
     }
@@ -191,7 +188,7 @@ impl Writer {
             original
         };
         if self.index.replace(hash, old, copy) {
-            let usage = self.log.usage_mut();
+            let usage = &mut self.log.usage;
             usage.remove_object(original.slot(), len);
             usage.add_object(copy.slot(), len);
         }

@@ -123,14 +123,14 @@ pub struct Store {
     /// Sessions from before this time are outdated.
     sessions_since: AtomicU64,
     cut: SnapshotFlags,
-    locks: Arc<LockFilter>,
-    uses: Arc<AccessTimes>,
+    pub(super) locks: Arc<LockFilter>,
+    pub(super) uses: Arc<AccessTimes>,
     /// Whether a sorted index may have to be built or freed.
     pub(super) builds: AtomicBool,
     /// Whether a quota may need a survey.
     is_survey_due: Arc<AtomicBool>,
-    counts: CachePadded<OperationCounts>,
-    samples: CachePadded<Mutex<Samples>>,
+    pub(super) counts: CachePadded<OperationCounts>,
+    pub(crate) samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
     pub(super) cleaner: Mutex<Cleaner>,
     /// Locked before the writer.
@@ -311,7 +311,6 @@ impl Store {
         self.memory.pin()
     }
 
-    #[must_use]
     pub fn tablets(&self) -> arc_swap::Guard<Arc<Tablets>> {
         self.tablets.load()
     }
@@ -322,25 +321,21 @@ impl Store {
     }
 
     /// The segment memory, from which replication sends the published bytes.
-    #[must_use]
     pub fn memory(&self) -> &SegmentMemory {
         &self.memory
     }
 
-    #[must_use]
     #[inline]
     pub fn durability(&self) -> &Durability {
         &self.durability
     }
 
-    #[must_use]
     pub fn stats(&self) -> MasterStats {
         self.writer().stats()
     }
 
     /// The bytes that clients may still write. [`Store::stats`] has the room for a replay, which
     /// includes the memory of the sorted indexes and the reserve for restarts.
-    #[must_use]
     pub fn room_for_writes(&self) -> u64 {
         self.writer().room(0)
     }
@@ -363,13 +358,12 @@ impl Store {
     }
 
     /// How much live data this master has, for its standby.
-    #[must_use]
     pub fn data_size(&self) -> DataSize {
         let writer = self.writer();
         let MasterStats { live, objects, reserved, unused, .. } = writer.stats();
         let objects = LastReport { reserved, objects, unused };
         let tables = writer.quotas.all_used().collect();
-        DataSize { live, objects, tables, sorted: writer.indexes.bytes() }
+        DataSize { live, objects, tables, sorted: writer.indexes.bytes }
     }
 
     /// The operation counters, as operation code, status code and count.
@@ -401,7 +395,6 @@ impl Store {
     }
 
     /// The status that refuses mutations now, if the gate is closed or a snapshot pauses them.
-    #[must_use]
     #[inline]
     pub fn write_refusal(&self) -> Option<Status> {
         match self.gate.load(Ordering::Acquire) {
@@ -432,34 +425,13 @@ impl Store {
         &self.index
     }
 
-    #[inline]
-    pub(super) fn locks(&self) -> &LockFilter {
-        &self.locks
-    }
-
-    #[inline]
-    pub(super) fn uses(&self) -> &AccessTimes {
-        &self.uses
-    }
-
-    #[inline]
-    pub(super) fn counts(&self) -> &OperationCounts {
-        &self.counts
-    }
-
-    pub(crate) fn samples(&self) -> &Mutex<Samples> {
-        &self.samples
-    }
-
     /// All work that was done under the writer's lock, in the unit of [`MAX_WORK`].
-    #[must_use]
     pub fn work(&self) -> u64 {
         self.writer().work()
     }
 }
 
 impl Writer {
-    #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
@@ -528,7 +500,6 @@ impl Writer {
     }
 
     /// A budget that begins now. It also counts what other threads do between two holds.
-    #[must_use]
     pub fn budget(&self) -> WorkBudget {
         WorkBudget(self.work() + MAX_WORK)
     }

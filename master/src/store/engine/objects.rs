@@ -192,7 +192,7 @@ impl Writer {
         // Only the append can refuse. It comes first, so that a refusal leaves nothing to undo.
         let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
-        self.log.usage_mut().add_object(reference.slot(), len);
+        self.log.usage.add_object(reference.slot(), len);
         match current {
             None => {
                 // An insert may split buckets, and some splits read the keys of other entries.
@@ -441,7 +441,7 @@ impl Writer {
         let key_len = owned.key().len();
         let slot = old.reference.slot();
         let before = old.replaces.and_then(|segment| self.log.slot_of(segment));
-        let usage = self.log.usage_mut();
+        let usage = &mut self.log.usage;
         usage.remove_object(slot, old.len);
         usage.add_tombstone(tombstone_at.slot(), slot, takes);
         if let Some(victim) = before {
@@ -454,7 +454,7 @@ impl Writer {
     pub(crate) fn discard_object(&mut self, hash: KeyHash, key_len: usize, old: &CurrentObject) {
         let removed = self.index.remove(hash, old.reference);
         assert!(removed, "the index lost the object that was found in it");
-        let usage = self.log.usage_mut();
+        let usage = &mut self.log.usage;
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
         self.notify_change(KeyChange::Discarded { hash, key_len, old });

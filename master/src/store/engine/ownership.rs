@@ -196,11 +196,6 @@ impl Store {
         self.writer().moves.has_released(range.table)
     }
 
-    /// Whether a sweep is about to free memory.
-    pub(crate) fn sweeps(&self) -> bool {
-        self.writer().is_sweeping()
-    }
-
     /// Merges neighbouring tablets in `spans`. Returns the resulting tablets and the log's end.
     /// `kept` is the oldest cleaned segment that backups still keep.
     pub(crate) fn merge(

@@ -101,7 +101,7 @@ impl Writer {
     ) -> Result<(), E> {
         // Reserved bytes count as used. They are released first, or the append would not find them
         // free.
-        let scale = self.log.usage().scale();
+        let scale = self.log.usage.scale();
         let Some(withdrawal) = self.replays.withdraw(&mut self.account, id, scale, bytes) else {
             return append(self).map(drop);
         };

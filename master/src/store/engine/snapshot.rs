@@ -80,7 +80,6 @@ impl Store {
     }
 
     /// Whether the log is cut for a snapshot.
-    #[must_use]
     pub fn is_exporting(&self) -> bool {
         self.cut.is_exporting.load(Ordering::Acquire)
     }

@@ -20,7 +20,6 @@ impl Store {
     }
 
     /// Whether [`Store::begin_quota_survey`] may have a claim. It takes no lock.
-    #[must_use]
     #[inline]
     pub fn is_quota_survey_due(&self) -> bool {
         self.is_survey_due.load(Ordering::Relaxed)

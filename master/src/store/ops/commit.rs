@@ -78,7 +78,7 @@ impl<'a> OnePhase<'a> {
         } else {
             &keys[..]
         };
-        hidden.iter().for_each(|key| self.store.locks().add(key.owned.hash(), 1));
+        hidden.iter().for_each(|key| self.store.locks.add(key.owned.hash(), 1));
         let applied = writer.with_reserved_head(|writer| {
             writer.append(&[call.completion(keys[0].owned, COMMITTED, None)], 0, 0)?;
             for key in &keys {
@@ -87,7 +87,7 @@ impl<'a> OnePhase<'a> {
             Ok::<(), RefusedOp>(())
         });
         applied.expect("a commit that has passed its checks is applied whole");
-        hidden.iter().for_each(|key| self.store.locks().add(key.owned.hash(), -1));
+        hidden.iter().for_each(|key| self.store.locks.add(key.owned.hash(), -1));
         Ok(MutationAnswer::appended(
             COMMITTED,
             writer.ack_visibility(writer.log().appended_position()),
@@ -156,7 +156,7 @@ impl<'a> OnePhase<'a> {
         };
         match change {
             Change::Read => {
-                self.store.uses().record(owned.table(), owned.hash());
+                self.store.uses.record(owned.table(), owned.hash());
                 Ok(current.map_or(Version(0), |old| old.version))
             }
             Change::Remove => mutation.remove().map(|_| Version(0)),

@@ -30,7 +30,7 @@ pub(crate) fn watch<'g>(
         match wall.attributes(&found.object) {
             Some(attributes) => {
                 if watch.purpose != WatchPurpose::Peek {
-                    store.uses().record(owned.table(), owned.hash());
+                    store.uses.record(owned.table(), owned.hash());
                 }
                 let visibility = store.durability().entry(found.reference.slot(), found.end());
                 return Ok((WatchedKey::Object(found, attributes), visibility));

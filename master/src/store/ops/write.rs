@@ -54,9 +54,8 @@ impl Mutation<'_> {
     /// the table. With `shrinks.memory`, the caller also checks frames and a new key's sort keys.
     #[inline]
     pub(super) fn admit(&mut self, value: &[u8], shrinks: Shrinks) -> Result<usize, RefusedOp> {
+        let Self { owned, current, .. } = *self;
         let writer = &mut *self.writer;
-        let owned = self.owned;
-        let current = self.current;
         let table = owned.table();
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering, .. } = writer.log().frames
@@ -97,9 +96,8 @@ impl Mutation<'_> {
         sum: Option<i64>,
         is_reserved: bool,
     ) -> MutationResult {
+        let Self { owned, current, .. } = *self;
         let writer = &mut *self.writer;
-        let owned = self.owned;
-        let current = self.current;
         let table = owned.table();
         let value = content.value;
         assert!(value.len() <= MAX_VALUE, "no replay could read the object");

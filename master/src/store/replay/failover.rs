@@ -14,7 +14,7 @@ use ramkeep_wire::{CertificateKey, LogPosition};
 
 use super::{Replay, ReplayStep};
 use crate::mutants;
-use crate::state::{Adoption, Adoptions, MemoryNeed, RefusedOp, ReplayError};
+use crate::state::{Adoption, Adoptions, DAMAGED, MemoryNeed, RefusedOp, ReplayError};
 use crate::store::engine::Store;
 use crate::store::follower::Follower;
 
@@ -60,7 +60,6 @@ impl Replay {
 
     /// Whether this replay has adopted segments. Each segment then needs [`Self::keep_tombstones`]
     /// before its replay.
-    #[must_use]
     pub fn adopts(&self) -> bool {
         self.adopts
     }
@@ -95,7 +94,7 @@ impl Replay {
             match writer.keep_tombstone(owned, &dead) {
                 Ok(()) => {}
                 Err(RefusedOp(Status::RetryLater)) => return Ok(ReplayStep::Wait(at)),
-                Err(RefusedOp(Status::Invalid)) => return Err(ReplayError::Damaged),
+                Err(DAMAGED) => return Err(ReplayError::Damaged),
                 Err(_) => return Err(ReplayError::OutOfMemory),
             }
         }

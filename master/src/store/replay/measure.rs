@@ -155,7 +155,7 @@ impl Replay {
     pub(crate) fn admit(&mut self, store: &Store) -> Result<Option<MemoryNeed>, ReplayError> {
         let calls = self.calls.len() as u64;
         let mut writer = store.writer();
-        let scale = writer.log().usage().scale();
+        let scale = writer.log().usage.scale();
         let winners = self.winners.as_ref();
         let need = winners.map(|winners| winners.need(calls, scale));
         let need = need.unwrap_or_default();

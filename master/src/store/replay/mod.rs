@@ -116,7 +116,6 @@ struct WantedEntry {
 }
 
 impl Replay {
-    #[must_use]
     pub fn id(&self) -> ReplayId {
         self.id
     }

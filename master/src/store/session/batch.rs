@@ -147,7 +147,6 @@ impl<'s> OperationBatch<'s> {
     }
 
     /// Whether the batch has spent its work budget, so that the worker should yield.
-    #[must_use]
     #[inline]
     pub fn is_spent(&self) -> bool {
         exceeds_budget(self.work)
@@ -175,20 +174,17 @@ impl<'s> OperationBatch<'s> {
     }
 
     /// Whether pending replies have reached their limit, so that reading should pause.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.output.is_full() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
     }
 
     /// The bytes that this batch should clean (see [`Writer::cleaning_debt`]). `None` unless it had a
     /// mutation or read an overdue object.
-    #[must_use]
     pub fn cleaning_debt(&self) -> Option<u64> {
         self.assist_bytes
     }
 
     /// The reads and the mutations so far, and the table of the last operation.
-    #[must_use]
     pub fn counts(&self) -> (u32, u32, TableId) {
         (self.tally.reads, self.tally.mutations, self.tally.table)
     }
@@ -268,14 +264,14 @@ impl<'s> OperationBatch<'s> {
                 self.answer_mutation(reply, item.id, &answer);
             }
         }
-        self.tally.add(item.op, self.output.status, self.store.counts());
+        self.tally.add(item.op, self.output.status, &self.store.counts);
     }
 
     #[cold]
     fn sample(&mut self, item: &Item<'_>) {
         let hash = item.hash(self.store.hasher());
         let sample = Sample::new(item.op, item.table, hash, item.key);
-        *self.sampler = self.store.samples().lock().take(sample);
+        *self.sampler = self.store.samples.lock().take(sample);
     }
 
     /// Takes the writer's lock, unless this batch has it.
@@ -324,7 +320,7 @@ impl<'s> OperationBatch<'s> {
 impl Drop for OperationBatch<'_> {
     /// Counts the operations, and holds back answers for which the lease was not checked.
     fn drop(&mut self) {
-        self.tally.finish(self.store.counts());
+        self.tally.finish(&self.store.counts);
         if !self.ended {
             self.output.finish_or_hold(self.start, MasterLease::Lost);
         }

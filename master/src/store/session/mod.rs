@@ -146,7 +146,6 @@ impl DataSession {
     }
 
     /// Whether replies are pending, so that [`release`](Self::release) must be called again.
-    #[must_use]
     pub fn holds(&self) -> bool {
         !self.held.is_empty()
             || !self.syncing.is_empty()
@@ -165,25 +164,21 @@ impl DataSession {
     }
 
     /// How many replies wait for backups or the lease. Some that were held together count as one.
-    #[must_use]
     pub fn held_replies(&self) -> usize {
         self.held.count()
     }
 
     /// How many replies to transactions wait until the log is synced.
-    #[must_use]
     pub fn syncing_replies(&self) -> usize {
         self.syncing.count()
     }
 
     /// Bytes of the replies that wait.
-    #[must_use]
     pub fn held(&self) -> usize {
         self.held.len() + self.syncing.len()
     }
 
     /// Whether held replies have reached their limit, so that reading should pause.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.held.is_full(self.max_output_bytes) || self.syncing.is_full(self.max_output_bytes)
     }
@@ -195,7 +190,6 @@ impl DataSession {
     }
 
     /// Whether [`OperationBatch::answer_waits`] has something to do.
-    #[must_use]
     #[inline]
     pub fn has_ended_waits(&self) -> bool {
         self.waits.has_ended()

@@ -20,7 +20,7 @@ impl OperationBatch<'_> {
     pub(super) fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         // The locks come before the lookup. In the other order, a commit could apply and unlock in
         // between, and the read would return the old value.
-        let is_changing = self.store.locks().may_have(hash) && self.is_changing(item, hash);
+        let is_changing = self.store.locks.may_have(hash) && self.is_changing(item, hash);
         if self.tablets.is_adopting && !is_changing && self.read_adopted(reply, item, hash) {
             return;
         }
@@ -30,7 +30,7 @@ impl OperationBatch<'_> {
         if is_changing {
             return self.output.refuse(reply, item.id, Status::RetryLater);
         }
-        self.store.uses().record(item.table, hash);
+        self.store.uses.record(item.table, hash);
         if !self.answer_read(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
         }

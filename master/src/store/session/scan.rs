@@ -269,7 +269,7 @@ impl OpenPage {
     /// Limits the page by the locks, on the first call. Returns false if its first spot is locked.
     fn find_end(&mut self, store: &Store, wall: WallClock<'_>) -> bool {
         if self.end.is_none() {
-            let locked = (store.locks().has_any() && !mutants::SCAN_IGNORES_LOCKS.is_planted())
+            let locked = (store.locks.has_any() && !mutants::SCAN_IGNORES_LOCKS.is_planted())
                 .then(|| self.first_locked(store, wall));
             self.end = match locked.flatten() {
                 Some(spot) => (spot > self.at).then(|| Spot(spot.0 - 1)),

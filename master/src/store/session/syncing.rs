@@ -31,7 +31,7 @@ impl OperationBatch<'_> {
             Prepare::read(item.value).filter(|prepare| is_yes && !prepare.intent.peers.is_empty());
         if locked.is_some_and(|prepare| prepare.intent.change == Change::Read) {
             // A front that has the key in its cache sends no read, from which eviction would learn of the use.
-            self.store.uses().record(item.table, hash);
+            self.store.uses.record(item.table, hash);
         }
         if let Some(prepare) = locked.filter(|prepare| !prepare.grace_period.is_zero()) {
             self.grant_grace_period(item, &prepare);

@@ -60,7 +60,7 @@ impl OperationBatch<'_> {
         if errand.is_none()
             && let Some(adoption) = writer.adoptions.served(writer.replays())
         {
-            counts += adoption.remainder().keys_of(table);
+            counts += adoption.remainder.keys_of(table);
         }
         let usage = TableUsage {
             master: writer.log().config().master,
