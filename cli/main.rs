@@ -10,10 +10,9 @@
 
 mod commands;
 mod http;
-mod pipeline;
 mod process;
 mod settings;
-mod survey;
+mod terminal;
 
 use std::process::ExitCode;
 

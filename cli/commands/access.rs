@@ -1,10 +1,11 @@
 //! `ramkeep grant`, `revoke` and `user`: the rights of clients on tables, and blocked names.
 
 use clap::{Args, Subcommand};
+use ramkeep_command_runtime::survey::access;
 use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
+use ramkeep_wire::TableId;
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
-use ramkeep_wire::coordinator::{Answer, Request};
-use ramkeep_wire::{ListVersion, TableId};
+use ramkeep_wire::coordinator::Request;
 use serde_json::{Value, json};
 
 use super::cert;
@@ -204,13 +205,4 @@ fn holder_json(who: &Holder) -> Value {
 
 fn rights_json(user: Option<&str>, table: Option<&str>, rights: Rights) -> Value {
     json!({ "client": user, "table": table, "may": rights.to_string() })
-}
-
-/// The rights, quotas and blocked names that the caller may see.
-pub(crate) async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
-    let known = ListVersion(0);
-    match coordinators.ask(&Request::Servers { known }).await?.answer {
-        Answer::Servers(Some(list)) => Ok(list.access),
-        other => Err(Failure::unexpected(&other)),
-    }
 }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use futures_util::future::join_all;
+use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, listeners, query_timed};
 use ramkeep_command_runtime::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, one_line,
 };
@@ -15,7 +16,6 @@ use serde_json::json;
 
 use super::status::certificates::Certificates;
 use super::status::findings::verdict;
-use crate::survey::{REPORT_TIMEOUT, listeners, query_timed};
 
 /// Maximum number of findings that the text lists per check.
 const MAX_FINDINGS_SHOWN: usize = 8;
@@ -31,7 +31,7 @@ impl DoctorArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let credentials = &self.connect.credentials;
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let view = crate::survey::view(&coordinators).await?;
+        let view = ramkeep_command_runtime::survey::view(&coordinators).await?;
         let identity = credentials.identity()?;
         let listeners = listeners(&view.status);
         identity.join(view.status.cluster);

@@ -2,12 +2,11 @@
 
 use clap::Args;
 use ramkeep_client::internal::table_usage;
+use ramkeep_command_runtime::survey::access;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
 use serde_json::json;
-
-use super::access::access;
 
 /// Arguments of `table evict`.
 #[derive(Clone, Debug, Args)]

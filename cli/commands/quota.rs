@@ -6,12 +6,11 @@ use std::str::FromStr;
 use clap::Args;
 use ramkeep_command_runtime::coordinators::status;
 use ramkeep_command_runtime::servers::query_all;
+use ramkeep_command_runtime::survey::access;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer, Size};
 use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;
-
-use super::access::access;
 
 /// Arguments of `table quota`.
 #[derive(Clone, Debug, Args)]

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use ramkeep_command_runtime::connect::LEADER_SEARCH_TIMEOUT;
 use ramkeep_command_runtime::coordinators::refusal;
 use ramkeep_command_runtime::output::printable;
+use ramkeep_command_runtime::survey::survey;
 use ramkeep_command_runtime::{
     Columns, ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer,
 };
@@ -13,8 +14,6 @@ use ramkeep_monitor::Process;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, ServerState};
 use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
-
-use crate::survey::survey;
 
 /// Timeout for a process to report its version.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);

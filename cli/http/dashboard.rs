@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ramkeep_command_runtime::survey::survey_servers;
 use ramkeep_monitor::dashboard;
 use ramkeep_rpc::Identity;
 use ramkeep_web::Page;
@@ -13,7 +14,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::survey::survey_servers;
 
 /// Base time for which a survey is cached. Each server adds [`TTL_PER_SERVER`].
 const SURVEY_TTL: Duration = Duration::from_millis(500);

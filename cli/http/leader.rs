@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ramkeep_command_runtime::survey::view;
 use ramkeep_command_runtime::{CoordinatorClient, Failure};
 use ramkeep_monitor::ClusterView;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::TableId;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-
-use crate::survey::view;
 
 /// Timeout for a request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(900);

@@ -9,12 +9,11 @@ use indicatif::{ProgressBar, ProgressFinish};
 use ramkeep_client::{Error, Range, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::coordinators::refusal;
+use ramkeep_command_runtime::survey::copying_after_takeover;
 use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::indexes::{BY_KEY, SortedBy, dotted};
 use serde_json::{Value, json};
-
-use crate::survey::copying_after_takeover;
 
 /// Number of objects sampled to detect a field that will not sort as expected.
 const SAMPLE_SIZE: usize = 200;

@@ -11,6 +11,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use ramkeep_command_runtime::connect::link_to_server;
 use ramkeep_command_runtime::output::escaped;
+use ramkeep_command_runtime::survey::listeners;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_rpc::{Address, CallError, Caller, Closed, Identity};
 use ramkeep_wire::coordinator::ServerState;
@@ -23,7 +24,6 @@ use tokio::time::timeout;
 pub(crate) use self::clients::clients;
 pub(crate) use self::hot::HotArgs;
 pub(crate) use self::slow::slow;
-use crate::survey::listeners;
 
 /// Timeout for connecting to a server, and for each request.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,22 +3,15 @@
 use std::io;
 
 use clap::Args;
-use ramkeep_client::{Client, Error};
+use ramkeep_client::Error;
 use ramkeep_command_runtime::output::{escaped, put_bytes};
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_resp::core::collections::{
-    CheckFailure, CollectionFinding, CollectionState, TableCollections, database_tables,
+    CheckFailure, CollectionFinding, CollectionState, database_tables,
 };
-use ramkeep_resp::data::CollectionDamage;
-use ramkeep_resp::shell::{ClientHost, Front, FrontSettings};
+use ramkeep_transfer::collections::{damage_text, open_collections};
 use serde_json::{Map, Value, json};
-
-/// Maximum number of a list's gaps that a message names.
-const GAPS_SHOWN: usize = 8;
-
-/// The collections of a table of the cluster.
-pub(crate) type Collections = TableCollections<ClientHost>;
 
 /// Arguments of `resp check`.
 #[derive(Clone, Debug, Args)]
@@ -44,34 +37,6 @@ struct CheckTotals {
     joined: u64,
     gone: u64,
     lost: u64,
-}
-
-/// Opens the collections of a table.
-pub(crate) async fn open_collections(client: &Client, table: &str) -> Result<Collections, Error> {
-    let front = Front::new(client.clone(), FrontSettings::default());
-    TableCollections::open(&front.core.host, table).await
-}
-
-/// Describes what is left of a damaged collection.
-pub(crate) fn damage_text(damage: &CollectionDamage) -> String {
-    let mut text = format!(
-        "it had {} elements; {} are readable, and {} are gone",
-        damage.elements,
-        damage.kept,
-        damage.lost()
-    );
-    if damage.uncertain > 0 {
-        text += &format!("; {} may be of another time", damage.uncertain);
-    }
-    if !damage.gaps.is_empty() {
-        let shown = damage.gaps.iter().take(GAPS_SHOWN);
-        let gaps = Vec::from_iter(shown.map(|gap| format!("{} to {}", gap.start, gap.end - 1)));
-        text += &format!("; the damage is at the indexes {}", gaps.join(", "));
-    }
-    if damage.gaps.len() > GAPS_SHOWN {
-        text += &format!(" and in {} more places", damage.gaps.len() - GAPS_SHOWN);
-    }
-    text
 }
 
 impl CheckArgs {

@@ -10,6 +10,7 @@ use clap::Args;
 use parking_lot::Mutex;
 use ramkeep_client::Client;
 use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_command_runtime::survey::access;
 use ramkeep_command_runtime::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals, machine,
     units,
@@ -26,7 +27,6 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::password;
-use crate::commands::access::access;
 use crate::http::{FrontSite, HttpArgs, tcp};
 use crate::process::{self, systemd};
 

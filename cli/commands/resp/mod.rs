@@ -13,7 +13,6 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use tokio::task::LocalSet;
 
 use self::check::CheckArgs;
-pub(super) use self::check::{Collections, damage_text, open_collections};
 use self::copy::CopyArgs;
 pub(super) use self::format::warn_of_front_format;
 use self::front::FrontArgs;

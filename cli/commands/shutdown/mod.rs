@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_command_runtime::connect::parse;
+use ramkeep_command_runtime::survey::{listeners, role_and_id};
 use ramkeep_command_runtime::{
     Columns, ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer,
 };
@@ -26,7 +27,6 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use self::target::{StopOutcome, StopTarget, StoppedProcess};
-use crate::survey::{listeners, role_and_id};
 
 /// Timeout for the check before the stop. It is short, because a battery may be running out.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use ramkeep_command_runtime::connect::link_to_server;
+use ramkeep_command_runtime::survey::role_and_id;
 use ramkeep_command_runtime::{Failure, FailureKind, one_line};
 use ramkeep_rpc::{Address, CallError, Caller, Closed, ConnectError, HandshakeError, Identity};
 use ramkeep_wire::envelope::Kind;
@@ -11,8 +12,6 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::stop::{StopRequest, StopResponse, StopTerms, Storage};
 use ramkeep_wire::{Party, ProtocolVersion, postcards};
 use tokio::time::timeout;
-
-use crate::survey::role_and_id;
 
 /// A coordinator or a server, before its stop.
 pub(super) struct StopTarget {

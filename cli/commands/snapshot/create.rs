@@ -3,18 +3,20 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ramkeep_command_runtime::{
-    ConnectArgs, CoordinatorClient, Failure, Printer, Size, StopSignals, units,
-};
+use futures_util::{FutureExt, StreamExt};
+use ramkeep_command_runtime::survey::copying_after_takeover;
+use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer, Size, units};
 use ramkeep_snapshot::shell::{
     Draft, Error, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
 };
 use ramkeep_snapshot::take::{TakeError, TakeOptions};
+use ramkeep_transfer::snapshots::{admit, count, failure};
+use ramkeep_transfer::{Observer, StepProgress, StopRequests, unless_stopped};
 use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
 
+use super::LocationArgs;
 use super::list::snapshot_json;
-use super::{Activity, LocationArgs, admit, count, failure, unless_stopped};
-use crate::survey::copying_after_takeover;
+use crate::terminal::{Activity, TerminalObserver};
 
 /// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
@@ -48,17 +50,17 @@ impl CreateArgs {
         let start = Instant::now();
         let location = self.place.open()?;
         let cluster = admit(&CoordinatorClient::of(&self.connect)?).await?;
-        let mut signals = StopSignals::listen()?;
+        let mut stops = TerminalObserver(output).stop_requests()?;
         let activity = Activity::new("looking for the previous snapshot");
         let begin = Draft::begin(&location, cluster, self.name.clone());
-        let draft = unless_stopped(&mut signals, async { begin.await.map_err(failure) }).await?;
+        let draft = unless_stopped(&mut stops, async { begin.await.map_err(failure) }).await?;
         drop(activity);
-        let taken = match self.fill(&draft, &mut signals, output).await {
+        let taken = match self.fill(&draft, &mut stops, output).await {
             Ok(taken) => taken,
             Err(failure) => {
                 let _activity = Activity::new("removing the unfinished snapshot");
                 let discard = async { Ok(draft.discard().await) };
-                return Err(match unless_stopped(&mut signals, discard).await {
+                return Err(match unless_stopped(&mut stops, discard).await {
                     Ok(Ok(())) => failure.because("no snapshot is made"),
                     _ => failure.because("no snapshot is made, and a prune removes what is left"),
                 });
@@ -80,7 +82,7 @@ impl CreateArgs {
     async fn fill(
         &self,
         draft: &Draft<'_>,
-        signals: &mut StopSignals,
+        stops: &mut StopRequests,
         output: Printer,
     ) -> Result<Taken, Failure> {
         let how = match self.trust_lengths {
@@ -90,7 +92,7 @@ impl CreateArgs {
         let activity = Activity::counting("checking the previous snapshot");
         let progress = |done, total| activity.show(done, total);
         let check = async { draft.check_earlier(how, &progress).await.map_err(failure) };
-        let damage = unless_stopped(signals, check).await?;
+        let damage = unless_stopped(stops, check).await?;
         drop(activity);
         if let Some(first) = damage.first() {
             let text = format!(
@@ -116,7 +118,8 @@ impl CreateArgs {
         };
         let identity = self.connect.credentials.identity()?;
         let coordinators = self.connect.addresses();
-        let taken = take(draft, identity, coordinators, options, &on_event, signals.recv()).await;
+        let taken =
+            take(draft, identity, coordinators, options, &on_event, stops.next().map(drop)).await;
         match taken {
             Err(error @ Error::Take(TakeError::NoCut { .. })) => {
                 Err(self.with_adoption(failure(error)).await)

@@ -1,11 +1,12 @@
 //! `ramkeep snapshot list`.
 
 use ramkeep_command_runtime::{Columns, Failure, Printer, Size};
-use ramkeep_snapshot::shell::{Catalog, Error, Label, Manifest, Unfinished};
+use ramkeep_snapshot::shell::{Catalog, Error, Label, Manifest, Summary, Unfinished};
+use ramkeep_transfer::snapshots::{count, failure, name_some};
 use serde_json::{Value, json};
 
-use super::clusters::warn_of_several;
-use super::{Activity, LocationArgs, count, failure};
+use super::LocationArgs;
+use crate::terminal::Activity;
 
 pub(super) async fn run(location: &LocationArgs, output: Printer) -> Result<(), Failure> {
     let location = location.open()?;
@@ -84,4 +85,17 @@ pub(super) fn describe(run: &Unfinished) -> String {
     let work = run.work;
     let id = &run.id;
     format!("the {work} {id} is unfinished: it still runs or was interrupted")
+}
+
+/// Warns if the snapshots are of several clusters. `newest` has the newest of each.
+pub(super) fn warn_of_several(newest: &[Summary], output: Printer) {
+    if newest.len() > 1 {
+        let text = format!(
+            "the snapshots are of {} clusters, so give `restore` a --snapshot; the newest of each \
+             are {}",
+            newest.len(),
+            name_some(newest)
+        );
+        output.warn("several_clusters", &text);
+    }
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use ramkeep_command_runtime::{Failure, Printer, Size, units};
 use ramkeep_snapshot::shell::{Selection, prune};
+use ramkeep_transfer::snapshots::{count, failure};
 use serde_json::json;
 
+use super::LocationArgs;
 use super::list::describe;
-use super::{Activity, LocationArgs, count, failure};
+use crate::terminal::Activity;
 
 /// Arguments of `snapshot prune`.
 #[derive(Clone, Debug, Args)]

@@ -3,10 +3,13 @@
 use clap::Args;
 use ramkeep_command_runtime::{Failure, Printer, Size};
 use ramkeep_snapshot::shell::{Finding, Label, verify};
+use ramkeep_transfer::StepProgress;
+use ramkeep_transfer::snapshots::{count, failure};
 use serde_json::{Value, json};
 
-use super::clusters::warn_of_several;
-use super::{Activity, LocationArgs, count, failure};
+use super::LocationArgs;
+use super::list::warn_of_several;
+use crate::terminal::Activity;
 
 /// Arguments of `snapshot verify`.
 #[derive(Clone, Debug, Args)]

@@ -12,6 +12,7 @@ mod text;
 mod wait;
 
 use clap::Args;
+use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, query};
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
 use ramkeep_monitor::adoptions::Adoption;
 use ramkeep_monitor::domains::Domains;
@@ -29,7 +30,6 @@ use self::certificates::Certificates;
 use self::findings::TOP_CONCERNS;
 use self::observation::{ClusterObservation, StatsSource};
 use super::moves::progress;
-use crate::survey::{REPORT_TIMEOUT, query};
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]

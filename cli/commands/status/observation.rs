@@ -1,6 +1,7 @@
 //! Gathers all that `status` shows of a cluster.
 
 use ramkeep_command_runtime::servers::refresh_stats_within;
+use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, listeners, survey, view};
 use ramkeep_command_runtime::{CoordinatorClient, CredentialArgs, Failure};
 use ramkeep_monitor::health::{Evidence, Expectations, newest_list};
 use ramkeep_monitor::{ClusterView, Process};
@@ -8,7 +9,6 @@ use ramkeep_wire::ListVersion;
 use ramkeep_wire::order::ServerStatus;
 
 use super::certificates::Certificates;
-use crate::survey::{REPORT_TIMEOUT, listeners, survey, view};
 
 /// The source of the servers' statistics.
 #[derive(Clone, Copy)]

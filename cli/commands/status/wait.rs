@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use humantime::format_duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ramkeep_command_runtime::FailureKind::{NoCluster, NoQuorum, Timeout, Unavailable};
+use ramkeep_command_runtime::survey::view;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure};
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_wire::coordinator::Request;
 
 use super::observation::{ClusterObservation, StatsSource};
-use crate::survey::view;
 
 /// Interval between polls of the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

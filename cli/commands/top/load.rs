@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ramkeep_command_runtime::survey::survey_servers;
 use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, Size};
 use ramkeep_monitor::traffic::Rates;
 use ramkeep_monitor::verdict::{Level, Verdict, server_state, verdict};
@@ -10,8 +11,6 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::report::TrafficReport;
 use serde_json::{Value, json};
-
-use crate::survey::survey_servers;
 
 /// The column headings, in the syntax of [`Columns`].
 const HEADINGS: [&str; 10] = [
@@ -132,7 +131,7 @@ impl Sampler {
 
     /// The load since the last call that succeeded.
     pub(super) async fn next(&mut self) -> Result<ClusterLoad, Failure> {
-        let view = crate::survey::view(&self.coordinators).await?;
+        let view = ramkeep_command_runtime::survey::view(&self.coordinators).await?;
         let now = Instant::now();
         let processes = survey_servers(&view.status, &self.identity).await;
         let reports =

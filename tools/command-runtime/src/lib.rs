@@ -27,6 +27,7 @@ pub mod servers;
 pub mod shortages;
 mod signals;
 pub mod spool;
+pub mod survey;
 pub mod svg;
 pub mod units;
 mod witness;

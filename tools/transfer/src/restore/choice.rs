@@ -7,9 +7,8 @@
 use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::shell::{Catalog, Label, Location, Manifest, Summary};
 
-use super::super::clusters::describe;
-use super::super::failure;
-use super::{RestoreArgs, TargetCluster};
+use super::{RestoreOptions, TargetCluster};
+use crate::snapshots::{failure, name_some};
 
 /// Other snapshots that the user may have meant.
 #[derive(Default)]
@@ -25,17 +24,17 @@ pub(super) struct Alternatives {
 impl Alternatives {
     /// Finds the alternatives. There are none if `--snapshot` is given.
     pub(super) async fn find(
-        args: &RestoreArgs,
+        options: &RestoreOptions,
         location: &Location,
         chosen: &Manifest,
     ) -> Result<Self, Failure> {
-        if args.snapshot.is_some() {
+        if options.snapshot.is_some() {
             return Ok(Self::default());
         }
         let catalog = Catalog::survey(location).await.map_err(failure)?;
-        let has_wanted = |manifest: &Manifest| match args.table.is_empty() {
+        let has_wanted = |manifest: &Manifest| match options.tables.is_empty() {
             true => manifest.finished_tables().next().is_some(),
-            false => args.table.iter().all(|name| manifest.has_table(name)),
+            false => options.tables.iter().all(|name| manifest.has_table(name)),
         };
         let with_tables = catalog.newest_of_each_cluster(has_wanted);
         let mut other_clusters = with_tables.clone();
@@ -88,7 +87,7 @@ impl Alternatives {
         if replace && !is_own {
             return Err(Failure::usage(text).because("--replace needs it here"));
         }
-        target.output.warn("several_clusters", &text);
+        target.observer.warn("several_clusters", &text);
         Ok(())
     }
 }
@@ -111,6 +110,6 @@ fn refuse_empty(
 fn advice(snapshots: &[Summary]) -> String {
     match snapshots {
         [] => "--snapshot chooses one".to_owned(),
-        _ => format!("--snapshot chooses one, such as {}", describe(snapshots)),
+        _ => format!("--snapshot chooses one, such as {}", name_some(snapshots)),
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ramkeep_command_runtime::Printer;
 
 use super::heading::SKIP_HINT;
+use crate::Observer;
 
 /// The ambiguities of one file. Clones share them.
 #[derive(Clone, Default)]
@@ -40,8 +40,7 @@ impl Ambiguities {
         self.0.lock().short_rows
     }
 
-    /// Prints each ambiguity as a warning.
-    pub(super) fn warn(&self, output: Printer) {
+    pub(super) fn warn(&self, observer: &dyn Observer) {
         let all = self.0.lock();
         if let Some(line) = all.first_short_line {
             let rows = match all.short_rows {
@@ -52,10 +51,10 @@ impl Ambiguities {
                 "{rows} fewer fields than the heading, first on line {line}; the missing last \
                  columns are stored empty; if such a row is a note, remove it; {SKIP_HINT}"
             );
-            output.warn("short_rows", &message);
+            observer.warn("short_rows", &message);
         }
         for (kind, message) in &all.messages {
-            output.warn(kind, message);
+            observer.warn(kind, message);
         }
     }
 }

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_client::{Error, Table, TableId};
-use ramkeep_command_runtime::{Failure, StopSignals};
+use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::shell::{StagingName, is_staging};
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{MAX_RENAMED, Request};
 
-use super::super::{Activity, unless_stopped};
 use super::{TargetCluster, WantedTable};
+use crate::{StopRequests, unless_stopped};
 
 const PREFIX: &str = StagingName::PREFIX;
 /// Maximum number of tables that are created or dropped concurrently.
@@ -66,7 +66,7 @@ impl<'a> Staging<'a> {
             let text = "a cluster of version 13 renames the new tables and then drops the old ones, \
                         and between these steps both take writes; stop the programs that write, or \
                         run `ramkeep upgrade finish` first. If this command is killed, run it again";
-            self.target.output.warn("two_steps", text);
+            self.target.observer.warn("two_steps", text);
         }
     }
 
@@ -83,14 +83,14 @@ impl<'a> Staging<'a> {
                 "table {name} belongs to another restore; if that was interrupted, `ramkeep table \
                  drop` frees its memory"
             );
-            self.target.output.warn("unfinished", &text);
+            self.target.observer.warn("unfinished", &text);
         }
         self.drop_all(ours).await
     }
 
     /// Makes the empty tables, in the order of the wanted ones.
     pub(super) async fn create(&self) -> Result<Vec<StagedTable<'a>>, Failure> {
-        let _activity = Activity::new("making the tables");
+        let _step = self.target.observer.step("making the tables");
         let create = |(index, wanted): (usize, &'a WantedTable<'a>)| async move {
             let target = self.target;
             let name = self.name(index).to_string();
@@ -109,7 +109,7 @@ impl<'a> Staging<'a> {
         mut tables: Vec<StagedTable<'a>>,
         replace: bool,
     ) -> Result<Vec<&'a WantedTable<'a>>, Failure> {
-        let _activity = Activity::new("naming the tables");
+        let _step = self.target.observer.step("naming the tables");
         let mut left_out = Vec::new();
         while let Err(failure) = self.rename(&tables, replace).await {
             let Some(index) = self.find_superseded(&tables).await else {
@@ -190,10 +190,10 @@ impl<'a> Staging<'a> {
     }
 
     /// Drops the unfinished tables after `failure`, which it returns.
-    pub(super) async fn abandon(&self, failure: Failure, signals: &mut StopSignals) -> Failure {
-        let _activity = Activity::new("dropping the unfinished tables");
+    pub(super) async fn abandon(&self, failure: Failure, stops: &mut StopRequests) -> Failure {
+        let _step = self.target.observer.step("dropping the unfinished tables");
         let names = (0..self.wanted.len()).map(|index| self.name(index).to_string());
-        match unless_stopped(signals, self.drop_all(names.collect())).await {
+        match unless_stopped(stops, self.drop_all(names.collect())).await {
             Ok(()) => failure,
             Err(_) => failure.because(format_args!(
                 "tables named {PREFIX}... may be left, which the next restore drops"

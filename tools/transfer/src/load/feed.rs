@@ -10,18 +10,18 @@ use std::collections::HashMap;
 use std::hash::BuildHasher;
 
 use futures_util::future::LocalBoxFuture;
-use indicatif::ProgressBar;
 use ramkeep_command_runtime::Failure;
 use tokio::sync::mpsc::Receiver;
 
 use super::chunks::{RowChunk, read_ahead};
 use super::collections::CollectionRows;
 use super::row::Row;
+use super::rows::Rows;
+use crate::StepProgress;
 use crate::pipeline::{BatchSize, WritePipeline};
 
 /// How one kind of load writes and counts its rows.
 pub(super) trait RowWriter<'a> {
-    type Item: AsRef<Row> + Send + 'static;
     /// The result of writing a batch.
     type Written: 'static;
     /// The first row of a batch that is not in the table.
@@ -29,7 +29,7 @@ pub(super) trait RowWriter<'a> {
     /// Whether a batch may have several rows of one key.
     const MERGES_ROWS: bool;
 
-    fn write(&self, batch: Vec<Self::Item>) -> LocalBoxFuture<'a, Self::Written>;
+    fn write(&self, batch: Vec<Row>) -> LocalBoxFuture<'a, Self::Written>;
 
     /// Counts the rows of a batch. Batches come in the order of the input.
     fn count(&mut self, written: Self::Written) -> Option<Self::Failed>;
@@ -47,9 +47,9 @@ pub(super) trait RowWriter<'a> {
 /// Writes rows up to the end or the first failure. If a row is unreadable, returns the reason.
 pub(super) async fn feed<'a, W: RowWriter<'a>>(
     writer: &mut W,
-    rows: impl Iterator<Item = Result<W::Item, String>> + Send + 'static,
+    rows: Rows,
     large: &mut CollectionRows<'_>,
-    bar: &ProgressBar,
+    progress: &dyn StepProgress,
 ) -> Result<Option<String>, Failure> {
     let mut chunks = read_ahead(rows)?;
     let mut feed = RowFeed::<'a, '_, W>::new(writer);
@@ -60,16 +60,16 @@ pub(super) async fn feed<'a, W: RowWriter<'a>>(
             None => break None,
         };
         for row in chunk {
-            if large.is_ready(&row.as_ref().key) {
+            if large.is_ready(&row.key) {
                 feed.write_all(large).await?;
             }
-            if !large.take(row.as_ref())? {
+            if !large.take(&row)? {
                 feed.add(row).await?;
             } else if large.is_full() {
                 feed.write_all(large).await?;
             }
         }
-        bar.set_message(feed.writer.counts());
+        progress.describe(feed.writer.counts());
     };
     feed.write_all(large).await?;
     while unreadable.is_none() && large.flush_waiting()? {
@@ -82,7 +82,7 @@ struct RowFeed<'a, 'w, W: RowWriter<'a>> {
     writer: &'w mut W,
     pipeline: WritePipeline<'a, W::Written>,
     /// The batch that is being filled.
-    batch: Vec<W::Item>,
+    batch: Vec<Row>,
     size: BatchSize,
     /// Whether `batch` shares a key with a batch in flight.
     must_wait: bool,
@@ -106,8 +106,8 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
     /// Waits for more input, and meanwhile writes the buffered rows.
     async fn next_chunk(
         &mut self,
-        chunks: &mut Receiver<RowChunk<W::Item>>,
-    ) -> Result<Option<RowChunk<W::Item>>, Failure> {
+        chunks: &mut Receiver<RowChunk>,
+    ) -> Result<Option<RowChunk>, Failure> {
         loop {
             if chunks.is_empty() && self.pipeline.is_empty() {
                 self.begin().await?;
@@ -125,8 +125,8 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
         }
     }
 
-    async fn add(&mut self, row: W::Item) -> Result<(), Failure> {
-        let hash = self.last_batches.hasher().hash_one(&row.as_ref().key);
+    async fn add(&mut self, row: Row) -> Result<(), Failure> {
+        let hash = self.last_batches.hasher().hash_one(&row.key);
         if !W::MERGES_ROWS && self.last_batches.get(&hash) == Some(&self.pipeline.numbers().end) {
             self.begin().await?;
         }
@@ -137,7 +137,7 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
         }
         let earlier = self.last_batches.insert(hash, in_flight.end);
         self.must_wait |= earlier.is_some_and(|number| in_flight.contains(&number));
-        self.size.add(row.as_ref().size());
+        self.size.add(row.size());
         self.batch.push(row);
         let is_full = match self.must_wait {
             true => self.pipeline.fills_window(self.size),
@@ -200,7 +200,6 @@ mod tests {
     }
 
     impl RowWriter<'static> for RecordingWriter {
-        type Item = Row;
         type Written = Vec<Row>;
         type Failed = u64;
         const MERGES_ROWS: bool = false;

@@ -9,16 +9,17 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use futures_util::future::join_all;
+use ramkeep_command_runtime::Failure;
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::output::escaped;
-use ramkeep_command_runtime::{Failure, Printer};
 use ramkeep_resp::core::collections::AssembledCollection;
 use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_key, part_of};
 
-use super::limits::CHUNK_BYTES;
+use super::chunks::CHUNK_BYTES;
 use super::row::Row;
 use super::spool::PartSpool;
-use crate::commands::resp::{Collections, damage_text};
+use crate::Observer;
+use crate::collections::{Collections, damage_text};
 
 /// Maximum number of collections that are stored concurrently.
 const MAX_CONCURRENT_COLLECTIONS: usize = 32;
@@ -51,7 +52,7 @@ pub(super) struct CollectionRows<'a> {
     pub(super) collections: &'a Collections,
     table: &'a str,
     salvages: bool,
-    output: Printer,
+    observer: &'a dyn Observer,
     spool: PartSpool,
     /// Counts of the rows that no collection has claimed yet, by collection id.
     unclaimed: BTreeMap<u64, PartRows>,
@@ -61,7 +62,7 @@ pub(super) struct CollectionRows<'a> {
     /// The roots that lack parts, by their keys.
     waiting: BTreeMap<Vec<u8>, (Row, CollectionRoot)>,
     /// Number of torn collections that were skipped.
-    torn: usize,
+    pub(super) torn: usize,
 }
 
 fn spool_failed(error: &io::Error) -> Failure {
@@ -76,13 +77,13 @@ impl<'a> CollectionRows<'a> {
         collections: &'a Collections,
         table: &'a str,
         salvages: bool,
-        output: Printer,
+        observer: &'a dyn Observer,
     ) -> Self {
         Self {
             collections,
             table,
             salvages,
-            output,
+            observer,
             spool: PartSpool::new(),
             unclaimed: BTreeMap::new(),
             owned: HashSet::new(),
@@ -203,7 +204,7 @@ impl<'a> CollectionRows<'a> {
             escaped(&row.key),
             damage_text(damage)
         );
-        self.output.warn("torn", &message);
+        self.observer.warn("torn", &message);
         self.torn += usize::from(!self.salvages);
         is_stored
     }
@@ -211,26 +212,26 @@ impl<'a> CollectionRows<'a> {
     /// Stores the parts whose key the input lacks. Returns the rows that no collection has counted.
     pub(super) async fn finish(&mut self) -> Result<PartRows, Failure> {
         let mut all = PartRows::default();
-        let mut orphans = 0;
+        let mut keyless = 0;
         for (id, unclaimed) in std::mem::take(&mut self.unclaimed) {
             all.rows += unclaimed.rows;
             all.bytes += unclaimed.bytes;
             if self.owned.contains(&id) {
                 continue;
             }
-            orphans += unclaimed.rows;
+            keyless += unclaimed.rows;
             let parts = self.spool.parts(id).map_err(|error| spool_failed(&error))?;
             let keyed = |(number, value)| (part_key(id, number), value);
             let parts = Vec::from_iter(parts.into_iter().map(keyed));
             let kept = self.collections.keep_parts(&parts).await;
             kept.map_err(|error| operation_failed(self.table, &error))?;
         }
-        if orphans > 0 {
+        if keyless > 0 {
             let message = format!(
-                "{orphans} rows are parts of collections whose keys the input lacks: it is a piece \
+                "{keyless} rows are parts of collections whose keys the input lacks: it is a piece \
                  of an export, or the keys were removed"
             );
-            self.output.warn("parts_without_key", &message);
+            self.observer.warn("parts_without_key", &message);
         }
         Ok(all)
     }
@@ -240,18 +241,6 @@ impl<'a> CollectionRows<'a> {
         match self.waiting.len() + self.ready.len() + self.torn {
             0 => failure,
             count => failure.because(format_args!("but {count} of the collections are not stored")),
-        }
-    }
-
-    /// Fails if a torn collection was left out.
-    pub(super) fn check_complete(&self) -> Result<(), Failure> {
-        match self.torn {
-            0 => Ok(()),
-            torn => Err(Failure::new(format_args!(
-                "the input has {torn} of its collections torn, and their keys stay as they were; \
-                 all else is stored; export the table again, with `ramkeep export` and not with \
-                 `scan`, or give --salvage to store what is readable"
-            ))),
         }
     }
 }

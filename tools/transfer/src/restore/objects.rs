@@ -13,23 +13,23 @@ use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::shell::{Contents, SavedObject};
 use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 
-use super::super::{Activity, failure};
 use super::TargetCluster;
 use super::fronts::RestoredCollections;
 use super::staging::StagedTable;
 use crate::pipeline::{BatchSize, WritePipeline};
+use crate::snapshots::failure;
 
 /// Batches of the snapshot that are read ahead, so that writes go on while a file is read.
 const BATCHES_AHEAD: usize = 16;
 
 /// The totals of a restore.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RestoreTotals {
-    pub(super) objects: usize,
+pub struct RestoreTotals {
+    pub objects: usize,
     /// Bytes of keys and values.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// Objects that are left out, because their deadlines have passed.
-    pub(super) expired: usize,
+    pub expired: usize,
 }
 
 pub(super) async fn write(
@@ -38,7 +38,7 @@ pub(super) async fn write(
     tables: &[StagedTable<'_>],
     collections: &mut RestoredCollections,
 ) -> Result<RestoreTotals, Failure> {
-    let activity = Activity::counting("restoring");
+    let step = target.observer.counted_step("restoring");
     let tables = BTreeMap::from_iter(tables.iter().map(|staged| (staged.wanted.saved.id, staged)));
     let mut batches = std::pin::pin!(contents.batches().fuse());
     let mut pipeline = WritePipeline::new();
@@ -77,7 +77,7 @@ pub(super) async fn write(
                 let sizes = objects.iter().map(|saved| saved.key.len() + saved.value.len());
                 all.bytes += sizes.sum::<usize>() as u64;
                 all.objects += objects.len();
-                activity.show(all.bytes, contents.usage().bytes);
+                step.show(all.bytes, contents.usage().bytes);
             }
             Some(batch) = batches.next(), if ahead.len() < BATCHES_AHEAD => {
                 let batch = batch.map_err(failure)?;

@@ -5,14 +5,13 @@
 //!    as the `csv` crate, turns the rows after a stray quote into one field, without an error.
 //! 2. Splitting takes no line from the input, so the same lines can be tried in another dialect.
 
-use clap::ValueEnum;
 use ramkeep_wire::limits::MAX_VALUE;
 
 use super::text::TextLines;
 
 /// What a quote at the start of a field means.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Quotes {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quotes {
     /// Quotes enclose fields, as spreadsheets write them
     Csv,
     /// Quotes are text like any other
@@ -20,8 +19,8 @@ pub(crate) enum Quotes {
 }
 
 /// What happens to the spaces around a field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Spaces {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spaces {
     /// They are part of the field
     Keep,
     /// They are dropped, unless they are inside quotes

@@ -16,15 +16,12 @@ mod rights;
 mod staging;
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::ffi::OsStr;
 
-use clap::Args;
 use ramkeep_client::{Client, Error};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::shortages::write_failed;
-use ramkeep_command_runtime::{
-    ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals,
-};
+use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
 use ramkeep_snapshot::shell::{
     Contents, Error as SnapshotError, Label, Location, Manifest, SavedTable, choose, is_staging,
 };
@@ -34,33 +31,32 @@ use serde_json::json;
 
 use self::choice::Alternatives;
 use self::fronts::{RestoredCollections, is_front_table};
-use self::objects::RestoreTotals;
+pub use self::objects::RestoreTotals;
 use self::staging::Staging;
-use super::{Activity, LocationArgs, admit, count, failure, unless_stopped};
+use crate::snapshots::{admit, failure};
+use crate::{Observer, unless_stopped};
 
-/// Arguments of `snapshot restore`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RestoreArgs {
-    #[command(flatten)]
-    place: LocationArgs,
-    /// The snapshot with this id or name [default: the newest]
-    #[arg(long, value_name = "ID|NAME")]
-    snapshot: Option<String>,
-    /// Only this table; may be given several times [default: all]
-    #[arg(long, value_name = "NAME", env = "RAMKEEP_RESTORE_TABLE")]
-    table: Vec<String>,
-    /// Give the one --table this name
-    #[arg(long = "as", value_name = "NAME", env = "RAMKEEP_RESTORE_AS")]
-    new_name: Option<String>,
-    /// Drop tables that have the same names, once the restored ones are complete
-    #[arg(long, env = "RAMKEEP_RESTORE_REPLACE")]
-    replace: bool,
-    /// Restore the grants on all tables and the blocked names, even with --table or into a cluster
-    /// that has tables
-    #[arg(long)]
-    cluster_rights: bool,
-    #[command(flatten)]
-    connect: ConnectArgs,
+/// What to restore. The default is all tables of the newest snapshot.
+#[derive(Debug, Default)]
+pub struct RestoreOptions {
+    /// An id or a name.
+    pub snapshot: Option<String>,
+    pub tables: Vec<String>,
+    /// Another name for the only one of `tables`.
+    pub new_name: Option<String>,
+    /// Whether to drop the tables that have the same names.
+    pub replace: bool,
+    /// Whether to restore the grants on all tables and the blocked names, even in a cluster in use.
+    pub cluster_rights: bool,
+}
+
+#[derive(Debug)]
+pub struct RestoredSnapshot {
+    pub label: Label,
+    pub manifest: Manifest,
+    /// The names that the restored tables have in the cluster.
+    pub names: Vec<String>,
+    pub written: RestoreTotals,
 }
 
 /// A table of the snapshot, and the name that it gets.
@@ -77,21 +73,26 @@ struct TargetCluster<'a> {
     cluster: ClusterId,
     client: Client,
     coordinators: CoordinatorClient,
-    output: Printer,
+    observer: &'a dyn Observer,
 }
 
-impl RestoreArgs {
-    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+impl RestoreOptions {
+    /// Restores from `location`, which is a directory or an S3 URL.
+    pub async fn restore(
+        &self,
+        location: &OsStr,
+        connect: &ConnectArgs,
+        observer: &dyn Observer,
+    ) -> Result<RestoredSnapshot, Failure> {
         self.check_new_name()?;
-        let start = Instant::now();
-        let location = self.place.open()?;
+        let location = Location::open(location).map_err(failure)?;
         let chosen = choose(&location, self.snapshot.as_deref()).await;
         let (label, manifest) = chosen.map_err(failure)?;
         let alternatives = Alternatives::find(self, &location, &manifest).await?;
         let wanted = self.wanted(&label, &manifest);
         let wanted = wanted.map_err(|failure| alternatives.advise(failure))?;
         alternatives.check_tables(&label, wanted.len())?;
-        let target = TargetCluster::connect(&self.connect, output).await?;
+        let target = TargetCluster::connect(connect, observer).await?;
         alternatives.check_cluster(&label, &manifest, &target, self.replace)?;
         let existing = target.table_names().await?;
         let (kept, wanted): (Vec<_>, Vec<_>) = wanted
@@ -100,11 +101,11 @@ impl RestoreArgs {
         if !self.replace {
             check_free(&wanted, &existing)?;
         }
-        let contents = read(&location, &manifest, &wanted).await?;
+        let contents = read(&target, &location, &manifest, &wanted).await?;
         alternatives.check_objects(&label, contents.usage().objects)?;
         let is_new_cluster = manifest.cluster.0 != target.cluster.0;
         let restores_all_rights = self.restores_all_rights(&existing, is_new_cluster);
-        let mut signals = StopSignals::listen()?;
+        let mut stops = observer.stop_requests()?;
         let staging = Staging::new(&target, &wanted)?;
         staging.warn_of_two_steps(&existing);
         let fill = async {
@@ -123,18 +124,18 @@ impl RestoreArgs {
             disks::until_synced(&target).await?;
             Ok((tables, written, collections))
         };
-        let (tables, written, collections) = match unless_stopped(&mut signals, fill).await {
+        let (tables, written, collections) = match unless_stopped(&mut stops, fill).await {
             Ok(filled) => filled,
             Err(failure) => {
                 let failure = failure.because("no table is restored");
-                return Err(staging.abandon(failure, &mut signals).await);
+                return Err(staging.abandon(failure, &mut stops).await);
             }
         };
         let left_out = match staging.publish(tables, self.replace).await {
             Ok(left_out) => left_out,
-            Err(failure) => return Err(staging.abandon(failure, &mut signals).await),
+            Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
         };
-        let mut names = Vec::from_iter(wanted.iter().map(|table| table.name));
+        let mut names = Vec::from_iter(wanted.iter().map(|table| table.name.to_owned()));
         names.retain(|name| left_out.iter().all(|table| table.name != *name));
         collections.register(&target).await;
         if restores_all_rights {
@@ -142,7 +143,7 @@ impl RestoreArgs {
             let what = "the tables are restored, but not the rights on the tables of the fronts";
             granted.map_err(|failure| failure.within(what))?;
         }
-        report(output, &label, &manifest, &names, written, start)
+        Ok(RestoredSnapshot { label, manifest, names, written })
     }
 
     /// Whether rights beyond the restored tables are restored too, in a cluster with these tables.
@@ -151,12 +152,12 @@ impl RestoreArgs {
         let is_empty = existing
             .iter()
             .all(|name| is_staging(name) || (is_new_cluster && is_front_table(name)));
-        self.cluster_rights || (self.table.is_empty() && is_empty)
+        self.cluster_rights || (self.tables.is_empty() && is_empty)
     }
 
     fn check_new_name(&self) -> Result<(), Failure> {
         match &self.new_name {
-            Some(_) if self.table.len() != 1 => {
+            Some(_) if self.tables.len() != 1 => {
                 Err(Failure::usage("--as needs exactly one --table"))
             }
             Some(name) if !is_table_name(name) => Err(Error::InvalidTableName.into()),
@@ -172,15 +173,15 @@ impl RestoreArgs {
         label: &Label,
         of: &'a Manifest,
     ) -> Result<Vec<WantedTable<'a>>, Failure> {
-        if let Some(name) = self.table.iter().find(|name| !of.has_table(name)) {
+        if let Some(name) = self.tables.iter().find(|name| !of.has_table(name)) {
             return Err(FailureKind::NoTable.with_message(format_args!(
                 "snapshot {label} has no table {name}; `ramkeep snapshot list --json` shows the \
                  tables of each snapshot"
             )));
         }
-        let is_wanted = |saved: &&SavedTable| match self.table.is_empty() {
+        let is_wanted = |saved: &&SavedTable| match self.tables.is_empty() {
             true => !is_staging(&saved.name),
-            false => self.table.contains(&saved.name),
+            false => self.tables.contains(&saved.name),
         };
         let has_user_table =
             of.tables.iter().filter(is_wanted).any(|saved| !is_front_table(&saved.name));
@@ -194,10 +195,13 @@ impl RestoreArgs {
 }
 
 impl<'a> TargetCluster<'a> {
-    async fn connect(connect: &'a ConnectArgs, output: Printer) -> Result<Self, Failure> {
+    async fn connect(
+        connect: &'a ConnectArgs,
+        observer: &'a dyn Observer,
+    ) -> Result<Self, Failure> {
         let coordinators = CoordinatorClient::of(connect)?;
         let cluster = admit(&coordinators).await?;
-        Ok(Self { connect, cluster, client: connect.client().await?, coordinators, output })
+        Ok(Self { connect, cluster, client: connect.client().await?, coordinators, observer })
     }
 
     async fn table_names(&self) -> Result<BTreeSet<String>, Failure> {
@@ -237,51 +241,18 @@ fn check_free(wanted: &[WantedTable<'_>], existing: &BTreeSet<String>) -> Result
 }
 
 async fn read<'a>(
+    target: &TargetCluster<'_>,
     location: &'a Location,
     manifest: &'a Manifest,
     wanted: &[WantedTable<'_>],
 ) -> Result<Contents<'a>, Failure> {
-    let activity = Activity::counting("verifying");
+    let step = target.observer.counted_step("verifying");
     let tables = wanted.iter().map(|table| table.saved.id).collect();
-    let progress = |done, total| activity.show(done, total);
+    let progress = |done, total| step.show(done, total);
     let contents = Contents::read(location, manifest, &tables, &progress).await;
     let advice = "the cluster is unchanged. Give --snapshot one that `ramkeep snapshot verify` does not name";
     contents.map_err(|error| match error {
         SnapshotError::Damaged { .. } => failure(error).because(advice),
         _ => failure(error).because("the cluster is unchanged"),
     })
-}
-
-fn report(
-    output: Printer,
-    label: &Label,
-    manifest: &Manifest,
-    names: &[&str],
-    written: RestoreTotals,
-    start: Instant,
-) -> Result<(), Failure> {
-    let seconds = start.elapsed().as_secs_f64();
-    let mut text = format!(
-        "restored {} with {} and {} in {seconds:.2} s\nfrom snapshot {label} of cluster {}, taken {}",
-        count(names.len(), "table"),
-        count(written.objects, "object"),
-        Size(written.bytes),
-        manifest.cluster,
-        manifest.time,
-    );
-    if written.expired > 0 {
-        text += &format!("\n{} had expired", count(written.expired, "more object"));
-    }
-    let json = json!({
-        "id": label.id.to_string(),
-        "name": label.name,
-        "cluster": manifest.cluster,
-        "time": manifest.time,
-        "tables": names,
-        "objects": written.objects,
-        "expired": written.expired,
-        "bytes": written.bytes,
-        "seconds": seconds,
-    });
-    Ok(output.line(text, &json)?)
 }

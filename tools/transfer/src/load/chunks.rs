@@ -4,16 +4,21 @@
 use ramkeep_command_runtime::Failure;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::limits::{CHUNK_BYTES, CHUNK_ROWS, CHUNKS_AHEAD};
 use super::row::Row;
+use super::rows::Rows;
+
+/// Rows in one chunk of the input.
+const CHUNK_ROWS: usize = 512;
+/// Bytes after which a chunk is full.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
+/// Chunks that are read ahead.
+const CHUNKS_AHEAD: usize = 2;
 
 /// The next rows, or why the next row is unreadable. Nothing follows an error.
-pub(super) type RowChunk<T> = Result<Vec<T>, String>;
+pub(super) type RowChunk = Result<Vec<Row>, String>;
 
 /// Starts the reader thread, which ends with the input or when the receiver is dropped.
-pub(super) fn read_ahead<T: AsRef<Row> + Send + 'static>(
-    rows: impl Iterator<Item = Result<T, String>> + Send + 'static,
-) -> Result<Receiver<RowChunk<T>>, Failure> {
+pub(super) fn read_ahead(rows: Rows) -> Result<Receiver<RowChunk>, Failure> {
     let (sender, receiver) = channel(CHUNKS_AHEAD);
     let thread = std::thread::Builder::new().name("ramkeep-input".to_owned());
     match thread.spawn(move || send_all(rows, &sender)) {
@@ -23,11 +28,8 @@ pub(super) fn read_ahead<T: AsRef<Row> + Send + 'static>(
 }
 
 /// Sends all rows in chunks. Returns `None` if the load ends first.
-fn send_all<T: AsRef<Row>>(
-    rows: impl Iterator<Item = Result<T, String>>,
-    sender: &Sender<RowChunk<T>>,
-) -> Option<()> {
-    let send = |chunk: RowChunk<T>| sender.blocking_send(chunk).ok();
+fn send_all(rows: Rows, sender: &Sender<RowChunk>) -> Option<()> {
+    let send = |chunk: RowChunk| sender.blocking_send(chunk).ok();
     let mut chunk = Vec::new();
     let mut bytes = 0;
     for row in rows {
@@ -38,7 +40,7 @@ fn send_all<T: AsRef<Row>>(
                 return send(Err(why));
             }
         };
-        bytes += row.as_ref().size();
+        bytes += row.size();
         chunk.push(row);
         if chunk.len() == CHUNK_ROWS || bytes >= CHUNK_BYTES {
             send(Ok(std::mem::take(&mut chunk)))?;

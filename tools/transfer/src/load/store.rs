@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
-use indicatif::ProgressBar;
 use ramkeep_client::internal::{EncodedOperation, run_all};
 use ramkeep_client::{Error, NewObject, NewValue, Reject, Table};
 use ramkeep_command_runtime::shortages::write_failed;
@@ -22,6 +21,8 @@ use super::collections::{CollectionRows, PartRows, ReadyCollection};
 use super::feed::{RowWriter, feed};
 use super::row::Row;
 use super::rows::Rows;
+use super::{LoadTotals, TotalsWarning};
+use crate::StepProgress;
 
 /// A row that the cluster has not stored.
 pub(super) struct UnstoredRow {
@@ -35,10 +36,10 @@ pub(super) struct UnstoredRow {
 pub(super) struct PlainLoad<'a> {
     connect: &'a ConnectArgs,
     table: &'a Table,
-    pub(super) rows: usize,
-    pub(super) bytes: usize,
+    rows: usize,
+    bytes: usize,
     /// The first line whose key an earlier row had.
-    pub(super) first_repeat: Option<u64>,
+    first_repeat: Option<u64>,
     /// Hashes of the keys, to save memory. A collision changes only the counts.
     keys: HashSet<u64>,
     /// The rows that are parts of collections.
@@ -51,24 +52,27 @@ impl<'a> PlainLoad<'a> {
         Self { connect, table, rows: 0, bytes: 0, first_repeat: None, keys, parts: 0 }
     }
 
-    /// How many distinct keys are stored.
-    pub(super) fn stored(&self) -> usize {
-        self.keys.len() + self.parts
-    }
-
     /// Stores rows up to the end or the first failure.
     pub(super) async fn run(
         &mut self,
         rows: Rows,
         large: &mut CollectionRows<'_>,
-        bar: &ProgressBar,
-    ) -> Result<(), Failure> {
-        if let Some(why) = feed(self, rows, large, bar).await? {
+        progress: &dyn StepProgress,
+    ) -> Result<(LoadTotals, TotalsWarning), Failure> {
+        if let Some(why) = feed(self, rows, large, progress).await? {
             let stored = format!("rows stored: {}, all before this line", self.rows);
             return Err(Failure::new(why).because(stored));
         }
         self.count_parts(large.finish().await?);
-        Ok(())
+        let Self { rows, bytes, .. } = *self;
+        let replaced = rows - self.keys.len() - self.parts;
+        let warning = self.first_repeat.map(|line| {
+            let message = format!(
+                "{replaced} of {rows} rows replaced an earlier row with the same key, first on line \
+                 {line}; to keep all rows, use --key COLUMN,COLUMN or --key :line"
+            );
+("replaced", message) });
+        Ok((LoadTotals { rows, bytes, replaced, ..LoadTotals::default() }, warning))
     }
 
     fn count_parts(&mut self, parts: PartRows) {
@@ -87,7 +91,6 @@ impl<'a> PlainLoad<'a> {
 }
 
 impl<'a> RowWriter<'a> for PlainLoad<'a> {
-    type Item = Row;
     type Written = Vec<(Row, Option<Error>)>;
     type Failed = UnstoredRow;
     const MERGES_ROWS: bool = true;

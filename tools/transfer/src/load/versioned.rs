@@ -4,30 +4,14 @@
 //! 1. `scan` ends every line with a line break. So a last line without one is an error: the input
 //!    was cut short. A cut between two lines cannot be seen.
 
-use ramkeep_client::Version;
 use serde_json::Value;
 
 use super::row::{Row, is_exported};
 use super::text::{TextLine, TextLines};
 
-/// An object with the version that it had where it was scanned.
-pub(super) struct VersionedRow {
-    pub(super) row: Row,
-    pub(super) version: Version,
-}
-
-impl AsRef<Row> for VersionedRow {
-    fn as_ref(&self) -> &Row {
-        &self.row
-    }
-}
-
 /// The rows in order. An error names its line, and no row may be taken after it. With `counters`,
 /// each value of 8 bytes is a counter.
-pub(super) fn rows(
-    lines: TextLines,
-    counters: bool,
-) -> impl Iterator<Item = Result<VersionedRow, String>> {
+pub(super) fn rows(lines: TextLines, counters: bool) -> impl Iterator<Item = Result<Row, String>> {
     let is_blank = |line: &TextLine| line.bytes.trim_ascii().is_empty();
     let lines = lines.filter(move |line| !line.as_ref().is_ok_and(is_blank));
     lines.map(move |line| {
@@ -36,7 +20,7 @@ pub(super) fn rows(
     })
 }
 
-fn parse(line: &TextLine, counters: bool) -> Result<VersionedRow, String> {
+fn parse(line: &TextLine, counters: bool) -> Result<Row, String> {
     const WANTED: &str = "--keep-versions takes the lines of `scan --json` or `export`";
     if line.end.is_empty() {
         return Err(format!(
@@ -52,13 +36,10 @@ fn parse(line: &TextLine, counters: bool) -> Result<VersionedRow, String> {
         Value::Null => return Err(format!("it has no `version`; {WANTED}")),
         version => version.as_u64().filter(|version| *version > 0),
     };
-    let version = version.ok_or("`version` must be a whole number above 0")?;
+    version.ok_or("`version` must be a whole number above 0")?;
     if !is_exported(&json) {
         return Err(format!("it needs one key, one value and no unknown field; {WANTED}"));
     }
     let row = Row::exported(&json, line.number)?;
-    Ok(VersionedRow {
-        row: if counters { row.into_counter() } else { row },
-        version: Version(version),
-    })
+    Ok(if counters { row.into_counter() } else { row })
 }

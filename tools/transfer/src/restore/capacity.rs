@@ -9,8 +9,8 @@ use ramkeep_snapshot::shell::Usage;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
 use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
 
-use super::super::{Activity, count};
 use super::TargetCluster;
+use crate::snapshots::count;
 
 /// Interval between polls of free capacity. Masters free a dropped table's memory gradually.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Fails if a master lacks the capacity for an even share of the objects, and is not freeing
 /// memory.
 pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<(), Failure> {
-    let _activity = Activity::new("waiting for the masters to free memory");
+    let _step = target.observer.step("waiting for the masters to free memory");
     let restored =
         MasterStats { live: usage.log_bytes, objects: usage.objects, ..MasterStats::default() };
     let mut before = None;

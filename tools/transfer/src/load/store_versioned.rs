@@ -8,21 +8,22 @@
 //!    that still lacks parts there is not.
 //! 4. The key of a large collection keeps its version. Its parts are new, so its elements are compared.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use indicatif::ProgressBar;
-use ramkeep_client::{Error, NewObject, NewValue, Object, RestoredObject, Table};
+use ramkeep_client::{Error, NewObject, NewValue, Object, RestoredObject, Table, Version};
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::shortages::write_failed;
-use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
+use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
 use ramkeep_wire::ProtocolVersion;
-use serde_json::json;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
 use super::feed::{RowWriter, feed};
-use super::versioned::VersionedRow;
-use crate::commands::resp::Collections;
+use super::row::Row;
+use super::rows::Rows;
+use super::{LoadTotals, TotalsWarning};
+use crate::StepProgress;
+use crate::collections::Collections;
 
 /// The outcome of restoring a large collection.
 enum RestoredCollection {
@@ -49,8 +50,8 @@ pub(super) struct RestoredBatch {
     failed: Option<UnrestoredRow>,
 }
 
-/// A restore into one table, and what it has done so far.
-pub(super) struct Restore<'a> {
+/// A load that keeps versions, and what it has done so far.
+pub(super) struct VersionedLoad<'a> {
     connect: &'a ConnectArgs,
     table: &'a Table,
     restored: usize,
@@ -61,7 +62,7 @@ pub(super) struct Restore<'a> {
     bytes: usize,
 }
 
-impl<'a> Restore<'a> {
+impl<'a> VersionedLoad<'a> {
     pub(super) fn new(connect: &'a ConnectArgs, table: &'a Table) -> Self {
         Self { connect, table, restored: 0, replaced: 0, present: 0, bytes: 0 }
     }
@@ -69,57 +70,39 @@ impl<'a> Restore<'a> {
     /// Restores rows up to the end or the first failure.
     pub(super) async fn run(
         &mut self,
-        rows: impl Iterator<Item = Result<VersionedRow, String>> + Send + 'static,
+        rows: Rows,
         large: &mut CollectionRows<'_>,
-        bar: &ProgressBar,
-    ) -> Result<(), Failure> {
-        let ended = self.write_all(rows, large, bar).await;
-        ended.map_err(|failure| failure.because(format_args!("so far {}", self.counts())))
+        progress: &dyn StepProgress,
+    ) -> Result<(LoadTotals, TotalsWarning), Failure> {
+        let ended = self.write_all(rows, large, progress).await;
+        ended.map_err(|failure| failure.because(format_args!("so far {}", self.counts())))?;
+        Ok((self.totals(), self.warning()))
     }
 
-    /// Prints the counts.
-    pub(super) fn report(&self, output: Printer, elapsed: Duration) -> Result<(), Failure> {
-        let table = self.table.name();
-        let rows = self.restored + self.present;
-        let bytes = self.bytes;
-        if rows == 0 {
+    fn totals(&self) -> LoadTotals {
+        let Self { restored, replaced, present, bytes, .. } = *self;
+        LoadTotals { rows: restored + present, bytes, replaced, present, ..LoadTotals::default() }
+    }
+
+    fn warning(&self) -> TotalsWarning {
+        if self.totals().rows == 0 {
             let message = "the input has no lines; a scan that fails at once prints none either, \
                            so check its exit code";
-            output.warn("empty", message);
+            return Some(("empty", message.to_owned()));
         }
-        if self.replaced > 0 {
-            let message = format!(
-                "{} rows replaced objects of {table} that had lower versions",
-                self.replaced
-            );
-            output.warn("replaced", &message);
-        }
-        let seconds = elapsed.as_secs_f64();
-        let rate = rows as f64 / seconds.max(1e-9);
-        let text = format!(
-            "{rows} rows, {bytes} bytes into {table} in {seconds:.2} s: {rate:.0} rows/s; {}",
-            self.counts()
-        );
-        let json = json!({
-            "table": table,
-            "rows": rows,
-            "restored": self.restored,
-            "replaced": self.replaced,
-            "already_there": self.present,
-            "bytes": bytes,
-            "seconds": seconds,
-            "rows_per_s": (rate * 10.0).round() / 10.0,
-        });
-        Ok(output.line(text, &json)?)
+        let table = self.table.name();
+        let message =
+            format!("{} rows replaced objects of {table} that had lower versions", self.replaced);
+        (self.replaced > 0).then_some(("replaced", message))
     }
 
     async fn write_all(
         &mut self,
-        rows: impl Iterator<Item = Result<VersionedRow, String>> + Send + 'static,
+        rows: Rows,
         large: &mut CollectionRows<'_>,
-        bar: &ProgressBar,
+        progress: &dyn StepProgress,
     ) -> Result<(), Failure> {
-        if let Some(why) = feed(self, rows, large, bar).await? {
+        if let Some(why) = feed(self, rows, large, progress).await? {
             return Err(Failure::new(why));
         }
         let PartRows { rows, bytes } = large.finish().await?;
@@ -133,13 +116,11 @@ impl<'a> Restore<'a> {
         collections: &Collections,
         pending: ReadyCollection,
     ) -> Result<RestoredCollection, Failure> {
-        let item = VersionedRow {
-            version: pending.row.version.expect("only an export has collections"),
-            row: pending.row,
-        };
-        let key = &item.row.key;
+        let row = pending.row;
+        let wanted = version_of(&row);
+        let key = &row.key;
         let publish = async |value: &[u8]| {
-            let object = restored(&item, NewValue::Bytes(value), SystemTime::now());
+            let object = restored(&row, NewValue::Bytes(value), SystemTime::now());
             match self.table.multi_restore(&[(key, object)]).await.remove(0) {
                 Err(Error::Rejected { .. }) => Ok(false),
                 written => written.map(|_| true),
@@ -148,7 +129,7 @@ impl<'a> Restore<'a> {
         let write = async {
             let mut found = self.table.read(key).await?;
             let version = found.as_ref().map(|found| found.version);
-            if version < Some(item.version) {
+            if version < Some(wanted) {
                 if collections.load(pending.collection, publish).await? {
                     return Ok(Ok(match version {
                         None => RestoredCollection::New,
@@ -156,16 +137,16 @@ impl<'a> Restore<'a> {
                     }));
                 }
                 found = self.table.read(key).await?;
-            } else if let Some(same) = found.clone().filter(|_| version == Some(item.version))
+            } else if let Some(same) = found.clone().filter(|_| version == Some(wanted))
                 && collections.holds(&pending.collection, same).await?
             {
                 return Ok(Ok(RestoredCollection::Present));
             }
-            Ok(conflict(&item, found.as_ref()).map_or(Ok(RestoredCollection::Present), Err))
+            Ok(conflict(&row, found.as_ref()).map_or(Ok(RestoredCollection::Present), Err))
         };
         match write.await {
             Ok(outcome) => outcome,
-            Err(error) => Err(self.failure(item.row.line, &error).await),
+            Err(error) => Err(self.failure(row.line, &error).await),
         }
     }
 
@@ -178,13 +159,12 @@ impl<'a> Restore<'a> {
     }
 }
 
-impl<'a> RowWriter<'a> for Restore<'a> {
-    type Item = VersionedRow;
+impl<'a> RowWriter<'a> for VersionedLoad<'a> {
     type Written = RestoredBatch;
     type Failed = UnrestoredRow;
     const MERGES_ROWS: bool = false;
 
-    fn write(&self, batch: Vec<VersionedRow>) -> LocalBoxFuture<'a, RestoredBatch> {
+    fn write(&self, batch: Vec<Row>) -> LocalBoxFuture<'a, RestoredBatch> {
         let table = self.table;
         Box::pin(async move {
             let mut written = RestoredBatch::default();
@@ -238,49 +218,44 @@ impl<'a> RowWriter<'a> for Restore<'a> {
     }
 
     fn counts(&self) -> String {
-        let counts = format!("{} restored, {} there already", self.restored, self.present);
-        match self.replaced {
-            0 => counts,
-            replaced => format!("{counts}, {replaced} replaced"),
-        }
+        self.totals().versioned_counts()
     }
 }
 
 impl RestoredBatch {
     /// Writes the batch, and counts every row that the table has afterwards.
-    async fn write(&mut self, table: &Table, batch: &[VersionedRow]) {
-        let keys: Vec<_> = batch.iter().map(|item| &item.row.key).collect();
+    async fn write(&mut self, table: &Table, batch: &[Row]) {
+        let keys: Vec<_> = batch.iter().map(|row| &row.key).collect();
         let before = match table.multi_read(&keys).await {
             Ok(before) => before,
-            Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].row.line, error)),
+            Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].line, error)),
         };
         let now = SystemTime::now();
-        let items =
-            batch.iter().map(|item| (&item.row.key, restored(item, item.row.object().value, now)));
+        let items = batch.iter().map(|row| (&row.key, restored(row, row.object().value, now)));
         let results = table.multi_restore(&items.collect::<Vec<_>>()).await;
         let mut rejected = Vec::new();
-        for ((item, result), before) in batch.iter().zip(results).zip(before) {
+        for ((row, result), before) in batch.iter().zip(results).zip(before) {
             match result {
                 Ok(_) => {
                     self.restored += 1;
                     self.replaced += usize::from(before.is_some());
-                    self.bytes += item.row.size();
+                    self.bytes += row.size();
                 }
-                Err(Error::Rejected { .. }) => rejected.push(item),
-                Err(error) => self.fail(UnrestoredRow::Failed(item.row.line, error)),
+                Err(Error::Rejected { .. }) => rejected.push(row),
+                Err(error) => self.fail(UnrestoredRow::Failed(row.line, error)),
             }
         }
-        let keys: Vec<_> = rejected.iter().map(|item| &item.row.key).collect();
+        let keys: Vec<_> = rejected.iter().map(|row| &row.key).collect();
         let found = match table.multi_read(&keys).await {
             Ok(found) => found,
-            Err(error) => return self.fail(UnrestoredRow::Failed(rejected[0].row.line, error)),
+            Err(error) => return self.fail(UnrestoredRow::Failed(rejected[0].line, error)),
         };
-        for (item, found) in rejected.into_iter().zip(found) {
-            match conflict(item, found.as_ref()) {
+        for (row, found) in rejected.into_iter().zip(found) {
+            match conflict(row, found.as_ref()) {
                 Some(failure) => self.fail(UnrestoredRow::Conflict(failure)),
                 None => {
                     self.present += 1;
-                    self.bytes += item.row.size();
+                    self.bytes += row.size();
                 }
             }
         }
@@ -302,18 +277,22 @@ pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), F
     Ok(())
 }
 
+fn version_of(row: &Row) -> Version {
+    row.version.expect("`versioned::rows` refuses a line without one")
+}
+
 /// Builds the object of a row with this value. Its remaining time to live starts at `now`.
-fn restored<'v>(item: &VersionedRow, value: NewValue<'v>, now: SystemTime) -> RestoredObject<'v> {
-    let ttl = item.row.object().ttl;
-    let object = RestoredObject::new(value, item.version);
+fn restored<'v>(row: &Row, value: NewValue<'v>, now: SystemTime) -> RestoredObject<'v> {
+    let ttl = row.object().ttl;
+    let object = RestoredObject::new(value, version_of(row));
     // 2^64 milliseconds fit into a `SystemTime`.
     ttl.map_or(object, |ttl| object.expiring_at(now + ttl))
 }
 
 /// Why the table lacks a row that it has rejected. `found` is the object of the row's key.
-fn conflict(item: &VersionedRow, found: Option<&Object>) -> Option<Failure> {
-    let wanted = item.row.object();
-    let version = item.version;
+fn conflict(row: &Row, found: Option<&Object>) -> Option<Failure> {
+    let wanted = row.object();
+    let version = version_of(row);
     let what = match found {
         None if wanted.ttl.is_some() => return None,
         None => format!("was removed at version {version} or above"),
@@ -321,7 +300,7 @@ fn conflict(item: &VersionedRow, found: Option<&Object>) -> Option<Failure> {
             format!("has version {}, which is above {version}", found.version)
         }
         Some(found) if NewObject::from(found).value == wanted.value => return None,
-        Some(found) if found.value != item.row.value => {
+        Some(found) if found.value != row.value => {
             format!("has version {version} with another value")
         }
         Some(found) if found.is_counter => format!("has version {version}, but as a counter"),
@@ -330,7 +309,7 @@ fn conflict(item: &VersionedRow, found: Option<&Object>) -> Option<Failure> {
     Some(FailureKind::Rejected.with_message(format_args!(
         "line {}: the key {} {what}, and stays as it is; load into a new table that nobody else \
          writes",
-        item.row.line,
-        escaped(&item.row.key)
+        row.line,
+        escaped(&row.key)
     )))
 }

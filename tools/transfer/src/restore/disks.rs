@@ -4,12 +4,11 @@
 use std::time::{Duration, Instant};
 
 use ramkeep_command_runtime::Failure;
+use ramkeep_command_runtime::survey::survey;
 use ramkeep_monitor::Process;
 use ramkeep_wire::disk::{DiskReport, DiskState};
 
-use super::super::Activity;
 use super::TargetCluster;
-use crate::survey::survey;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a server's report in one poll.
@@ -18,7 +17,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Returns when the backups have synced all that was acknowledged before this call. A server that
 /// does not answer is waited for until it is declared crashed.
 pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failure> {
-    let _activity = Activity::new("waiting for the backups to sync their disks");
+    let _step = target.observer.step("waiting for the backups to sync their disks");
     let began = Instant::now();
     let identity = target.connect.credentials.identity()?;
     loop {

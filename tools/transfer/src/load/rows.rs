@@ -3,12 +3,11 @@
 use std::io::Read;
 use std::path::Path;
 
-use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use serde_json::Value;
 
 use super::ambiguities::Ambiguities;
-use super::csv::{CsvFile, DialectArgs};
+use super::csv::{CsvFile, GivenDialect};
 use super::input::decoded;
 use super::json::{self, JsonRow, JsonRows};
 use super::keys::{self, LINE_KEY};
@@ -16,8 +15,8 @@ use super::row::{Row, is_exported};
 use super::text::TextLines;
 
 /// The format of an input file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
     /// Separated values with a heading
     Csv,
     /// Values separated by tabs, with a heading
@@ -31,7 +30,8 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    fn of(path: &Path) -> Option<Self> {
+    /// The format that the extension of `path` shows.
+    pub fn of(path: &Path) -> Option<Self> {
         match path.extension()?.to_ascii_lowercase().to_str()? {
             "csv" => Some(Self::Csv),
             "tsv" => Some(Self::Tsv),
@@ -46,62 +46,30 @@ impl Format {
 /// The rows of an input, in order. An error names its line, and no row may be taken after it.
 pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>> + Send>;
 
-/// Flags that control how a file is parsed.
-#[derive(Debug, Args)]
-pub(super) struct ReadingArgs {
-    /// The format of the file [default: by its extension, also before .gz: .csv, .tsv, .json,
-    /// .jsonl or .ndjson, else lines]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
-    /// The columns or fields that make the key, or :line for the line's number (in a JSON array,
-    /// the position) [default: a CSV's first column, else :line]
-    #[arg(long, value_name = "COLUMN,...")]
-    key: Option<String>,
-    /// The encoding of a file without a byte order mark, such as windows-1252 [default: utf-8]
-    #[arg(long, value_name = "NAME", value_parser = encoding)]
-    encoding: Option<&'static Encoding>,
-    /// Leave out the first lines of the file, such as a title above the heading
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    skip_lines: u64,
-    #[command(flatten)]
-    dialect: DialectArgs,
+/// How to parse a file. What is `None` is detected.
+#[derive(Debug, Default)]
+pub struct ReadOptions {
+    pub format: Option<Format>,
+    /// The columns or fields that make the key, with commas between them, or `:line`.
+    pub key: Option<String>,
+    pub encoding: Option<&'static Encoding>,
+    pub skip_lines: u64,
+    pub dialect: GivenDialect,
 }
 
-fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
-    Encoding::for_label_no_replacement(name.as_bytes())
-        .ok_or("write a name such as windows-1252, iso-8859-2, macintosh, shift_jis or utf-16le")
-}
-
-impl ReadingArgs {
-    /// The format of the file at `path`, or why the flags do not fit it.
-    pub(super) fn format(&self, path: &Path) -> Result<Option<Format>, &'static str> {
-        let format = self.format.or_else(|| Format::of(path));
-        if matches!(format, None | Some(Format::Lines)) && self.key_names().is_some() {
-            return Err(
-                "plain lines have no columns: give --format csv, tsv, json or jsonl, or leave \
-                 out --key",
-            );
-        }
-        if self.dialect.delimiter.is_some() && !matches!(format, Some(Format::Csv | Format::Tsv)) {
-            return Err("--delimiter needs --format csv");
-        }
-        Ok(format)
-    }
-
-    /// Reads rows. Without a format, the lines are an export or plain lines. Fails at once if the
-    /// first row is bad.
+impl ReadOptions {
+    /// Reads rows. Without a format, the lines are an export or plain lines.
     pub(super) fn rows(
         &self,
         file: impl Read + Send + 'static,
-        format: Option<Format>,
         ambiguities: &Ambiguities,
     ) -> Result<Rows, String> {
         let skipped = self.skip_lines;
         let input = TextLines::after(decoded(file, self.encoding)?, skipped)?;
         let lines = |input| TextLines::new(input, skipped);
-        let mut rows = match format {
+        Ok(match self.format {
             Some(Format::Csv | Format::Tsv) => {
-                let is_tsv = format == Some(Format::Tsv);
+                let is_tsv = self.format == Some(Format::Tsv);
                 self.csv_rows(CsvFile::open(
                     lines(input),
                     self.dialect,
@@ -118,14 +86,7 @@ impl ReadingArgs {
             }
             Some(Format::Lines) => plain_rows(lines(input)),
             None => self.unnamed_rows(lines(input), ambiguities)?,
-        };
-        let first = rows.next().transpose()?;
-        Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
-    }
-
-    /// Whether the flags allow reading a file of this format as an export.
-    pub(super) fn allows_export(&self, format: Option<Format>) -> bool {
-        self.key.is_none() && matches!(format, None | Some(Format::Json | Format::Jsonl))
+        })
     }
 
     /// The lines of a file, without those that are to be skipped.
@@ -135,7 +96,7 @@ impl ReadingArgs {
     }
 
     /// The columns or fields that `--key` names.
-    fn key_names(&self) -> Option<&str> {
+    pub(super) fn key_names(&self) -> Option<&str> {
         self.key.as_deref().filter(|key| *key != LINE_KEY)
     }
 

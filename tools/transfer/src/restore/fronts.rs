@@ -15,7 +15,6 @@ use ramkeep_resp::limits::DATABASES;
 use ramkeep_snapshot::shell::Batch;
 use ramkeep_wire::limits::MAX_ITEMS;
 
-use super::super::Activity;
 use super::TargetCluster;
 use super::staging::StagedTable;
 
@@ -67,7 +66,7 @@ impl RestoredCollections {
                  memory of removed ones may be freed late",
                 table_name(REGISTRY)
             );
-            target.output.warn("not_registered", &text);
+            target.observer.warn("not_registered", &text);
         }
     }
 
@@ -75,7 +74,7 @@ impl RestoredCollections {
         if self.databases.values().all(|database| database.collection_ids.is_empty()) {
             return Ok(());
         }
-        let _activity = Activity::new("registering the collections");
+        let _step = target.observer.step("registering the collections");
         let registry = target.client.create_table(&table_name(REGISTRY)).await?;
         for database in self.databases.values() {
             let mark = Registration::table_mark(&target.client.key_hasher(), database.table);

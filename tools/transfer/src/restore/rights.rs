@@ -9,22 +9,21 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_command_runtime::Failure;
 use ramkeep_command_runtime::coordinators::refusal;
+use ramkeep_command_runtime::survey::access;
 use ramkeep_snapshot::shell::{Grant, Manifest};
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::coordinator::{Answer, Refused, Request, ServerState};
 
-use super::super::Activity;
 use super::staging::{MAX_CONCURRENT_TABLES, StagedTable};
 use super::{TargetCluster, WantedTable};
-use crate::commands::access::access;
 
 /// Gives each table its own grants, its quota and its eviction policy.
 pub(super) async fn restore_for_tables(
     target: &TargetCluster<'_>,
     tables: &[StagedTable<'_>],
 ) -> Result<(), Failure> {
-    let _activity = Activity::new("restoring rights and quotas");
+    let _step = target.observer.step("restoring rights and quotas");
     let restore = async |staged: &StagedTable<'_>| {
         let table = staged.table.id();
         let saved = staged.wanted.saved;
@@ -66,7 +65,7 @@ pub(super) async fn restore_for_cluster(
     target: &TargetCluster<'_>,
     manifest: &Manifest,
 ) -> Result<(), Failure> {
-    let _activity = Activity::new("restoring rights");
+    let _step = target.observer.step("restoring rights");
     let access = access(&target.coordinators).await?;
     for change in changes(&access, &manifest.grants) {
         target.client.change_access(change).await?;
@@ -80,7 +79,7 @@ pub(super) async fn restore_for_cluster(
         });
         let warn = |why: &str| {
             let text = format!("{who} is blocked in the snapshot, but not here: {why}");
-            target.output.warn("not_blocked", &text);
+            target.observer.warn("not_blocked", &text);
         };
         if runs {
             warn("a server of that name runs");
@@ -116,7 +115,7 @@ pub(super) async fn compare_for_cluster(
             "unlike in the snapshot, {}; this stays so, unless you give --cluster-rights",
             differences.join(", and ")
         );
-        target.output.warn("rights_differ", &text);
+        target.observer.warn("rights_differ", &text);
     }
     Ok(())
 }

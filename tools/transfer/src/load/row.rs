@@ -105,12 +105,6 @@ fn time_left(hash: HashDeadlines) -> Duration {
     end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default()).max(Duration::from_millis(1))
 }
 
-impl AsRef<Self> for Row {
-    fn as_ref(&self) -> &Self {
-        self
-    }
-}
-
 /// Whether `json` has a key, a value and a version, and only fields that `export` writes.
 pub(super) fn is_exported(json: &Value) -> bool {
     json.as_object().is_some_and(|fields| {

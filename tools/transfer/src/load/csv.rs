@@ -7,8 +7,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use clap::Args;
-
 use super::ambiguities::Ambiguities;
 use super::heading::{
     DELIMITERS, SKIP_HINT, check_numbers, check_title, delimiter_of, is_totals, spaces_of,
@@ -20,32 +18,18 @@ use super::tsv;
 /// Number of rows that are compared with the heading before any is stored.
 const FIRST_ROWS: usize = 20;
 
-/// Flags that override the detected CSV dialect.
-#[derive(Clone, Copy, Debug, Args)]
-pub(super) struct DialectArgs {
-    /// What separates a CSV's columns: one character, or tab [default: as in the heading]
-    #[arg(long, value_parser = delimiter)]
-    pub(super) delimiter: Option<char>,
-    /// What quotes mean in a CSV or TSV [default: csv; in a TSV, as its rows show]
-    #[arg(long, value_enum)]
-    quotes: Option<Quotes>,
-    /// What happens to spaces around the fields of a CSV or TSV [default: trim if a space follows
-    /// each delimiter of the heading, else keep]
-    #[arg(long, value_enum)]
-    spaces: Option<Spaces>,
-}
-
-fn delimiter(text: &str) -> Result<char, &'static str> {
-    match text {
-        "tab" | "\\t" => Ok('\t'),
-        _ => text.parse().map_err(|_| "write one character, or tab"),
-    }
+/// Overrides of the detected CSV dialect.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GivenDialect {
+    pub delimiter: Option<char>,
+    pub quotes: Option<Quotes>,
+    pub spaces: Option<Spaces>,
 }
 
 /// A CSV or TSV file whose heading has been read.
 pub(super) struct CsvFile {
     lines: TextLines,
-    given: DialectArgs,
+    given: GivenDialect,
     dialect: Dialect,
     /// Whether the meaning of quotes in a TSV file is still to be detected.
     quotes_undecided: bool,
@@ -64,7 +48,7 @@ impl CsvFile {
     /// Reads the heading, and detects the parts of the dialect that `given` does not set.
     pub(super) fn open(
         lines: TextLines,
-        given: DialectArgs,
+        given: GivenDialect,
         is_tsv: bool,
         ambiguities: Ambiguities,
     ) -> Result<Self, String> {

@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
-use ramkeep_command_runtime::connect::link_to_server;
-use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure};
 use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
+use ramkeep_wire::access::Access;
 use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, FailureReport, Request, ServerState};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
-use ramkeep_wire::{ClusterId, Party, WallTime, postcards};
+use ramkeep_wire::{ClusterId, ListVersion, Party, WallTime, postcards};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::connect::link_to_server;
+use crate::{ConnectArgs, CoordinatorClient, Failure};
+
 /// How long `status` and `doctor` wait for a process to report.
-pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout in [`survey_servers`], after which a server counts as silent.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Describes a takeover whose data is still being copied, if the leader reports one promptly.
-pub(crate) async fn copying_after_takeover(connect: &ConnectArgs) -> Option<String> {
+pub async fn copying_after_takeover(connect: &ConnectArgs) -> Option<String> {
     let connect = ConnectArgs { deadline: REPORT_TIMEOUT, ..connect.clone() };
     let status = CoordinatorClient::of(&connect).ok()?.status().await.ok()?;
     let master = adopted(&status).next()?;
@@ -30,7 +32,7 @@ pub(crate) async fn copying_after_takeover(connect: &ConnectArgs) -> Option<Stri
 }
 
 /// Fetches the leader's full view of the cluster.
-pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failure> {
+pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failure> {
     let response = coordinators.ask(&Request::Status).await?;
     let Answer::Status(status) = response.answer else {
         return Err(Failure::unexpected(&response.answer));
@@ -84,7 +86,7 @@ async fn checkups(coordinators: &CoordinatorClient) -> Result<Option<CheckupRepo
 }
 
 /// Queries the coordinator or server `party` at `address`.
-pub(crate) async fn query(
+pub async fn query(
     party: Party,
     address: String,
     identity: Identity,
@@ -95,7 +97,7 @@ pub(crate) async fn query(
 
 /// Queries a process, optionally about its machine too. Also returns the local times at which the
 /// request was sent and the response arrived.
-pub(crate) async fn query_timed(
+pub async fn query_timed(
     party: Party,
     address: String,
     identity: Identity,
@@ -110,7 +112,7 @@ pub(crate) async fn query_timed(
     (process, asked)
 }
 
-pub(crate) fn role_and_id(party: Party) -> (&'static str, u64) {
+pub fn role_and_id(party: Party) -> (&'static str, u64) {
     match party.as_coordinator() {
         Some(peer) => ("coordinator", peer.0.into()),
         None => ("server", party.as_server().unwrap_or_default().0),
@@ -145,7 +147,7 @@ async fn fetch_report(
 }
 
 /// The coordinators and the live servers, each with its address.
-pub(crate) fn listeners(status: &ClusterStatus) -> Vec<(Party, String)> {
+pub fn listeners(status: &ClusterStatus) -> Vec<(Party, String)> {
     let coordinators = status.coordinators.iter();
     let coordinators =
         coordinators.map(|report| (Party::coordinator(report.peer), report.address.clone()));
@@ -159,7 +161,7 @@ pub(crate) fn listeners(status: &ClusterStatus) -> Vec<(Party, String)> {
 }
 
 /// Queries all processes concurrently. Returns the coordinators and then the servers, by id.
-pub(crate) async fn survey(
+pub async fn survey(
     status: &ClusterStatus,
     identity: &Identity,
     time_limit: Duration,
@@ -168,7 +170,7 @@ pub(crate) async fn survey(
 }
 
 /// Queries only the servers, for a display that refreshes every second.
-pub(crate) async fn survey_servers(status: &ClusterStatus, identity: &Identity) -> Vec<Process> {
+pub async fn survey_servers(status: &ClusterStatus, identity: &Identity) -> Vec<Process> {
     let mut servers = listeners(status);
     servers.retain(|(party, _)| party.as_server().is_some());
     survey_of(status.cluster, servers, identity, SERVER_TIMEOUT).await
@@ -187,4 +189,13 @@ async fn survey_of(
     let mut processes = asked.join_all().await;
     processes.sort_by_key(|process| (process.role, process.id));
     processes
+}
+
+/// The rights, quotas and blocked names that the caller may see.
+pub async fn access(coordinators: &CoordinatorClient) -> Result<Access, Failure> {
+    let known = ListVersion(0);
+    match coordinators.ask(&Request::Servers { known }).await?.answer {
+        Answer::Servers(Some(list)) => Ok(list.access),
+        other => Err(Failure::unexpected(&other)),
+    }
 }

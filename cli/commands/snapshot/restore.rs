@@ -1,0 +1,76 @@
+//! `ramkeep snapshot restore`.
+
+use std::time::Instant;
+
+use clap::Args;
+use ramkeep_command_runtime::{ConnectArgs, Failure, Printer, Size};
+use ramkeep_transfer::restore::{RestoreOptions, RestoredSnapshot};
+use ramkeep_transfer::snapshots::count;
+use serde_json::json;
+
+use super::LocationArgs;
+use crate::terminal::TerminalObserver;
+
+/// Arguments of `snapshot restore`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    place: LocationArgs,
+    /// The snapshot with this id or name [default: the newest]
+    #[arg(long, value_name = "ID|NAME")]
+    snapshot: Option<String>,
+    /// Only this table; may be given several times [default: all]
+    #[arg(long, value_name = "NAME", env = "RAMKEEP_RESTORE_TABLE")]
+    table: Vec<String>,
+    /// Give the one --table this name
+    #[arg(long = "as", value_name = "NAME", env = "RAMKEEP_RESTORE_AS")]
+    new_name: Option<String>,
+    /// Drop tables that have the same names, once the restored ones are complete
+    #[arg(long, env = "RAMKEEP_RESTORE_REPLACE")]
+    replace: bool,
+    /// Restore the grants on all tables and the blocked names, even with --table or into a cluster
+    /// that has tables
+    #[arg(long)]
+    cluster_rights: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl RestoreArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let options = RestoreOptions {
+            snapshot: self.snapshot.clone(),
+            tables: self.table.clone(),
+            new_name: self.new_name.clone(),
+            replace: self.replace,
+            cluster_rights: self.cluster_rights,
+        };
+        let start = Instant::now();
+        let RestoredSnapshot { label, manifest, names, written } =
+            options.restore(&self.place.place, &self.connect, &TerminalObserver(output)).await?;
+        let seconds = start.elapsed().as_secs_f64();
+        let mut text = format!(
+            "restored {} with {} and {} in {seconds:.2} s\nfrom snapshot {label} of cluster {}, taken {}",
+            count(names.len(), "table"),
+            count(written.objects, "object"),
+            Size(written.bytes),
+            manifest.cluster,
+            manifest.time,
+        );
+        if written.expired > 0 {
+            text += &format!("\n{} had expired", count(written.expired, "more object"));
+        }
+        let json = json!({
+            "id": label.id.to_string(),
+            "name": label.name,
+            "cluster": manifest.cluster,
+            "time": manifest.time,
+            "tables": names,
+            "objects": written.objects,
+            "expired": written.expired,
+            "bytes": written.bytes,
+            "seconds": seconds,
+        });
+        Ok(output.line(text, &json)?)
+    }
+}

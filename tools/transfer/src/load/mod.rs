@@ -1,0 +1,169 @@
+//! `ramkeep load`: puts the rows of a file into a table.
+
+mod ambiguities;
+mod chunks;
+mod collections;
+mod csv;
+mod feed;
+mod heading;
+mod input;
+mod json;
+mod keys;
+mod record;
+mod row;
+mod rows;
+mod spool;
+mod store;
+mod store_versioned;
+mod text;
+mod tsv;
+mod versioned;
+
+use std::io::Read;
+use std::time::{Duration, Instant};
+
+use ramkeep_command_runtime::{ConnectArgs, Failure};
+
+use self::ambiguities::Ambiguities;
+use self::collections::CollectionRows;
+pub use self::csv::GivenDialect;
+pub use self::record::{Quotes, Spaces};
+use self::rows::Rows;
+pub use self::rows::{Format, ReadOptions};
+use self::store::PlainLoad;
+use self::store_versioned::{VersionedLoad, check_cluster_version};
+use crate::collections::open_collections;
+use crate::{Observer, StepProgress};
+
+#[derive(Debug, Default)]
+pub struct LoadOptions {
+    /// It is created if it does not exist.
+    pub table: String,
+    /// Whether each object gets the version in its line of an export, and not a new one.
+    pub keep_versions: bool,
+    /// Whether every value of 8 bytes becomes a counter.
+    pub counters: bool,
+    /// Whether to store what is readable of a Redis collection that lacks parts.
+    pub salvage: bool,
+    pub reading: ReadOptions,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadTotals {
+    pub rows: usize,
+    /// Bytes of keys and values.
+    pub bytes: usize,
+    /// Rows that replaced an earlier row, or with `keep_versions` an object of a lower version.
+    pub replaced: usize,
+    /// Rows that the table had already. Only `keep_versions` compares them.
+    pub present: usize,
+    /// Rows that omit their last columns.
+    pub short_rows: u64,
+    /// The time for writing, without that for connecting.
+    pub elapsed: Duration,
+    torn: usize,
+}
+
+impl LoadOptions {
+    /// Fails if the options contradict each other.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let reading = &self.reading;
+        let format = reading.format;
+        if matches!(format, None | Some(Format::Lines)) && reading.key_names().is_some() {
+            return Err(
+                "plain lines have no columns: give --format csv, tsv, json or jsonl, or leave \
+                 out --key",
+            );
+        }
+        if reading.dialect.delimiter.is_some() && !matches!(format, Some(Format::Csv | Format::Tsv))
+        {
+            return Err("--delimiter needs --format csv");
+        }
+        let may_be_export =
+            reading.key.is_none() && matches!(format, None | Some(Format::Json | Format::Jsonl));
+        if self.keep_versions && !may_be_export {
+            return Err(
+                "--keep-versions takes the lines of `scan --json`: leave out --key, and give \
+                 --format jsonl",
+            );
+        }
+        if self.counters && !self.keep_versions {
+            return Err("--counters needs --keep-versions");
+        }
+        Ok(())
+    }
+
+    /// Stores the rows of `input`. A torn collection is no failure here: see
+    /// [`LoadTotals::check_complete`].
+    pub async fn load(
+        &self,
+        input: Box<dyn Read + Send>,
+        connect: &ConnectArgs,
+        observer: &dyn Observer,
+        progress: Box<dyn StepProgress>,
+    ) -> Result<LoadTotals, Failure> {
+        let ambiguities = Ambiguities::default();
+        let rows = self.rows(input, &ambiguities);
+        let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
+        if self.keep_versions {
+            check_cluster_version(connect).await?;
+        }
+        let client = connect.client().await?;
+        let table = client.create_table(&self.table).await?;
+        let collections = open_collections(&client, &self.table).await?;
+        let mut large = CollectionRows::new(&collections, &self.table, self.salvage, observer);
+        let start = Instant::now();
+        let ended = if self.keep_versions {
+            VersionedLoad::new(connect, &table).run(rows, &mut large, &*progress).await
+        } else {
+            PlainLoad::new(connect, &table).run(rows, &mut large, &*progress).await
+        };
+        drop(progress);
+        // A failed load warns too: it has stored rows, and a wrong guess may explain its failure.
+        ambiguities.warn(observer);
+        let (totals, warning) = ended.map_err(|failure| large.explain(failure))?;
+        if let Some((kind, message)) = warning {
+            observer.warn(kind, &message);
+        }
+        let short_rows = ambiguities.short_rows();
+        Ok(LoadTotals { short_rows, elapsed: start.elapsed(), torn: large.torn, ..totals })
+    }
+
+    fn rows(&self, input: Box<dyn Read + Send>, ambiguities: &Ambiguities) -> Result<Rows, String> {
+        let mut rows = if self.keep_versions {
+            Box::new(versioned::rows(self.reading.lines(input)?, self.counters))
+        } else {
+            self.reading.rows(input, ambiguities)?
+        };
+        // The first row is parsed at once, so that a file of the wrong kind leaves no empty table.
+        let first = rows.next().transpose()?;
+        Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
+    }
+}
+
+/// The kind and the text of a warning about the totals.
+type TotalsWarning = Option<(&'static str, String)>;
+
+impl LoadTotals {
+    /// Describes a load with `keep_versions`.
+    pub fn versioned_counts(&self) -> String {
+        let counts =
+            format!("{} restored, {} there already", self.rows - self.present, self.present);
+        match self.replaced {
+            0 => counts,
+            replaced => format!("{counts}, {replaced} replaced"),
+        }
+    }
+
+    /// Fails if a torn collection was left out.
+    pub fn check_complete(&self) -> Result<(), Failure> {
+        match self.torn {
+            0 => Ok(()),
+            torn => Err(Failure::new(format_args!(
+                "the input has {torn} of its collections torn, and their keys stay as they were; \
+                 all else is stored; export the table again, with `ramkeep export` and not with \
+                 `scan`, or give --salvage to store what is readable"
+            ))),
+        }
+    }
+}
