@@ -161,7 +161,8 @@ async fn call(
 fn failed(response: StopResponse) -> StopOutcome {
     StopOutcome::Failed(match response {
         StopResponse::Failed(why) => why,
-        other => format!("it answered {other:?}"),
+        StopResponse::Ready(_) => "it answered that it is ready, but did not stop".to_owned(),
+        StopResponse::Stopped => "it has stopped before it was asked to".to_owned(),
     })
 }
 

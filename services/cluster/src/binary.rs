@@ -111,7 +111,9 @@ impl Binary {
     /// Runs a command as [`Self::lines`] does, without input, and returns its first line.
     pub fn json(&self, arguments: &[&str]) -> Result<Value, ClusterError> {
         let first = self.lines(arguments, b"")?.into_iter().next();
-        first.ok_or_else(|| ClusterError::new(format!("{arguments:?} has printed nothing")))
+        first.ok_or_else(|| {
+            ClusterError::new(format!("`{}` has printed nothing", arguments.join(" ")))
+        })
     }
 
     /// Waits until the cluster is whole with `servers` servers, and returns its status. The cluster

@@ -122,10 +122,11 @@ impl Supervised {
     pub fn until_ready(&self) -> Result<(Vec<Announcement>, Vec<String>), ClusterError> {
         let mut members = Vec::new();
         loop {
-            match serde_json::from_str(&self.line()?).map_err(ClusterError::new)? {
+            let line = self.line()?;
+            match serde_json::from_str(&line).map_err(ClusterError::new)? {
                 ClusterEvent::Process(member) => members.push(member),
                 ClusterEvent::Ready { coordinators, .. } => return Ok((members, coordinators)),
-                event => return Err(ClusterError::new(format!("the start failed: {event:?}"))),
+                _ => return Err(ClusterError::new(format!("the start failed: {line}"))),
             }
         }
     }

@@ -304,7 +304,7 @@ pub(super) fn snapshot_a_drop_changes_nothing_and_a_crash_fails_it(lines: Lines)
     // This one waits for the recovery.
     let waiting = stage.begin_snapshot(SnapshotOrder::PLAIN);
     let why = stage.completes(operator).err().unwrap_or_default();
-    ensure(why.contains(&format!("no answer from {dead:?}")), &why)?;
+    ensure(why.contains(&format!("no answer from server {dead}")), &why)?;
     stage.completes(waiting)?;
     stage.until_served_by(next)?;
     stage.close()

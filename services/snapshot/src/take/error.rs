@@ -13,7 +13,7 @@ pub enum Obstacle {
     #[error("{0}")]
     Coordinators(String),
     /// A tablet is not served.
-    #[error("table {table:?} has a tablet that is not served ({state:?}); see `ramkeep status`")]
+    #[error("table {table:?} has a tablet that is not served ({}); see `ramkeep status`", why_not_served(*state))]
     NotServed {
         /// The table's name.
         table: String,
@@ -24,7 +24,7 @@ pub enum Obstacle {
     #[error("tables, servers or rights changed during the pause of writes")]
     Changed,
     /// A master does not answer, or its answer makes no sense.
-    #[error("no answer from {server:?}: {why}")]
+    #[error("no answer from server {server}: {why}")]
     Unreachable {
         /// The master.
         server: ServerId,
@@ -32,7 +32,7 @@ pub enum Obstacle {
         why: String,
     },
     /// A master does not take part.
-    #[error("{server:?}: {refusal}")]
+    #[error("server {server}: {refusal}")]
     Refused {
         /// The master.
         server: ServerId,
@@ -40,7 +40,7 @@ pub enum Obstacle {
         refusal: SnapshotRefusal,
     },
     /// A master's cut does not become durable, or it lacks its lease.
-    #[error("{0:?} waits for its backups or its lease; see `ramkeep status`")]
+    #[error("server {0} waits for its backups or its lease; see `ramkeep status`")]
     NotDurable(ServerId),
 }
 
@@ -54,7 +54,7 @@ pub enum TakeError {
     )]
     NotUpgraded(ProtocolVersion),
     /// A server refuses the role of this process.
-    #[error("{0:?} gives snapshots only to operators: use an operator's certificate")]
+    #[error("server {0} gives snapshots only to operators: use an operator's certificate")]
     Denied(ServerId),
     /// All attempts to cut have failed.
     #[error("cannot cut the logs at one instant (tries: {tries}): {last}")]
@@ -69,7 +69,7 @@ pub enum TakeError {
     Interrupted(Obstacle),
     /// A master's memory is corrupt.
     #[error(
-        "the memory of {server:?} is corrupt ({error}); \
+        "the memory of server {server} is corrupt ({error}); \
          take the snapshot again when the server has repaired the segment from a backup"
     )]
     Corrupt {
@@ -81,4 +81,14 @@ pub enum TakeError {
     /// The caller has called [`Taker::cancel`](super::Taker::cancel).
     #[error("the snapshot was cancelled")]
     Cancelled,
+}
+
+fn why_not_served(state: TabletState) -> &'static str {
+    match state {
+        TabletState::Assigning => "its master has not taken it yet",
+        TabletState::Normal => "its master is not up",
+        TabletState::Down => "its master has crashed",
+        TabletState::Dropping => "it is being dropped",
+        TabletState::Recovering => "it is being recovered",
+    }
 }

@@ -23,7 +23,7 @@ use crate::mutants;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The bytes are too few or too many.
-    #[error("{segment:?} has {found} bytes instead of {expected}")]
+    #[error("segment {segment} has {found} bytes instead of {expected}")]
     Length {
         /// The segment.
         segment: SegmentId,
@@ -33,13 +33,13 @@ pub enum ReadError {
         found: usize,
     },
     /// An entry is damaged, or the bytes are another segment's.
-    #[error("{0:?}: {1}")]
+    #[error("segment {0}: {1}")]
     Damaged(SegmentId, SegmentError),
     /// The segment is not in the master's cut, or was read before.
-    #[error("{0:?} is not among the segments that are left to read")]
+    #[error("segment {0} is not among the segments that are left to read")]
     Unexpected(SegmentId),
     /// The first pass has left out a segment.
-    #[error("{0:?} was not read")]
+    #[error("segment {0} was not read")]
     Missing(SegmentId),
 }
 
@@ -153,7 +153,7 @@ impl Survey {
     /// Reads one segment.
     ///
     /// # Errors
-    /// If the segment is damaged or not due. The survey is of no use then.
+    /// If the segment is damaged, not in the cut, or read before. The survey is of no use then.
     pub fn read(&mut self, name: &SegmentName, bytes: &[u8]) -> Result<(), ReadError> {
         if !self.left.contains(name) {
             return Err(ReadError::Unexpected(name.segment));

@@ -27,11 +27,20 @@ pub(super) fn indexes(key: &str, names: &[&str], noun: &str) -> Result<Vec<usize
                 names[first], names[second]
             )),
             (Some(first), _) => Ok(first),
-            (None, _) => Err(format!("no {noun} {wanted:?} for --key; there are {names:?}")),
+            (None, _) => {
+                Err(format!("no {noun} {wanted:?} for --key; there are {}", quoted(names)))
+            }
         }
     };
     let whole = similar(key).map(|at| vec![at]);
     whole.or_else(|_| key.split(',').map(similar).collect())
+}
+
+fn quoted(names: &[&str]) -> String {
+    if names.is_empty() {
+        return "none".to_owned();
+    }
+    Vec::from_iter(names.iter().map(|name| format!("{name:?}"))).join(", ")
 }
 
 /// The key that `--key` makes of a JSON value.
