@@ -47,7 +47,6 @@ struct ScopeArgs {
     all_tables: bool,
 }
 
-/// Arguments of `user`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct UserArgs {
@@ -60,7 +59,6 @@ pub(crate) struct UserArgs {
     connect: ConnectArgs,
 }
 
-/// Subcommands of `user`.
 #[derive(Clone, Debug, Subcommand)]
 enum Blocking {
     /// Refuse all certificates with this name, also on open connections

@@ -12,7 +12,6 @@ use ramkeep_wire::Role;
 use ramkeep_wire::limits::MAX_NAME;
 use serde_json::json;
 
-/// Subcommands of `cert`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CertArgs {
     /// Make the authorities, once for a cluster: one for clients, one for all others. Their
@@ -30,7 +29,6 @@ pub(crate) enum CertArgs {
     Resp(FrontCertArgs),
 }
 
-/// Flags of `cert resp`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FrontCertArgs {
     #[command(flatten)]
@@ -54,7 +52,6 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-/// Flags of `cert init`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InitArgs {
     /// Directory to make
@@ -90,7 +87,6 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// Runs the subcommand.
 pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
     let hosts = match args {
         CertArgs::Resp(args) => args.hosts.clone(),

@@ -16,14 +16,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The commands whose settings `config show` lists beside those of clients.
 const SHOWN_COMMANDS: [&str; 3] = ["up", "coordinator", "server"];
 
-/// Subcommands of `config`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigArgs {
     /// Show each setting and its source: flag, variable, file, default or cluster
     Show(ShowArgs),
 }
 
-/// Flags of `config show`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShowArgs {
     /// Show only what this command would get, as in `up --servers 3`; it is not run

@@ -63,7 +63,6 @@ enum CoordinatorSubcommand {
     Rescue(RescueArgs),
 }
 
-/// Flags of `coordinator`.
 #[derive(Clone, Debug, Args)]
 struct RunArgs {
     /// Where to listen, as host:port or unix:/path

@@ -20,7 +20,6 @@ use super::status::findings::verdict;
 /// Maximum number of findings that the text lists per check.
 const MAX_FINDINGS_SHOWN: usize = 8;
 
-/// Flags of `doctor`.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]

@@ -8,7 +8,6 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
 use serde_json::json;
 
-/// Arguments of `table evict`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EvictArgs {
     /// The table's name

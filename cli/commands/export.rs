@@ -16,7 +16,6 @@ use serde_json::json;
 
 use super::scan::write_json;
 
-/// Arguments of `export`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExportArgs {
     /// The table's name
@@ -55,6 +54,7 @@ impl ExportArgs {
         let path = &self.file;
         let cannot =
             |error: io::Error| Failure::new(format!("cannot write {}: {error}", path.display()));
+        // The final rename would replace a link, a pipe or a device, and not write to it.
         if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             let why = "it is not a plain file; leave it out and redirect standard output";
             return Err(cannot(io::Error::other(why)));

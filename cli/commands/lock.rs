@@ -35,7 +35,6 @@ const HOLDER_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of bytes shown of the holder's name.
 const MAX_HOLDER_NAME: usize = 100;
 
-/// Arguments of `lock`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockArgs {
     #[command(flatten)]
@@ -65,6 +64,7 @@ struct CommandEnd {
 
 impl CommandEnd {
     fn exit(self) -> Result<(), Failure> {
+        // A shell stops its script only if the child dies of SIGINT. Exit code 130 is not enough.
         if self.is_interrupted && self.code == exit_code(Signal::INT) {
             exit_by_sigint();
         }
@@ -84,7 +84,6 @@ fn forwarded_signal(signal: Signal) -> Signal {
     if signal == Signal::POWER { Signal::TERM } else { signal }
 }
 
-/// Describes the lock's holder.
 async fn describe_holder(at: &OpenedKey<'_>) -> String {
     match at.table.with_deadline(HOLDER_INTERVAL).read(at.key).await {
         Ok(Some(holder)) if holder.value.is_empty() => "its holder has given no name".to_owned(),
@@ -149,9 +148,11 @@ impl LockArgs {
             released = guard.release() => released,
             signal = signals.next() => return give_up(&at, signal, output).await,
         };
+        // Only now, so that a command that could not start still releases the lock.
         let end = ended?;
         match released {
             Ok(true) => {}
+            // The lock covered the whole command, so the command's result stands.
             Err(error) if was_held => output
                 .warn("lock_not_released", &format!("the lock stays until it expires: {error}")),
             _ => return Err(lost()),
@@ -216,6 +217,7 @@ impl LockArgs {
             tree.relay(forwarded_signal(signal));
         }
         tree.send(Signal::TERM);
+        // Repeated, because a process can fork between the listing of the tree and the signal.
         while timeout(self.ttl / GRACE_DIVISOR, tree.wait(true)).await.is_err() {
             tree.send(Signal::KILL);
         }

@@ -9,7 +9,6 @@ use ramkeep_command_runtime::output::StandardOutput;
 use ramkeep_command_runtime::{Failure, Printer};
 use serde_json::json;
 
-/// Flags of `completions`.
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
     /// The shell that will read the script
@@ -30,7 +29,6 @@ impl CompletionsArgs {
     }
 }
 
-/// Flags of `man-pages`.
 #[derive(Debug, Args)]
 pub(crate) struct ManPagesArgs {
     /// Where the pages go; it is made if it is missing

@@ -6,7 +6,6 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::copies::check_min_replicas;
 use serde_json::json;
 
-/// Arguments of `min-replicas`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MinReplicasArgs {
     /// The new minimum, from 1 to the cluster's --replicas; only operators may set it

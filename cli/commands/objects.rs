@@ -80,7 +80,6 @@ pub(super) struct ObjectArgs {
     key: OsString,
 }
 
-/// Arguments of `put`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PutArgs {
     #[command(flatten)]
@@ -110,7 +109,6 @@ pub(crate) struct PutArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `get`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GetArgs {
     #[command(flatten)]
@@ -122,7 +120,6 @@ pub(crate) struct GetArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `rm`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
@@ -137,7 +134,6 @@ pub(crate) struct RmArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `incr`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct IncrArgs {
     #[command(flatten)]
@@ -161,7 +157,6 @@ pub(crate) struct KeyArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `expire`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExpireArgs {
     #[command(flatten)]

@@ -76,6 +76,7 @@ impl ProcessTree {
     /// Starts a command. The first variable that was set for it marks its descendants.
     pub(super) fn start(command: &mut Command, output: Printer) -> Result<Self, Failure> {
         let ends = signal(SignalKind::child())?;
+        // Listed before any child starts, so that only those of the shell are in it.
         let inherited = descendants(|_| true);
         // Without a witness, a signal to the group reaches the command twice.
         let witness = SignalWitness::start()

@@ -12,7 +12,6 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
-/// Arguments of `table quota`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct QuotaArgs {
     /// The table's name

@@ -9,7 +9,6 @@ use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use serde_json::json;
 
-/// Flags of `coordinator replace`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ReplaceArgs {
     /// The number of the coordinator that is lost

@@ -15,7 +15,6 @@ use ramkeep_wire::indexes::prefix_end;
 use super::index::is_number;
 use super::resp::warn_of_front_format;
 
-/// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ScanArgs {
     /// The table's name
@@ -51,7 +50,6 @@ struct RangeFlags {
     limit: Option<u64>,
 }
 
-/// Arguments of `find`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FindArgs {
     /// The table's name

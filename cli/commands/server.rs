@@ -45,7 +45,6 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// spread replicas, or for three, plus the quarter that is kept for recoveries.
 const FRAMES_PER_SEGMENT: u64 = 4;
 
-/// Flags of `server`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServerArgs {
     /// Where to listen, as host:port or unix:/path,...; the first is for clients

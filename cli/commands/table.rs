@@ -19,7 +19,6 @@ use super::evict::EvictArgs;
 use super::index::build_or_roll_back;
 use super::quota::QuotaArgs;
 
-/// Subcommands of `table`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TableArgs {
     /// Make a table, unless it exists
@@ -57,7 +56,6 @@ pub(crate) struct TableNameArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `table create`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CreateTableArgs {
     #[command(flatten)]
@@ -67,7 +65,6 @@ pub(crate) struct CreateTableArgs {
     ordered: bool,
 }
 
-/// Runs the subcommand.
 pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
         TableArgs::Create(args) => create(args, output).await,

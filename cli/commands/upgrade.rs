@@ -35,7 +35,6 @@ pub(crate) enum UpgradeArgs {
     Finish(ConnectArgs),
 }
 
-/// Runs the subcommand.
 pub(crate) async fn run(args: &UpgradeArgs, output: Printer) -> Result<(), Failure> {
     let (UpgradeArgs::Status(connect) | UpgradeArgs::Finish(connect)) = args;
     let coordinators = CoordinatorClient::of(connect)?;

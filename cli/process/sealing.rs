@@ -33,6 +33,7 @@ impl Sealer {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
         let held = async { Some(hold.as_ref()?.is_granted_within(HOLD_TIMEOUT).await) };
+        // Both at once: the power is failing, so the seal must not wait for a coordinator.
         let (sealed, _) = tokio::join!(self.seal(), held);
         let outcome = match (&sealed, self.storage) {
             (Err(failure), _) => failure.to_string(),

@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 /// Number of objects sampled to detect a field that will not sort as expected.
 const SAMPLE_SIZE: usize = 200;
 
-/// Subcommands of `index`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum IndexArgs {
     /// Index a field of a table's values, which are JSON objects, for `find`
@@ -43,7 +42,6 @@ pub(crate) struct IndexNameArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `index create`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CreateIndexArgs {
     #[command(flatten)]
@@ -56,7 +54,6 @@ pub(crate) struct CreateIndexArgs {
     numeric: bool,
 }
 
-/// Arguments of `index list`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ListIndexesArgs {
     /// Only those of this table
@@ -66,7 +63,6 @@ pub(crate) struct ListIndexesArgs {
 }
 
 impl IndexArgs {
-    /// Runs the subcommand.
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         match self {
             Self::Create(args) => args.run(output).await,

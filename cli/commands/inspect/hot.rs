@@ -13,7 +13,6 @@ use serde_json::{Map, json};
 
 use super::{InspectArgs, Servers, unexpected};
 
-/// Flags of `hot`.
 #[derive(Debug, Args)]
 pub(crate) struct HotArgs {
     /// How long to watch

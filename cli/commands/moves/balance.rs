@@ -10,7 +10,6 @@ use ramkeep_wire::moves::{Balancing, MovesReport};
 
 use super::{WaitReporter, connect, progress, state_of};
 
-/// Arguments of `balance`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BalanceArgs {
     /// Show whether the masters are even, the servers that drain, and the last moves

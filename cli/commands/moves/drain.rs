@@ -11,7 +11,6 @@ use serde_json::json;
 use super::progress::remains;
 use super::{WaitReporter, connect};
 
-/// Arguments of `undrain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndrainArgs {
     /// The server's id, as `status` shows it
@@ -20,7 +19,6 @@ pub(crate) struct UndrainArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `drain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrainArgs {
     #[command(flatten)]

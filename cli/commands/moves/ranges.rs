@@ -15,7 +15,6 @@ use serde_json::json;
 
 use super::{POLL_INTERVAL, connect, move_json};
 
-/// Arguments of `move`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MoveArgs {
     /// The table's name

@@ -18,7 +18,6 @@ use serde_json::json;
 
 use super::status::recoveries::{describe, notes, recoveries};
 
-/// Subcommands of `recovery`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum RecoveryArgs {
     /// Show the recoveries under way, and the losses that were accepted
@@ -41,7 +40,6 @@ pub(crate) enum RecoveryArgs {
     AcceptPowerLoss(power::AcceptPowerLossArgs),
 }
 
-/// Arguments of `recovery accept-loss`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptLoss {
     /// The crashed server whose log is incomplete
@@ -62,7 +60,6 @@ pub(crate) struct AcceptLoss {
     connect: ConnectArgs,
 }
 
-/// Runs the subcommand.
 pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Failure> {
     match args {
         RecoveryArgs::List(connect) => list(connect, output).await,

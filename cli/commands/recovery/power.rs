@@ -28,7 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a stuck recovery is no longer assumed to wait for a backup that is starting.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
-/// Arguments of `recovery accept-power-loss`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptPowerLossArgs {
     /// How long to wait for absent servers before giving up what only they may have

@@ -13,7 +13,6 @@ use ramkeep_coordinator::shell::rescue::{NewMember, Survivor};
 use ramkeep_rpc::{Address, Identity, Link, PollMode};
 use ramkeep_wire::{ClusterId, Party, PeerId};
 
-/// Flags of `coordinator rescue`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RescueArgs {
     /// Directory of the surviving coordinator; stop its process first

@@ -13,7 +13,6 @@ use ramkeep_resp::core::collections::{
 use ramkeep_transfer::collections::{damage_text, open_collections};
 use serde_json::{Map, Value, json};
 
-/// Arguments of `resp check`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CheckArgs {
     /// Replace each damaged collection by what is readable of it, rebuild unbalanced ones, and join

@@ -11,7 +11,6 @@ use ramkeep_resp::shell::copy::{Copied, CopyOptions, RedisSource, SourceTls};
 use ramkeep_resp::shell::{Front, FrontSettings};
 use serde_json::json;
 
-/// Arguments of `resp copy`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CopyArgs {
     /// The source, as `redis://[USER[:PASSWORD]@]HOST[:PORT][/DB]`, or `rediss://` for TLS. Without DB,

@@ -37,7 +37,6 @@ const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that the kernel holds until the front accepts them.
 const BACKLOG: i32 = 4_096;
 
-/// Flags of `resp`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct FrontArgs {
     /// Where Redis clients connect. Other users and machines need TLS, and the front a --certificate, or

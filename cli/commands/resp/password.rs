@@ -21,7 +21,6 @@ const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 8..=1_024;
 const MAX_INPUT: u64 = 8 << 10;
 const UTF8_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Arguments of `resp password`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct PasswordArgs {
     /// The user, who has the rights that `ramkeep grant` gives this name. AUTH without a name means

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Nothing is stopped until every process that answers has shown that this operator may stop it.
-//! 2. The leader holds crashes from before the first server stops until it stops itself.
+//! 2. The leader declares no crash from before the first server stops until it stops itself.
 //! 3. The cluster keeps nothing of this command. If it is killed, the hold ends by itself, and the
 //!    servers that have stopped count as crashed.
 
@@ -33,7 +33,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of processes that a message names.
 const MAX_NAMED: usize = 8;
 
-/// Flags of `shutdown`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShutdownArgs {
     /// Stop a cluster with --replicas 0, although its objects end with its servers
@@ -59,6 +58,7 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     let mut addresses = parse(&args.connect.addresses())?;
     let listed = status.coordinators.iter();
     addresses.extend(listed.filter_map(|coordinator| coordinator.address.parse().ok()));
+    // Without the hold, the leader would recover the first servers that stop onto the others.
     let hold = CrashHold::start(addresses, identity);
     if !hold.is_granted_within(args.connect.deadline).await {
         return Err(FailureKind::NoQuorum.with_message(
@@ -66,6 +66,7 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
              or send SIGPWR to every process",
         ));
     }
+    // The coordinators stop last, so that the leader keeps the hold while servers seal.
     let (servers, coordinators) = targets.into_iter().partition(StopTarget::is_server);
     let mut stopped = stop_all("servers have sealed", servers, args.connect.deadline).await;
     stopped

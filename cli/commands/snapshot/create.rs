@@ -18,7 +18,6 @@ use super::LocationArgs;
 use super::list::snapshot_json;
 use crate::terminal::{Activity, TerminalObserver};
 
-/// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
@@ -55,6 +54,7 @@ impl CreateArgs {
         let begin = Draft::begin(&location, cluster, self.name.clone());
         let draft = unless_stopped(&mut stops, async { begin.await.map_err(failure) }).await?;
         drop(activity);
+        // A failure or a signal must reach `discard`, or the files would stay until a prune.
         let taken = match self.fill(&draft, &mut stops, output).await {
             Ok(taken) => taken,
             Err(failure) => {

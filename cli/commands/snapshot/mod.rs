@@ -19,7 +19,6 @@ use self::prune::PruneArgs;
 use self::restore::RestoreArgs;
 use self::verify::VerifyArgs;
 
-/// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum SnapshotArgs {
     /// Save all tables as they are at one instant, while the cluster serves
@@ -53,7 +52,6 @@ impl LocationArgs {
     }
 }
 
-/// Runs the subcommand.
 pub(crate) fn run(args: &SnapshotArgs, output: Printer) -> Result<(), Failure> {
     match args {
         SnapshotArgs::Create(args) => block_on(args.run(output)),

@@ -13,7 +13,6 @@ use super::LocationArgs;
 use super::list::describe;
 use crate::terminal::Activity;
 
-/// Arguments of `snapshot prune`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("which").required(true))]
 pub(crate) struct PruneArgs {

@@ -11,7 +11,6 @@ use serde_json::json;
 use super::LocationArgs;
 use crate::terminal::TerminalObserver;
 
-/// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]

@@ -11,7 +11,6 @@ use super::LocationArgs;
 use super::list::warn_of_several;
 use crate::terminal::Activity;
 
-/// Arguments of `snapshot verify`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]

@@ -31,7 +31,6 @@ use self::findings::TOP_CONCERNS;
 use self::observation::{ClusterObservation, StatsSource};
 use super::moves::progress;
 
-/// Flags of `status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Ask this server itself, not the coordinator

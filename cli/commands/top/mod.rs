@@ -11,7 +11,6 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer, units};
 
 use self::load::Sampler;
 
-/// Flags of `top`.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// Print one interval and end, as with --json or without a terminal

@@ -80,7 +80,6 @@ pub fn relay_log(child: &mut Child) {
 
 /// A child process whose standard output is read line by line.
 pub struct Supervised {
-    /// The process.
     pub child: Child,
     lines: Receiver<String>,
 }
@@ -103,7 +102,6 @@ impl Supervised {
         Ok(Self { child, lines })
     }
 
-    /// The process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

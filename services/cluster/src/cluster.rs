@@ -44,7 +44,6 @@ pub struct Cluster {
     pub servers: Vec<ChildProcess>,
     /// Fronts for Redis clients.
     pub fronts: Vec<ChildProcess>,
-    /// The addresses of the coordinators.
     pub addresses: Vec<String>,
     /// Ids of the servers that were killed.
     pub gone: BTreeSet<u64>,
@@ -229,6 +228,7 @@ impl Cluster {
 
     /// Kills every process. Sends all signals before it waits for the first process.
     pub async fn kill_everything(&mut self) -> Result<(), ClusterError> {
+        // Waiting in between would give the survivors time to notice the first deaths.
         for member in self.servers.iter().chain(&self.coordinators) {
             member.signal(Signal::KILL)?;
         }
@@ -288,6 +288,7 @@ impl Cluster {
         except: Option<u32>,
     ) -> Result<Option<LeaderStatus>, ClusterError> {
         let identity = (self.identity)()?;
+        // All at once, so that a stopped coordinator does not delay the leader's answer.
         let mut asked = JoinSet::new();
         for member in &self.coordinators {
             if except.map(u64::from) != Some(member.announcement.id) {

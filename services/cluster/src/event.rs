@@ -23,11 +23,9 @@ pub enum ClusterEvent {
     Shutdown,
     /// A process has ended.
     Exited {
-        /// The role of the process.
         role: ProcessRole,
         /// Its `ServerId` or `PeerId`.
         id: u64,
-        /// Its process id.
         pid: u32,
         /// `exit code N` or `signal N`.
         status: String,
@@ -63,11 +61,9 @@ impl ProcessRole {
 /// The first line on a process's standard output. It says that the process is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// The role of the process.
     pub role: ProcessRole,
     /// Its `ServerId` or `PeerId`.
     pub id: u64,
-    /// Its process id.
     pub pid: u32,
     /// The address on which it listens.
     pub address: String,
@@ -77,7 +73,6 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// The text form.
     pub fn text(&self) -> String {
         let role = self.role.name();
         let id = self.id;
@@ -86,7 +81,6 @@ impl Announcement {
         format!("{role:<11} {id:>3}  pid {pid:<8} {}{http}", self.address)
     }
 
-    /// The JSON form.
     pub fn json(&self) -> Value {
         json!(ClusterEvent::Process(self.clone()))
     }

@@ -15,7 +15,6 @@ pub struct Up {
     pub process: Supervised,
     /// The processes of the cluster, as they announced themselves at the start.
     pub members: Vec<Announcement>,
-    /// The addresses of the coordinators.
     pub coordinators: Vec<String>,
     /// The cluster's own binary, whose commands go to this cluster.
     pub binary: Binary,

@@ -11,7 +11,6 @@ pub type Collections = TableCollections<ClientHost>;
 /// Maximum number of a list's gaps that a message names.
 const GAPS_SHOWN: usize = 8;
 
-/// Opens the collections of a table.
 pub async fn open_collections(client: &Client, table: &str) -> Result<Collections, Error> {
     let front = Front::new(client.clone(), FrontSettings::default());
     TableCollections::open(&front.core.host, table).await

@@ -51,6 +51,7 @@ impl<'a> ExportSource<'a> {
         while let Some(found) = scan.next().await {
             let (key, object) =
                 found.map_err(|error| operation_failed(self.table.name(), &error))?;
+            // A scan meets parts at different times, so they are read with their root instead.
             if part_of(&key).is_some() || !key.starts_with(self.prefix) {
                 continue;
             }

@@ -1,5 +1,17 @@
 //! Keeps as many batches of writes in flight as fill the link, for `load` and `snapshot restore`.
 //!
+//! One batch at a time leaves a long link idle, and too many wait in a queue while their deadlines run.
+//! `TransferPace` derives a *window* of bytes from the latencies. With a window of 4 MiB, batches of
+//! 1 MiB and a latency of 40 ms, a batch starts every 10 ms:
+//!
+//! ```text
+//!  ms   0    10   20   30   40   50   60   70
+//!       |-------------------|--------------
+//!            |-------------------|---------
+//!                 |-------------------|----
+//!                      |-------------------|
+//! ```
+//!
 //! # Invariants
 //! 1. Results come in the order in which their batches began. The writes run in any order.
 
@@ -30,7 +42,6 @@ const PACING_THRESHOLD: Duration = Duration::from_millis(16);
 /// Maximum delay between the starts of two batches.
 const MAX_SPACING: Duration = Duration::from_millis(20);
 
-/// The size of a batch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchSize {
     objects: usize,

@@ -31,6 +31,7 @@ pub async fn admit(coordinators: &CoordinatorClient) -> Result<ClusterId, Failur
         let feature = "a snapshot";
         return Err(ramkeep_client::Error::NeedsUpgrade { feature }.into());
     }
+    // An empty rename changes nothing, but is refused unless the caller is an operator.
     coordinators.ask(&Request::RenameTables(Vec::new())).await?;
     Ok(cluster)
 }

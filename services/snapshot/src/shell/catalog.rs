@@ -19,7 +19,6 @@ use super::{Error, Location, MAX_CONCURRENT_FILES};
 /// A run that has not finished. It still runs, or was interrupted.
 #[derive(Clone, Debug)]
 pub struct Unfinished {
-    /// The run.
     pub id: RunId,
     /// Its command.
     pub work: RunKind,
@@ -64,6 +63,8 @@ impl Catalog {
             let writer = writer_of(&file.path)?;
             Some((file, writer))
         });
+        // A `create` that wrote a listed file still has its marker now, or else its manifest below.
+        // In another order, both could be missed.
         let unfinished = markers(location).await?;
         let read = |label| async move {
             let manifest = read_manifest(location, &label).await;

@@ -26,11 +26,8 @@ const SEGMENTS_AHEAD: usize = 2;
 /// An object. Its key and value share the memory of its segment.
 #[derive(Clone, Debug)]
 pub struct SavedObject {
-    /// Its key.
     pub key: Bytes,
-    /// Its value.
     pub value: Bytes,
-    /// Its version.
     pub version: Version,
     /// Its deadline, which may have passed.
     pub expiry: Option<WallTime>,
@@ -43,14 +40,12 @@ pub struct SavedObject {
 pub struct Batch {
     /// The table's id in the snapshot.
     pub table: u32,
-    /// The objects.
     pub objects: Vec<SavedObject>,
 }
 
 /// The number and size of objects.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
-    /// Number of objects.
     pub objects: u64,
     /// The bytes of their keys and values.
     pub bytes: u64,
@@ -85,6 +80,8 @@ impl<'a> Contents<'a> {
         let files = BTreeMap::from_iter(manifest.segments().map(|file| (file.name(), file)));
         let survey = |log| (log, Survey::new(&cut, log, |id| tables.contains(&id.0)));
         let mut surveys = Vec::from_iter(cut.masters.iter().map(survey));
+        // Logs with wanted tablets come first. The others are read only if those show an unfinished
+        // transaction, whose outcome any log may hold.
         surveys.sort_by_key(|(_, survey)| !survey.has_tablets());
         let bytes =
             |log: &MasterCut| log.segments.iter().map(|name| u64::from(name.length)).sum::<u64>();

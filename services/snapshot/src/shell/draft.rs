@@ -142,6 +142,8 @@ impl<'a> Draft<'a> {
         let manifest = Manifest::new(cut, time, &self.files.lock());
         let location = self.location;
         let path = self.label.path();
+        // A prune may remove the marker, and then the files, while the manifest is written. So the
+        // marker is checked afterwards too.
         let published = async {
             self.check_marker().await?;
             location.put(&path, manifest.encode().into()).await?;

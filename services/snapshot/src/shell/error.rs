@@ -21,7 +21,6 @@ pub enum Error {
         verb: &'static str,
         /// The path or URL.
         file: String,
-        /// The cause.
         why: String,
     },
     /// A file is missing, or is not as it was written.
@@ -40,7 +39,6 @@ pub enum Error {
     TooNew {
         /// The path or URL.
         file: String,
-        /// Its format.
         format: u64,
     },
     /// No snapshot matches.

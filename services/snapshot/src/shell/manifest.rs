@@ -26,7 +26,6 @@ use crate::take::{Cut, LogId, MasterCut, SegmentName};
 /// Maximum size of a manifest, in bytes: enough for four million segments.
 pub(super) const MAX_MANIFEST: u64 = 1 << 30;
 
-/// A snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u64,
@@ -61,16 +60,13 @@ pub struct Grant {
     pub rights: Rights,
 }
 
-/// A table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedTable {
     /// Its id in the entries.
     pub id: u32,
-    /// Its name.
     pub name: String,
     /// The bytes of keys and values that it may hold.
     pub quota: Option<u64>,
-    /// The eviction policy.
     #[serde(default, skip_serializing_if = "EvictionPolicy::is_none")]
     pub eviction: EvictionPolicy,
     /// The grants on this table alone.
@@ -78,7 +74,6 @@ pub struct SavedTable {
     /// Whether it is ordered.
     #[serde(default)]
     pub ordered: bool,
-    /// Its indexes.
     #[serde(default)]
     pub indexes: Vec<SavedIndex>,
     tablets: Vec<SavedTablet>,
@@ -87,7 +82,6 @@ pub struct SavedTable {
 /// An index of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedIndex {
-    /// Its name.
     pub name: String,
     /// The field that it sorts by.
     pub field: String,

@@ -1,5 +1,16 @@
 //! Removes snapshots, and then the files that nothing needs any more.
 //!
+//! Snapshots share files, and a location has no locks. So a prune finds out from the manifests and the
+//! markers of running `create` commands which files are needed. With `--keep 1`:
+//!
+//! ```text
+//!  Monday's manifest     files 1 2 3       removed
+//!  Tuesday's manifest    files   2 3 4     verified, and kept
+//!  a create's marker     files   2 3 4 5   kept
+//! ```
+//!
+//! Only file 1 is removed.
+//!
 //! # Invariants
 //! 1. Manifests go before their files, so an interrupted prune leaves only whole snapshots.
 //! 2. A `create` that runs meanwhile loses no file. If it is so old that it counts as interrupted,
@@ -29,7 +40,6 @@ pub enum Selection<'a> {
     One(&'a str),
 }
 
-/// The result of a prune.
 #[derive(Debug)]
 pub struct Pruned {
     /// The snapshots that it removed.
@@ -78,6 +88,7 @@ pub async fn prune(
     for run in &abandoned {
         location.remove(&run.marker).await?;
     }
+    // Listed again, because a `create` may have begun to share files of a removed snapshot.
     let after = Catalog::survey(location).await?;
     check_readable(&after)?;
     let unused = stream::iter(after.unused()).map(|(file, _)| location.remove(&file.path));
@@ -116,6 +127,8 @@ async fn older(
         match newer.entry(&manifest.cluster).or_default() {
             count if *count == kept.get() => older.push(label.clone()),
             _ if incomplete.contains(label) => {}
+            // One snapshot that stays is read in full, so that a damaged one never displaces the
+            // last good one.
             count if *count == 0 && removes && !is_intact(location, label).await? => {}
             count => *count += 1,
         }

@@ -35,7 +35,6 @@ pub enum TakingEvent {
 /// A cut whose segments are all stored.
 #[derive(Debug)]
 pub struct Taken {
-    /// The cut.
     pub cut: Box<Cut>,
     /// When it was made.
     pub time: SystemTime,

@@ -9,7 +9,6 @@ use ramkeep_wire::{ClusterId, HashSeed, SegmentId, ServerId};
 /// A cluster at one instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The seed that maps keys to tablets. It is the only secret here, and every client knows it.
     pub hash_seed: HashSeed,
@@ -26,7 +25,6 @@ pub struct Cut {
 /// One master's log at the instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterCut {
-    /// The master.
     pub master: ServerId,
     /// Its segments by id. The last is the head.
     pub segments: Vec<SegmentName>,
@@ -35,9 +33,7 @@ pub struct MasterCut {
 /// Identifies a prefix of a segment. A log only appends, so equal names mean equal bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentName {
-    /// The log.
     pub log: LogId,
-    /// The segment.
     pub segment: SegmentId,
     /// Bytes up to the cut.
     pub length: u32,

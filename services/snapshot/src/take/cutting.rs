@@ -1,5 +1,16 @@
 //! One attempt to cut all logs at one instant.
 //!
+//! A *cut* is the part of a log that belongs to the snapshot. Say that a client writes x on master 1, and
+//! then y on master 2. If 1 were cut before both writes and 2 after them, the snapshot would have y
+//! without x, which no reader could ever see. So the masters pause their writes, and the pauses overlap:
+//!
+//! ```text
+//!  master 1   writes --|== paused =========|-- writes
+//!  master 2   writes -------|== paused =======|-- writes
+//!                           ^ the instant of the snapshot
+//!  phase      Preparing, Pausing,     Resuming,     Checking, Listing
+//! ```
+//!
 //! # Invariants
 //! 1. No master is asked to resume before all have paused, and each confirms that it ran no mutation
 //!    in between. So all cuts show the instant at which the last master paused (SAFETY 50).
@@ -34,7 +45,6 @@ enum CutPhase {
     Listing(Micros),
 }
 
-/// The state of one attempt.
 #[derive(Debug)]
 pub(super) struct Cutting {
     phase: CutPhase,
@@ -104,6 +114,8 @@ impl Cutting {
                     self.paused = now.since(self.paused_at.unwrap_or(now));
                     catalog.refresh(now);
                 }
+                // This phase waits for the coordinators, not for masters. `handle_refreshed` ends
+                // it.
                 CutPhase::Checking => break,
                 CutPhase::Listing(_) => {
                     let all = std::mem::take(&mut self.segments).into_iter();
@@ -183,6 +195,7 @@ impl Cutting {
         let fits = |name: &SegmentName| {
             name.segment < SegmentId::END && (1..=SEGMENT_SIZE).contains(&(name.length as usize))
         };
+        // A master that sent empty pages, or pages without end, would be asked forever.
         !page.is_empty()
             && all.len() <= MAX_SEGMENTS_PER_LOG
             && all.iter().all(fits)

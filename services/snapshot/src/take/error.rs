@@ -17,7 +17,6 @@ pub enum Obstacle {
     NotServed {
         /// The table's name.
         table: String,
-        /// The tablet's state.
         state: TabletState,
     },
     /// The map or the server list is not the same after the pause as before it.
@@ -26,17 +25,13 @@ pub enum Obstacle {
     /// A master does not answer, or its answer makes no sense.
     #[error("no answer from server {server}: {why}")]
     Unreachable {
-        /// The master.
         server: ServerId,
-        /// The description of the failure.
         why: String,
     },
     /// A master does not take part.
     #[error("server {server}: {refusal}")]
     Refused {
-        /// The master.
         server: ServerId,
-        /// Its reason.
         refusal: SnapshotRefusal,
     },
     /// A master's cut does not become durable, or it lacks its lease.
@@ -59,7 +54,6 @@ pub enum TakeError {
     /// All attempts to cut have failed.
     #[error("cannot cut the logs at one instant (tries: {tries}): {last}")]
     NoCut {
-        /// The number of attempts.
         tries: u32,
         /// The reason why the last attempt failed.
         last: Obstacle,
@@ -73,9 +67,7 @@ pub enum TakeError {
          take the snapshot again when the server has repaired the segment from a backup"
     )]
     Corrupt {
-        /// The master.
         server: ServerId,
-        /// The damage.
         error: ReadError,
     },
     /// The caller has called [`Taker::cancel`](super::Taker::cancel).

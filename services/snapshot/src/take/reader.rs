@@ -1,5 +1,15 @@
 //! Finds the live objects in the segments of one master's cut, in two passes and without a cluster.
 //!
+//! A log also holds overwritten and removed objects, and the cleaner moves entries. So only the whole log
+//! shows whether an entry is live. [`Survey`] finds the newest entry of each key, and [`LiveObjects`]
+//! then reads only those:
+//!
+//! ```text
+//!  segment 1    a, version 3    b, version 4
+//!  segment 65   a, version 5    tombstone of b, version 4
+//!  live         a in 65
+//! ```
+//!
 //! # Invariants
 //! 1. An entry counts only if the master owned its tablet, and it follows the takeover (SAFETY 20).
 //! 2. Of a key's entries the highest version wins, and a tombstone wins a tie. So the order of the
@@ -25,7 +35,6 @@ pub enum ReadError {
     /// The bytes are too few or too many.
     #[error("segment {segment} has {found} bytes instead of {expected}")]
     Length {
-        /// The segment.
         segment: SegmentId,
         /// The length in its name.
         expected: u32,
@@ -180,15 +189,18 @@ impl Survey {
             | Entry::Digest(_)
             | Entry::Active(_) => return,
         };
+        // Before any entry is skipped, because removed and moved keys have used versions too.
         let above = Version(version.0.saturating_add(1));
         self.safe_version = self.safe_version.max(above);
         let hash = self.hasher.hash(table, key);
         let Some(tablet) = self.tablet_of(table.base(), hash) else {
             return;
         };
+        // The master may have owned the tablet once before. Entries of that time are stale.
         if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
             return;
         }
+        // Kept for unwanted tables too, because a transaction can span tables.
         if table.is_shadow()
             && let Some(id) = Participant::of_key(table, key)
         {

@@ -1,5 +1,15 @@
 //! Ends the transactions that were under way at the instant, as their masters would have.
 //!
+//! A snapshot can fall between the phases of a commit. Say that a transaction moves 10 from key a on
+//! master 1 to key b on master 2. A lock holds its key's new value:
+//!
+//! ```text
+//!  log 1         log 2       the snapshot has
+//!  a locked      nothing     both old values
+//!  a locked      b locked    both new values, from the locks
+//!  a committed   b locked    both new values, that of b from its lock
+//! ```
+//!
 //! # Invariants
 //! 1. A transaction is in a snapshot wholly if one of its keys had committed or all were locked, and
 //!    else not at all (SAFETY 72).
@@ -23,6 +33,7 @@ pub fn settle(logs: &mut [LiveObjects]) {
     let records = || logs.iter().flat_map(|log| &log.records);
     let known = BTreeSet::from_iter(records().map(|record| record.participant));
     let has_committed = |record: &&SavedRecord| match record.lock() {
+        // A record that is no lock is a commit record.
         None => true,
         Some(lock) => {
             let mut peers = record.participant.peers(lock.intent.peers);

@@ -97,7 +97,6 @@ impl Taker {
         self.advance(now);
     }
 
-    /// Handles a received envelope.
     pub fn handle_received(
         &mut self,
         now: Micros,

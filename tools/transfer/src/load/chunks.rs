@@ -36,6 +36,7 @@ fn send_all(rows: Rows, sender: &Sender<RowChunk>) -> Option<()> {
         let row = match row {
             Ok(row) => row,
             Err(why) => {
+                // The rows before an unreadable one are stored, so they go ahead of the error.
                 send(Ok(chunk))?;
                 return send(Err(why));
             }

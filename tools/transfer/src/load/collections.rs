@@ -1,5 +1,19 @@
 //! Reassembles large Redis collections from the rows of an export.
 //!
+//! A large collection is several objects: a *root* under its key, and numbered *parts* under its id.
+//! A scan prints them in any order and reads them at different times, so they may not fit together.
+//! Such a collection is *torn*. Say that the root of `cart` names parts 1 and 2 of id 7:
+//!
+//! ```text
+//!  row               spool        cart
+//!  part 1 of 7       7: 1
+//!  root of cart      7: 1         waiting
+//!  part 2 of 7       7: 1 2       waiting
+//!  end of the input  7: 1 2       ready: assembled, checked and stored
+//! ```
+//!
+//! `export` prints the parts before their root, which is then ready at once.
+//!
 //! # Invariants
 //! 1. A collection is ready when its key's row and all parts that it names have come, in any order.
 //! 2. One that is still torn at the end of the input is stored only with `--salvage`.
@@ -107,6 +121,7 @@ impl<'a> CollectionRows<'a> {
     /// Takes the row and returns true if it belongs to a large collection. The caller stores other
     /// rows.
     pub(super) fn take(&mut self, row: &Row) -> Result<bool, Failure> {
+        // Only an export has collections. Another file's row may merely look like a part.
         if row.version.is_none() {
             return Ok(false);
         }
@@ -122,6 +137,7 @@ impl<'a> CollectionRows<'a> {
             unclaimed.bytes += row.size();
             return Ok(true);
         }
+        // The last row of a key stays, so an earlier root must not be stored at the end.
         self.waiting.remove(&row.key);
         let Some(root) = row.large_collection() else {
             return Ok(false);
@@ -194,10 +210,7 @@ impl<'a> CollectionRows<'a> {
 
     fn accepts_torn(&mut self, row: &Row, damage: &CollectionDamage) -> bool {
         let is_stored = self.salvages && damage.kept > 0;
-        let fate = match is_stored {
-            true => "what is readable is stored",
-            false => "is not stored",
-        };
+        let fate = if is_stored { "what is readable is stored" } else { "is not stored" };
         let message = format!(
             "line {}: the collection of key {} is torn, and {fate}: {}",
             row.line,
@@ -216,6 +229,7 @@ impl<'a> CollectionRows<'a> {
         for (id, unclaimed) in std::mem::take(&mut self.unclaimed) {
             all.rows += unclaimed.rows;
             all.bytes += unclaimed.bytes;
+            // Its root was in the input, so these parts do not lack their key.
             if self.owned.contains(&id) {
                 continue;
             }

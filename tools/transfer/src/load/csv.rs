@@ -68,6 +68,7 @@ impl CsvFile {
             ambiguities,
         };
         if let Some(heading) = file.heading(is_tsv)? {
+            // Blank cells on the right are a spreadsheet's padding, not columns.
             let names = heading.fields[..heading.width()].iter();
             file.columns = names.map(|name| name.text.clone()).collect();
             file.check_names(&heading)?;
@@ -150,6 +151,7 @@ impl CsvFile {
             }
         }
         check_numbers(heading, &rows, &self.ambiguities);
+        // The error keeps its place, so that the rows before it are stored.
         self.first = rows.into_iter().map(Ok).chain(error.map(Err)).collect();
         Ok(())
     }
@@ -173,6 +175,7 @@ impl CsvFile {
                 self.record_spaces(record.line, "a space after the delimiter");
             }
             self.rows += 1;
+            // Each row overwrites this, because sums stand only in the last row.
             self.totals = is_totals(&record).then_some(record.line);
             return Ok(Some(record));
         }
@@ -186,6 +189,7 @@ impl CsvFile {
     /// Takes the next record.
     fn split(&mut self) -> Result<Option<SplitRecord>, String> {
         let columns = Some(self.columns.len()).filter(|columns| *columns > 0);
+        // Both readings agree until a field begins with a quote, so the choice can wait.
         if self.quotes_undecided
             && let Some(line) = self.lines.peek(0)?
             && tsv::opens_a_quote(&line.bytes)

@@ -1,5 +1,14 @@
 //! Divides the rows of a load into batches, and decides when each may begin.
 //!
+//! Several batches must be in flight to fill a link, and the cluster runs them in any order. But if
+//! lines 1 and 5 have the same key, line 5 must win. With batches of two rows:
+//!
+//! ```text
+//!  batch 0   lines 1, 2   keys a b   |--------|
+//!  batch 1   lines 3, 4   keys c d     |--------|
+//!  batch 2   lines 5, 6   keys a e               |--------|   waits for all, because of a
+//! ```
+//!
 //! # Invariants
 //! 1. No two batches in flight have the same key, and none is in flight while collections are
 //!    written. So the rows of one key are written in their order.
@@ -60,6 +69,7 @@ pub(super) async fn feed<'a, W: RowWriter<'a>>(
             None => break None,
         };
         for row in chunk {
+            // Otherwise the buffered collection would overwrite this later row of its key.
             if large.is_ready(&row.key) {
                 feed.write_all(large).await?;
             }
@@ -72,6 +82,8 @@ pub(super) async fn feed<'a, W: RowWriter<'a>>(
         progress.describe(feed.writer.counts());
     };
     feed.write_all(large).await?;
+    // After an unreadable row, the missing parts may be in the rest of the file. Those collections
+    // are not torn, and must not be salvaged.
     while unreadable.is_none() && large.flush_waiting()? {
         feed.writer.write_collections(large).await?;
     }
@@ -109,6 +121,7 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
         chunks: &mut Receiver<RowChunk>,
     ) -> Result<Option<RowChunk>, Failure> {
         loop {
+            // The input may stall, so a partial batch goes out when there is nothing else to do.
             if chunks.is_empty() && self.pipeline.is_empty() {
                 self.begin().await?;
             }
@@ -131,6 +144,8 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
             self.begin().await?;
         }
         let in_flight = self.pipeline.numbers();
+        // Forgetting completed batches keeps the map from growing with the file. The spare capacity
+        // keeps these sweeps rare.
         if self.last_batches.len() == self.last_batches.capacity() {
             self.last_batches.retain(|_, number| *number >= in_flight.start);
             self.last_batches.reserve(self.last_batches.len());
@@ -139,9 +154,11 @@ impl<'a, 'w, W: RowWriter<'a>> RowFeed<'a, 'w, W> {
         self.must_wait |= earlier.is_some_and(|number| in_flight.contains(&number));
         self.size.add(row.size());
         self.batch.push(row);
-        let is_full = match self.must_wait {
-            true => self.pipeline.fills_window(self.size),
-            false => self.pipeline.fills_batch(self.size),
+        // A batch that must wait starts in an empty window, so it may fill all of it.
+        let is_full = if self.must_wait {
+            self.pipeline.fills_window(self.size)
+        } else {
+            self.pipeline.fills_batch(self.size)
         };
         if is_full {
             self.begin().await?;

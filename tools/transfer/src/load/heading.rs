@@ -12,6 +12,7 @@ pub(super) const SKIP_HINT: &str = "if N lines stand above the heading, give --s
 
 /// The delimiter in a heading, if it has one.
 pub(super) fn delimiter_of(heading: &TextLine) -> Result<Option<char>, String> {
+    // Every second piece is inside quotes, where a delimiter is only text.
     let unquoted: String = heading.text()?.split('"').step_by(2).collect();
     let mut found = DELIMITERS.into_iter().filter(|delimiter| unquoted.contains(*delimiter));
     match (found.next(), found.next()) {
@@ -37,10 +38,7 @@ pub(super) fn spaces_of(lines: &mut TextLines, dialect: Dialect) -> Result<Space
     let names = unquoted.split(dialect.delimiter).skip(1);
     let mut names = names.filter(|name| !name.trim().is_empty()).peekable();
     let is_padded = names.peek().is_some() && names.all(|name| name.starts_with(' '));
-    Ok(match is_padded && dialect.delimiter != '\t' {
-        true => Spaces::Trim,
-        false => Spaces::Keep,
-    })
+    Ok(if is_padded && dialect.delimiter != '\t' { Spaces::Trim } else { Spaces::Keep })
 }
 
 /// Looks for the real heading in the first `rows` under a heading of one name.

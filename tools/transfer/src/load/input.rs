@@ -14,7 +14,6 @@ use flate2::read::MultiGzDecoder;
 /// Number of leading bytes that identify a file's type.
 const SIGNATURE_BYTES: u64 = 10;
 
-/// A buffered input stream.
 pub(super) type InputBytes = Box<dyn BufRead + Send>;
 
 /// Unpacks and decodes `file`. `encoding` applies if it has no byte order mark.
@@ -32,6 +31,7 @@ pub(super) fn decoded(
         return Err(why.to_owned());
     }
     let (encoding, mark) = Encoding::for_bom(&start).unwrap_or((encoding.unwrap_or(UTF_8), 0));
+    // A pipe cannot seek, so the bytes that were inspected are put back in front.
     let input = BufReader::new(Cursor::new(start.split_off(mark)).chain(input));
     if encoding == UTF_8 {
         return Ok(Box::new(input));
@@ -123,6 +123,7 @@ impl<R: BufRead> Read for Transcoded<R> {
                 DecoderResult::InputEmpty if last => self.state = Transcoding::Ended,
                 DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
             }
+            // Returning 0 would mean the end of the file, but the decoder may only need more input.
             if written > 0 {
                 return Ok(written);
             }

@@ -67,6 +67,7 @@ pub(super) fn of_any_layout(
     let is_whole = match serde_json::from_slice::<Value>(first) {
         Ok(_) => true,
         Err(error) => {
+            // An object with `NaN` in it is no JSON, but still shows that each line is a value.
             let is_object = matches!(first.trim_ascii(), [b'{', .., b'}']);
             is_object && error.to_string().starts_with("expected value")
         }
@@ -139,6 +140,7 @@ impl JsonValues {
         {
             let is_space = !in_string && is_space(byte);
             let is_outside = !in_string && depth == 0;
+            // A number or a string has no closing bracket, so it ends at what follows it.
             if is_outside && !written.is_empty() && (is_space || matches!(byte, b',' | b']')) {
                 break;
             }
@@ -206,6 +208,7 @@ fn parse(written: &[u8], line: u64) -> Result<Value, String> {
         _ => format!("line {line}: in this value, {}", not_utf8(error.valid_up_to() + 1)),
     })?;
     match serde_json::from_str(text) {
+        // A value that was truncated at the limit ends early through no fault of its syntax.
         Err(error) if !(is_cut && error.is_eof()) => {
             let why = error.to_string();
             let why = why.rsplit_once(" at line ").map_or(&*why, |(why, _)| why);

@@ -50,6 +50,7 @@ pub(super) fn of_json(json: &Value, key: &str) -> Result<Vec<u8>, String> {
     let part = |name: &str| match &json[name] {
         Value::String(text) => Ok(text.clone()),
         Value::Null => Err(format!("the field {name:?} is null; choose another with --key")),
+        // Two different ids could round to one key, and one row would replace the other.
         large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(EXACT_INTEGER_LIMIT) => {
             Err(format!("the number in {name:?} is too large for an exact key; put it in quotes"))
         }

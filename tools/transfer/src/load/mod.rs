@@ -1,4 +1,19 @@
-//! `ramkeep load`: puts the rows of a file into a table.
+//! Puts the rows of a file into a table.
+//!
+//! Files come from spreadsheets, scripts and exports, and do not say how they were written. A load
+//! detects that while it streams the file. If two readings fit, it takes the likelier one and warns
+//! (`ambiguities`). If none fits, it stops at that line.
+//!
+//! ```text
+//!  module            the first row of people.csv.gz
+//!  input             "id;name\r\n7;Ada\r\n"                     unpacked, as UTF-8
+//!  text              line 2: "7;Ada"
+//!  csv, tsv, json    ["7", "Ada"]                               the heading has shown the ';'
+//!  rows              key 7, value {"id":"7","name":"Ada"}
+//!  chunks            --- up to 512 rows at a time leave the reader's thread ---
+//!  feed              a batch, or `collections` for the parts of a Redis collection
+//!  store             written with a new version; `store_versioned` keeps that of an export
+//! ```
 
 mod ambiguities;
 mod chunks;

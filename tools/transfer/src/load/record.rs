@@ -35,7 +35,6 @@ pub(super) struct Dialect {
     pub(super) spaces: Spaces,
 }
 
-/// One field of a record.
 #[derive(Default)]
 pub(super) struct Field {
     pub(super) text: String,
@@ -142,6 +141,7 @@ impl Dialect {
                 break !line.end.is_empty();
             }
             field.text.push_str(line.end);
+            // Without this limit, one stray quote would pull the rest of the file into memory.
             if bytes > MAX_VALUE {
                 let how = format!("is still open after the {MAX_VALUE} bytes that a row may have");
                 return Err(bad_quote(opened, &how));

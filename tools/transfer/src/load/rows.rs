@@ -14,7 +14,6 @@ use super::keys::{self, LINE_KEY};
 use super::row::{Row, is_exported};
 use super::text::TextLines;
 
-/// The format of an input file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// Separated values with a heading

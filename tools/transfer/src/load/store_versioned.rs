@@ -226,6 +226,7 @@ impl RestoredBatch {
     /// Writes the batch, and counts every row that the table has afterwards.
     async fn write(&mut self, table: &Table, batch: &[Row]) {
         let keys: Vec<_> = batch.iter().map(|row| &row.key).collect();
+        // The result of a write does not say whether it replaced an object.
         let before = match table.multi_read(&keys).await {
             Ok(before) => before,
             Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].line, error)),
@@ -245,6 +246,8 @@ impl RestoredBatch {
                 Err(error) => self.fail(UnrestoredRow::Failed(row.line, error)),
             }
         }
+        // A rejection says only that the key has reached the version. It is no failure if an
+        // earlier load has written the same object.
         let keys: Vec<_> = rejected.iter().map(|row| &row.key).collect();
         let found = match table.multi_read(&keys).await {
             Ok(found) => found,
@@ -294,6 +297,7 @@ fn conflict(row: &Row, found: Option<&Object>) -> Option<Failure> {
     let wanted = row.object();
     let version = version_of(row);
     let what = match found {
+        // An earlier load may have written the object, which has expired since.
         None if wanted.ttl.is_some() => return None,
         None => format!("was removed at version {version} or above"),
         Some(found) if found.version != version => {

@@ -17,7 +17,6 @@ pub(super) const MAX_LINE: usize = 8 << 20;
 // Every exported object fits: JSON takes at most six bytes for one.
 const _: () = assert!(6 * (MAX_KEY + MAX_VALUE) + 1_024 < MAX_LINE);
 
-/// One line of a file.
 pub(super) struct TextLine {
     /// The line number, counted from 1.
     pub(super) number: u64,
@@ -102,6 +101,7 @@ impl TextLines {
             }
             match end {
                 Some(b'\n') => break "\n",
+                // The LF of a CR LF may be in the next buffer.
                 Some(_) if self.input.fill_buf()?.starts_with(b"\n") => {
                     self.input.consume(1);
                     break "\r\n";

@@ -1,5 +1,15 @@
 //! Detects the dialect of a TSV file, mainly whether its quotes are text or enclose fields.
 //!
+//! Spreadsheets quote the fields of a TSV as in a CSV, and database dumps do not. So the next 1 MiB is
+//! parsed in both ways, and the reading that gets further wins. With two columns, and → for a tab:
+//!
+//! ```text
+//!  row               quotes enclose fields       quotes are text    choice
+//!  1→"a→b"           2 fields                    3 fields: fails    csv
+//!  1→"Up" is a film  text after a quote: fails   2 fields           text
+//!  1→"a"             2 fields                    2 fields           csv, with a warning
+//! ```
+//!
 //! # Invariants
 //! 1. One reading holds for the whole file. It is chosen at the first field that begins with a
 //!    quote, because both readings agree up to there.

@@ -32,6 +32,7 @@ pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<()
         if share <= least {
             return Ok(());
         }
+        // Waiting helps only while the capacity grows from one poll to the next.
         if before.replace(least).is_some_and(|before| least <= before) {
             return Err(FailureKind::OutOfMemory.with_message(format_args!(
                 "the cluster is too small: the tables need {} on each of {}, and the fullest has \
@@ -56,6 +57,7 @@ async fn capacities(target: &TargetCluster<'_>, index: u64) -> Result<Vec<u64>, 
     let share = index / masters.len().max(1) as u64;
     let segment_size = u64::from(status.settings.segment_size);
     let room = |stats: &MasterStats| client_capacity(stats, share, segment_size);
+    // A master that has not reported yet is no reason to refuse.
     Ok(masters.iter().map(|stats| stats.as_ref().map_or(u64::MAX, room)).collect())
 }
 

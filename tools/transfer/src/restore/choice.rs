@@ -32,9 +32,12 @@ impl Alternatives {
             return Ok(Self::default());
         }
         let catalog = Catalog::survey(location).await.map_err(failure)?;
-        let has_wanted = |manifest: &Manifest| match options.tables.is_empty() {
-            true => manifest.finished_tables().next().is_some(),
-            false => options.tables.iter().all(|name| manifest.has_table(name)),
+        let has_wanted = |manifest: &Manifest| {
+            if options.tables.is_empty() {
+                manifest.finished_tables().next().is_some()
+            } else {
+                options.tables.iter().all(|name| manifest.has_table(name))
+            }
         };
         let with_tables = catalog.newest_of_each_cluster(has_wanted);
         let mut other_clusters = with_tables.clone();
@@ -48,9 +51,10 @@ impl Alternatives {
 
     /// Adds the snapshots that have the wanted tables to the failure of one that lacks them.
     pub(super) fn advise(&self, failure: Failure) -> Failure {
-        match self.with_tables.is_empty() {
-            true => failure,
-            false => failure.because(advice(&self.with_tables)),
+        if self.with_tables.is_empty() {
+            failure
+        } else {
+            failure.because(advice(&self.with_tables))
         }
     }
 

@@ -22,6 +22,7 @@ pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failu
     let identity = target.connect.credentials.identity()?;
     loop {
         let status = target.coordinators.status().await?;
+        // Taken before the survey, so that a slow answer cannot make a disk look synced.
         let age = began.elapsed();
         let processes = survey(&status, &identity, SURVEY_TIMEOUT).await;
         let redundancy = target.coordinators.redundancy(status.settings.replicas).await?;

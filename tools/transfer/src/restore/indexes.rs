@@ -1,5 +1,5 @@
 //! Restores the indexes. They are made while their tables are empty, so the objects fill them. Where
-//! memory is short, a master lets them give way to the objects.
+//! memory is short, the objects have priority over the indexes.
 
 use super::TargetCluster;
 use super::staging::StagedTable;

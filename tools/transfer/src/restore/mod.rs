@@ -1,4 +1,19 @@
-//! `ramkeep snapshot restore`: the order of its steps.
+//! Makes tables from a snapshot, in any cluster.
+//!
+//! A restore can take minutes and fail at any point, while programs use the cluster. They must never
+//! see half a table. So it fills *staging* tables as an ordinary client, and renames them at the end.
+//! Say that it replaces `orders`, which is table 4:
+//!
+//! ```text
+//!  step                                     `orders` is   after a failure
+//!  choose the snapshot, verify its files    table 4       nothing has changed
+//!  check the memory, make staging table 9   table 4       9 is dropped
+//!  indexes, objects, versions, rights       table 4       9 is dropped
+//!  wait for the backups' disks              table 4       9 is dropped
+//!  rename 9, drop 4                         table 9       the coordinators finish what they decided
+//! ```
+//!
+//! If the process is killed, table 9 stays until the next restore of `orders` drops it.
 //!
 //! # Invariants
 //! 1. The cluster is not changed before all files that the tables need are read and found whole.
@@ -105,21 +120,25 @@ impl RestoreOptions {
         alternatives.check_objects(&label, contents.usage().objects)?;
         let is_new_cluster = manifest.cluster.0 != target.cluster.0;
         let restores_all_rights = self.restores_all_rights(&existing, is_new_cluster);
+        // Nothing has changed so far, so until here a signal may simply end the process.
         let mut stops = observer.stop_requests()?;
         let staging = Staging::new(&target, &wanted)?;
         staging.warn_of_two_steps(&existing);
         let fill = async {
+            // This comes first, because the leftovers may hold the memory that is needed.
             staging.drop_leftovers(&existing).await?;
             capacity::check(&target, contents.usage()).await?;
-            match restores_all_rights {
-                true => rights::restore_for_cluster(&target, &manifest).await?,
-                false => rights::compare_for_cluster(&target, &manifest).await?,
+            if restores_all_rights {
+                rights::restore_for_cluster(&target, &manifest).await?;
+            } else {
+                rights::compare_for_cluster(&target, &manifest).await?;
             }
             let tables = staging.create().await?;
             indexes::restore(&target, &tables).await?;
             let mut collections = RestoredCollections::new(&tables);
             let written = objects::write(&target, &contents, &tables, &mut collections).await?;
             objects::reserve_versions(&target, &tables, contents.safe_version()).await?;
+            // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
             rights::restore_for_tables(&target, &tables).await?;
             disks::until_synced(&target).await?;
             Ok((tables, written, collections))
@@ -131,6 +150,7 @@ impl RestoreOptions {
                 return Err(staging.abandon(failure, &mut stops).await);
             }
         };
+        // A request to stop is not heeded here: it could leave only some tables renamed.
         let left_out = match staging.publish(tables, self.replace).await {
             Ok(left_out) => left_out,
             Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
@@ -179,9 +199,12 @@ impl RestoreOptions {
                  tables of each snapshot"
             )));
         }
-        let is_wanted = |saved: &&SavedTable| match self.tables.is_empty() {
-            true => !is_staging(&saved.name),
-            false => self.tables.contains(&saved.name),
+        let is_wanted = |saved: &&SavedTable| {
+            if self.tables.is_empty() {
+                !is_staging(&saved.name)
+            } else {
+                self.tables.contains(&saved.name)
+            }
         };
         let has_user_table =
             of.tables.iter().filter(is_wanted).any(|saved| !is_front_table(&saved.name));

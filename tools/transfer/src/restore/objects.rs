@@ -1,7 +1,7 @@
 //! Writes the objects of a snapshot into the staging tables.
 //!
 //! # Invariants
-//! 1. Each key is written once, into a table that began empty. So it is the first of its key.
+//! 1. Each key is written once, into a table that began empty. So no removal can precede it.
 //! 2. A key that is made after the restore starts above every version of the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,7 +22,6 @@ use crate::snapshots::failure;
 /// Batches of the snapshot that are read ahead, so that writes go on while a file is read.
 const BATCHES_AHEAD: usize = 16;
 
-/// The totals of a restore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestoreTotals {
     pub objects: usize,
@@ -89,7 +88,6 @@ pub(super) async fn write(
     }
 }
 
-/// A completed batch.
 struct WrittenObjects<'a> {
     /// The name that their table will have.
     name: &'a str,
@@ -137,9 +135,12 @@ pub(super) async fn reserve_versions(
         let Some(StagedTable { wanted, table }) = tables.get(&tablet.table) else {
             continue;
         };
+        // The safe version belongs to a master, so one of its tablets is enough.
         if !owners.insert(tablet.owner) {
             continue;
         }
+        // Random bytes keep the key apart from all restored ones. The counter in front of them
+        // searches for a hash in this tablet.
         let mut key = [0; 24];
         getrandom::fill(&mut key)?;
         for number in 0_u64.. {

@@ -142,9 +142,10 @@ impl<'a> Staging<'a> {
         }
         for group in tables.chunks(MAX_RENAMED) {
             let names = group.iter().map(StagedTable::with_name).collect();
-            self.request_rename(&match replace {
-                true => Request::ReplaceTables(names),
-                false => Request::RenameTables(names),
+            self.request_rename(&if replace {
+                Request::ReplaceTables(names)
+            } else {
+                Request::RenameTables(names)
             })
             .await?;
         }

@@ -36,6 +36,7 @@ impl Directory {
             };
             let length = opened.metadata().map_or(0, |data| data.len());
             let mut bytes = Vec::with_capacity(length.min(max_bytes) as usize);
+            // One byte more tells a file at the limit from one beyond it.
             match opened.take(max_bytes + 1).read_to_end(&mut bytes) {
                 Ok(read) if read as u64 > max_bytes => Err(Error::too_long(file, max_bytes)),
                 Ok(_) => Ok(Some(bytes.into())),
@@ -55,6 +56,8 @@ impl Directory {
             make_folder(parent(path))?;
             let mut partial = path.as_os_str().to_owned();
             partial.push(PARTIAL.to_string());
+            // The file gets its name only when it is synced, so a crash leaves no short file under
+            // it.
             let written = write(partial.as_ref(), &bytes).and_then(|()| fs::rename(&partial, path));
             written.inspect_err(|_| drop(fs::remove_file(&partial)))?;
             sync_parent(path)
