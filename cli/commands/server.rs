@@ -121,6 +121,7 @@ impl ServerArgs {
                 "{data} keeps its {stored} frames, not {requested}: frames are never removed"
             );
         }
+        // The file never shrinks, because any of its frames may hold a replica.
         Geometry::new(self.wanted_frames(segment_size).max(stored), segment_size)
     }
 
@@ -170,6 +171,7 @@ impl ServerArgs {
             self.listen.len() as u64,
             Size(memory.0.saturating_add(in_memory.0)),
         );
+        // A parent checks the machine once for all its children.
         if self.parent.is_some() {
             return;
         }
@@ -239,6 +241,7 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         return Ok(());
     };
     signals.exit_at_once()?;
+    // The new process would know nothing of a signal that has arrived already.
     if runtime.block_on(signals.pending()).is_some() {
         return Ok(());
     }
@@ -332,6 +335,7 @@ async fn serve(
     let addresses = args.advertised(&progress.listening)?;
     let http = serve_http(args, &shell, identity)?;
     args.check_machine();
+    // Ready before it joins, so that the start does not time out while no coordinator leads.
     process::systemd::ready("waiting for the coordinators");
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
     let server = tokio::select! {
@@ -427,6 +431,7 @@ async fn open_backup(
         tokio::select! {
             () = growth::until_safe(&found, geometry, &coordinators, &identity) => {}
             signal = signals.next() => {
+                // The frames must still be opened to be sealed, but they must not grow.
                 (geometry, early) = (found.geometry, Some(StopCause::Signal(signal)));
             }
         }
@@ -447,6 +452,7 @@ fn listen(
     identity: &Identity,
     router: &Router,
 ) -> Result<Vec<Serving>, Failure> {
+    // After a quick restart, the previous process may still hold the port.
     let is_held = |why: &_| matches!(why, BindError::Io { error, .. } if machine::is_taken(error));
     let serve =
         |at| machine::retry_until_released(|| pool.serve(&at, identity, router.clone()), is_held);

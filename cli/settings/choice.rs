@@ -1,6 +1,16 @@
 //! Chooses the source of each flag of one command line, and writes the flags that variables and the
 //! file set into that line. So the parser checks all settings alike, wherever they come from.
 //!
+//! So the line is parsed twice: leniently, to see what was typed, and strictly once it is complete.
+//!
+//! ```text
+//!  typed         ramkeep server --certificate tls
+//!  variable      RAMKEEP_MEMORY=2GiB
+//!  file          memory = "1GiB"      loses to the variable
+//!                key-file = "key"     conflicts with the typed --certificate, and is left out
+//!  completed     ramkeep server --memory=2GiB --certificate tls
+//! ```
+//!
 //! # Invariants
 //! 1. Of two settings that exclude each other, the one from the weaker source is left out. Two from
 //!    the same source are both passed on, to be refused.
@@ -103,6 +113,7 @@ impl Choices {
         root: &Command,
         typed: &[OsString],
     ) -> Result<Vec<OsString>, Failure> {
+        // The flags go right after the command's name, because at the end they could follow a `--`.
         let (name, rest) = typed.split_at(self.end_of_name(root, typed));
         let mut line = name.to_vec();
         for flag in &self.flags {
@@ -180,6 +191,7 @@ impl Choice {
     fn outranks(&self, other: &Self) -> bool {
         let takes_precedence = match (self.name.as_str(), self.precedence) {
             (_, Precedence::CommandLine) => self.precedence > other.precedence,
+            // A forgotten variable or file must not silently turn authentication off.
             ("insecure", _) => false,
             // In a file with both, the certificate replaces the shared key.
             ("certificate", Precedence::TopOfFile | Precedence::TableOfFile)
@@ -212,6 +224,7 @@ impl Choice {
     fn to_arguments(&self) -> Result<Vec<OsString>, Failure> {
         let flag = format!("--{}", self.name);
         if self.arg.get_action().takes_values() {
+            // Joined by `=`, so that a value that begins with a dash is not taken for a flag.
             let word = |value: &OsString| [flag.as_ref(), &**value].join(OsStr::new("="));
             // An empty RAMKEEP_CONFIG names no file.
             let is_selected = |value: &&OsString| self.name != "config" || !value.is_empty();

@@ -187,6 +187,8 @@ impl Layers {
         match lenient(self.parser(line), line).try_get_matches_from(line) {
             Ok(typed) => Ok(Choices::make(&self.command, &typed, &self.file)),
             Err(help) => {
+                // The help must list the variables, which the parser of the line alone does not
+                // have.
                 let described =
                     with_each_arg(self.command.clone(), line, |arg| match variable(&arg) {
                         Some(name) => arg.env(name).hide_env_values(true),
@@ -297,6 +299,7 @@ fn takes_top_level_key(arg: &Arg) -> bool {
 
 /// Finds `--config` before the arguments are parsed, because the file supplies some of them.
 fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
+    // What follows `--` is no flag of ours: it may be the command of `lock`.
     let mut rest = arguments.iter().skip(1).take_while(|argument| *argument != "--");
     while let Some(argument) = rest.next() {
         if argument == CONFIG_FLAG {

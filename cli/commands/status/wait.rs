@@ -36,6 +36,7 @@ pub(super) async fn until_whole(
     let coordinators = CoordinatorClient::of(connect)?;
     let mut wait = WholeWait { connect, coordinators, servers, began: Instant::now() };
     loop {
+        // Only these failures can pass by themselves. Wrong credentials end the wait at once.
         let failure = match wait.attempt().await {
             Err(failure @ Failure::Failed(NoCluster | NoQuorum | Unavailable | Timeout, _)) => {
                 failure

@@ -1,10 +1,20 @@
 //! Fetches the segments of a cut from all masters at once. The masters share one window, because
 //! they share the driver's link.
 //!
+//! Two limits apply. The *window* bounds the bytes that are requested and not received, so that they do
+//! not queue on the link. The *buffer* bounds the segments that are begun and not stored, so that a slow
+//! location does not fill this process's memory. With 16 MiB of buffer and segments of 8 MiB:
+//!
+//! ```text
+//!  master 1   |-- fetch --|-- store --|
+//!  master 2   |-- fetch ----|-- store --|
+//!  master 3    waits in the queue     |-- fetch --|-- store --|
+//! ```
+//!
 //! # Invariants
 //! 1. A segment leaves here only if all its entries match their checksums (SAFETY 54).
 //! 2. Segments that are being fetched or stored fit the buffer, or there is only one. Masters get
-//!    room in the order in which they began to wait.
+//!    buffer space in the order in which they began to wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -34,7 +44,7 @@ const MAX_NEAR_SHARE: usize = 4 * SNAPSHOT_PART;
 #[derive(Debug)]
 pub(super) struct Copying {
     exporters: BTreeMap<ServerId, Exporter>,
-    /// The masters that wait for room in the buffer.
+    /// The masters that wait for space in the buffer.
     queue: VecDeque<ServerId>,
     /// The segments that are being fetched or stored.
     buffered: BTreeSet<SegmentName>,
@@ -97,6 +107,7 @@ impl Copying {
                 self.delayed = self.delayed.max(Duration::from_micros(*delayed_us));
                 (0, exporter.handle_next(now, *segment))
             }
+            // The master keeps its cut until the idle timeout, so a new connection can resume.
             Err(end)
                 if *end != OutboundEnd::Nobody
                     && now.since(exporter.last_reply) < SNAPSHOT_IDLE_TIMEOUT =>
@@ -167,6 +178,8 @@ impl Copying {
             let exporter = self.exporters.get_mut(server).expect("it has segments left");
             let name = exporter.next_segment().expect("only this loop begins segments");
             let length = name.length as usize;
+            // Once a segment does not fit, no later one may pass it, or small ones could starve it.
+            // An empty buffer takes any segment.
             is_full |= used > 0 && used + length > self.buffer;
             if is_full || !exporter.wants_segment(share) {
                 return true;

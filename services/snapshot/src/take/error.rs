@@ -78,7 +78,7 @@ pub enum TakeError {
 fn why_not_served(state: TabletState) -> &'static str {
     match state {
         TabletState::Assigning => "its master has not taken it yet",
-        TabletState::Normal => "its master is not up",
+        TabletState::Normal => "no cause is known",
         TabletState::Down => "its master has crashed",
         TabletState::Dropping => "it is being dropped",
         TabletState::Recovering => "it is being recovered",

@@ -156,8 +156,10 @@ impl Exporter {
     /// the response is invalid.
     pub(super) fn handle_next(&mut self, now: Micros, segment: SegmentId) -> Option<Duration> {
         let requested = self.advance.take()?;
+        // Segments that were completed after the request left are not released yet.
         self.done.drain(..requested.released);
         self.named = Some(segment);
+        // The buffer may stay full for long, and a master ends a snapshot that is idle.
         if !self.is_fetching() {
             self.due = Some(now + KEEP_ALIVE_INTERVAL);
         }

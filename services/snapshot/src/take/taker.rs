@@ -180,6 +180,7 @@ impl Taker {
         if matches!(self.phase, TakePhase::Done) && self.outputs.is_empty() {
             return None;
         }
+        // Messages go first, because the caller closes the connections after `End`.
         let action = self.masters.calls.outbound().poll_output();
         let action = action.or_else(|| self.catalog.asking.poll_output());
         action.map(TakeOutput::Outbound).or_else(|| self.outputs.pop_front())
@@ -265,6 +266,8 @@ impl Taker {
         match &self.phase {
             TakePhase::Refreshing => {}
             TakePhase::Cutting(cutting) => {
+                // An attempt that failed before its pause has delayed no writes, and does not
+                // count.
                 self.report.pauses += u32::from(cutting.paused_at.is_some());
             }
             _ => return,

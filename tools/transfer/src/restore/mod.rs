@@ -42,7 +42,6 @@ use ramkeep_snapshot::shell::{
 };
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::limits::is_table_name;
-use serde_json::json;
 
 use self::choice::Alternatives;
 use self::fronts::{RestoredCollections, is_front_table};
