@@ -24,16 +24,10 @@ pub enum Obstacle {
     Changed,
     /// A master does not answer, or its answer makes no sense.
     #[error("no answer from server {server}: {why}")]
-    Unreachable {
-        server: ServerId,
-        why: String,
-    },
+    Unreachable { server: ServerId, why: String },
     /// A master does not take part.
     #[error("server {server}: {refusal}")]
-    Refused {
-        server: ServerId,
-        refusal: SnapshotRefusal,
-    },
+    Refused { server: ServerId, refusal: SnapshotRefusal },
     /// A master's cut does not become durable, or it lacks its lease.
     #[error("server {0} waits for its backups or its lease; see `ramkeep status`")]
     NotDurable(ServerId),
@@ -66,10 +60,7 @@ pub enum TakeError {
         "the memory of server {server} is corrupt ({error}); \
          take the snapshot again when the server has repaired the segment from a backup"
     )]
-    Corrupt {
-        server: ServerId,
-        error: ReadError,
-    },
+    Corrupt { server: ServerId, error: ReadError },
     /// The caller has called [`Taker::cancel`](super::Taker::cancel).
     #[error("the snapshot was cancelled")]
     Cancelled,
