@@ -380,6 +380,11 @@ fn cited_rules(line: &str) -> Vec<usize> {
     cited
 }
 
+/// The names in one list of a section of `safety.toml` or `security.toml`.
+fn listed_names<'a>(section: &'a toml::Value, list: &str) -> Vec<&'a str> {
+    section[list].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect()
+}
+
 #[test]
 fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
     let rules = include_str!("../docs/safety.md");
@@ -397,25 +402,27 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
     let declarations: String =
         lines.filter(|line| line.contains("fn ") || line.ends_with("\",")).collect();
     let rules: Vec<&str> = rules.split("\n**").skip(1).collect();
+    let mut held_by: toml::Table = include_str!("safety.toml").parse().unwrap();
     for rule in &rules {
-        let title = rule.lines().next().unwrap_or_default();
-        let held_by = rule.split_once("Held by ").map_or("", |(_, after)| after);
-        let names: Vec<&str> = held_by.split('`').skip(1).step_by(2).collect();
-        let faults = names.iter().filter(|name| name.contains('-')).count();
-        if faults == 0 || faults == names.len() {
-            findings.push(format!("{title}: expected a test and a planted fault"));
+        let (number, _) = rule.split_once('.').unwrap();
+        let Some(section) = held_by.remove(number) else {
+            findings.push(format!("rule {number}: expected a section in tests/safety.toml"));
+            continue;
+        };
+        let tests = listed_names(&section, "tests");
+        let faults = listed_names(&section, "faults");
+        if tests.is_empty() || faults.is_empty() || !rule.contains("*Story:*") {
+            findings.push(format!("rule {number}: expected a story, a test and a planted fault"));
         }
-        for name in names {
-            // A test or a story is a function, a planted fault has its name in quotes.
-            let wanted = match name.contains('-') {
-                true => format!("= \"{name}\""),
-                false => name.to_owned(),
-            };
-            if !declarations.contains(&wanted) {
-                findings.push(format!("{title}: there is no {name}"));
-            }
+        // A test or a story is a function, a planted fault has its name in quotes.
+        let tests = tests.into_iter().filter(|name| !declarations.contains(*name));
+        let faults =
+            faults.into_iter().filter(|name| !declarations.contains(&format!("= \"{name}\"")));
+        for name in tests.chain(faults) {
+            findings.push(format!("rule {number}: there is no {name}"));
         }
     }
+    findings.extend(held_by.keys().map(|number| format!("the page has no rule {number}")));
     assert!(rules.len() >= 33, "{} rules were found", rules.len());
     assert_none("docs/safety.md and the sources name each other", &findings);
 }
@@ -423,8 +430,12 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
 #[test]
 fn every_test_that_the_page_on_security_names_is_there() {
     let page = include_str!("../docs/security.md");
-    let names = page.split('`').skip(1).step_by(2);
-    let tests: Vec<&str> = names.filter(|name| name.matches('_').count() > 2).collect();
+    let sections: toml::Table = include_str!("security.toml").parse().unwrap();
+    let mut tests: Vec<&str> = Vec::new();
+    for (heading, section) in &sections {
+        assert!(page.contains(&format!("\n## {heading}\n")), "the page has no section {heading}");
+        tests.extend(listed_names(section, "tests"));
+    }
     let all = sources();
     let is_there = |name: &str| {
         let test = format!("fn {name}(");
@@ -434,7 +445,7 @@ fn every_test_that_the_page_on_security_names_is_there() {
     let missing = tests.iter().filter(|name| !is_there(name));
     let missing: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
     assert!(tests.len() > 30, "{} tests were found", tests.len());
-    assert_none("docs/security.md names tests that exist", &missing);
+    assert_none("tests/security.toml names tests that exist", &missing);
 }
 
 /// Every Markdown file in these folders, with its text.

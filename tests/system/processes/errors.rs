@@ -1,4 +1,5 @@
-//! Runs the examples of `docs/errors.md`. Each test sets the stage for some of its sections.
+//! Runs the failing commands of `errors.toml`, and compares their errors with `docs/errors.md`.
+//! Each test sets the stage for some sections of that file.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -12,11 +13,23 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::{Apart, Cluster, CommandOutput, await_that};
+use crate::manual::page;
 use crate::support::add_server;
 
 const DOCUMENT: &str = include_str!("../../../docs/errors.md");
 /// Bytes of an error in JSON.
 const MAX_LINE: usize = 400;
+
+fn examples() -> toml::Table {
+    include_str!("errors.toml").parse().unwrap()
+}
+
+/// The exit code that the page gives to an error.
+fn documented_code(error: &str) -> Option<i64> {
+    let mut rows = page::rows(page::section(DOCUMENT, "Reference"));
+    let row = rows.find(|row| page::spans(row[0]).any(|name| name == error))?;
+    row[1].parse().ok()
+}
 
 /// A shell in an empty directory, in which `ramkeep` prints JSON.
 struct ExampleShell {
@@ -77,20 +90,19 @@ impl ExampleShell {
     /// Runs each example of a section until it fails as documented: a cluster takes a moment to
     /// notice a fault.
     fn check(&self, heading: &str) {
-        let mut sections = DOCUMENT.split("\n## ");
-        let section = sections.find(|text| text.starts_with(heading)).unwrap();
-        for row in section.lines().filter(|line| line.starts_with('|')).skip(2) {
-            let cells: Vec<_> = row.split('|').map(str::trim).collect();
-            let [_, _cause, example, text, error, code, _advice, _] = cells[..] else {
-                panic!("not six cells: {row}");
-            };
-            await_that(row, || {
-                let done = self.run(example.trim_matches('`'));
+        let examples = examples();
+        for case in examples[heading].as_array().unwrap() {
+            let [example, text, error] =
+                ["command", "text", "error"].map(|field| case[field].as_str().unwrap());
+            let code = case["code"].as_integer().unwrap();
+            assert_eq!(documented_code(error), Some(code), "{error}");
+            await_that(example, || {
+                let done = self.run(example);
                 let said = done.stderr();
                 println!("{example}: {} {}", done.code(), said.trim_end());
                 let told = said.lines().last().unwrap_or_default().parse::<Value>();
-                told.is_ok_and(|told| told["error"] == error.trim_matches('`'))
-                    && done.code() == code.parse::<i32>().unwrap()
+                told.is_ok_and(|told| told["error"] == error)
+                    && i64::from(done.code()) == code
                     && said.contains(text)
                     && said.matches("\"error\":").count() == 1
                     && said.lines().all(|line| line.len() <= MAX_LINE)
@@ -102,7 +114,7 @@ impl ExampleShell {
 
 #[test]
 fn every_section_has_a_test() {
-    for heading in DOCUMENT.lines().filter_map(|line| line.strip_prefix("## ")) {
+    for heading in examples().keys() {
         let call = format!("check({heading:?})");
         assert!(include_str!("errors.rs").contains(&call), "{heading}");
     }

@@ -95,10 +95,13 @@ fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
 
     let new = up(&harness::binary(), &[]);
     let variables = [
+        ("DOCS", concat!(env!("CARGO_MANIFEST_DIR"), "/docs")),
         ("OLD_COORDINATORS", &*old.coordinators[0]),
         ("RAMKEEP_COORDINATORS", &*new.coordinators[0]),
     ];
-    let piped = "old scan rows | ramkeep load - -t piped --keep-versions # prints: 1198 restored";
+    let piped = "set -o pipefail
+        RAMKEEP_COORDINATORS=$OLD_COORDINATORS \"$OLD\" --json scan rows |
+        ramkeep load - -t piped --keep-versions # prints: 1198 restored";
     let script = page::commands("Move from 4e6cfb2") + piped;
     page::run(&script, &binary, &variables);
     let mut after = tables(&new);
