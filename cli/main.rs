@@ -17,7 +17,7 @@ mod terminal;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use ramkeep_command_runtime::{Failure, Printer, SignalWitness, spool};
+use ramkeep_command_runtime::{Failure, Printer, SignalProbe, spool};
 
 use crate::commands::{Cli, CliCommand};
 use crate::process::trace;
@@ -25,8 +25,8 @@ use crate::settings::Layers;
 
 fn main() -> ExitCode {
     process::abort_on_panic();
-    if SignalWitness::is_this_process() {
-        return SignalWitness::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if SignalProbe::is_this_process() {
+        return SignalProbe::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     process::set_name();
     let layers = Layers::read(Cli::command(), std::env::args_os().collect());

@@ -117,7 +117,8 @@ fn is_core(path: &str) -> bool {
     let Some(inside) = rest.strip_prefix("src/") else {
         return false;
     };
-    let shell = inside.starts_with("shell/");
+    let shells: &[&str] = if folder == "client" { &["api/", "runtime/"] } else { &["shell/"] };
+    let shell = shells.iter().any(|shell| inside.starts_with(shell));
     let tests = inside.ends_with("tests.rs") || inside.contains("tests/");
     CORES.contains(&folder) && !shell && !tests
 }

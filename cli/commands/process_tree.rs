@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
-use ramkeep_command_runtime::{Failure, Printer, SignalWitness};
+use ramkeep_command_runtime::{Failure, Printer, SignalProbe};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
 use tokio::signal::unix::{SignalKind, signal};
@@ -21,7 +21,7 @@ pub(super) struct ProcessTree {
     /// The command's exit code, as a shell gives it.
     code: Option<u8>,
     ends: tokio::signal::unix::Signal,
-    witness: Option<SignalWitness>,
+    probe: Option<SignalProbe>,
     /// The children and further descendants that a shell has left to this process by `exec`.
     inherited: Vec<ProcessInfo>,
     /// A variable that only the command and its descendants have, as `NAME=value`.
@@ -78,9 +78,9 @@ impl ProcessTree {
         let ends = signal(SignalKind::child())?;
         // Listed before any child starts, so that only those of the shell are in it.
         let inherited = descendants(|_| true);
-        // Without a witness, a signal to the group reaches the command twice.
-        let witness = SignalWitness::start()
-            .inspect_err(|error| tracing::warn!(%error, "cannot start a signal witness"))
+        // Without a probe, a signal to the group reaches the command twice.
+        let probe = SignalProbe::start()
+            .inspect_err(|error| tracing::warn!(%error, "cannot start a signal probe"))
             .ok();
         // Orphans are reparented to this process, so all descendants can be tracked.
         set_child_subreaper(Some(getpid())).map_err(std::io::Error::from)?;
@@ -92,7 +92,7 @@ impl ProcessTree {
             command: Pid::from_child(&child),
             code: None,
             ends,
-            witness,
+            probe,
             inherited,
             marker: [name.as_bytes(), b"=", value.unwrap_or_default().as_bytes()].concat(),
             output,
@@ -107,8 +107,7 @@ impl ProcessTree {
 
     /// Forwards a received signal to the processes that have not received it too.
     pub(super) fn relay(&mut self, signal: Signal) {
-        let was_for_group =
-            self.witness.as_ref().is_some_and(|witness| witness.has_received(signal));
+        let was_for_group = self.probe.as_ref().is_some_and(|probe| probe.has_received(signal));
         let group_of = |pid| ProcessInfo::read(pid).map(|process| process.group);
         let own_group = group_of(getpid());
         for pid in self.members() {
@@ -152,7 +151,7 @@ impl ProcessTree {
         let is_same =
             |other: &ProcessInfo| other.pid == child.pid && other.start_time == child.start_time;
         if self.inherited.iter().any(is_same)
-            || self.witness.as_ref().is_some_and(|witness| witness.pid() == child.pid)
+            || self.probe.as_ref().is_some_and(|probe| probe.pid() == child.pid)
         {
             return false;
         }

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ramkeep_coordinator::shell::files::{LOCK, SNAPSHOT};
+use ramkeep_coordinator::shell::files::{IMAGE, LOCK};
 use ramkeep_rpc::ProcessHealth;
 use ramkeep_wire::directory::{FRAMES, JOURNAL};
 use ramkeep_wire::stop::StopResponse;
@@ -44,7 +44,7 @@ pub(crate) fn of_server(directory: &Path) {
 pub(crate) fn of_coordinator(directory: &Path) {
     let files = vec![
         WatchedFile::rewritten(directory, JOURNAL),
-        WatchedFile::rewritten(directory, SNAPSHOT),
+        WatchedFile::rewritten(directory, IMAGE),
         WatchedFile::held(directory, LOCK),
     ];
     start(directory, files, COORDINATOR_ADVICE);

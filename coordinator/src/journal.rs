@@ -254,7 +254,7 @@ pub fn image(owner: JournalOwner, index: u64, payload: &[u8]) -> Result<Vec<u8>,
 }
 
 /// Reads an image file. Returns its owner, its index and its payload.
-pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), JournalError> {
+pub fn read_image(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), JournalError> {
     let (owner, index) = read_prefix(bytes, IMAGE_MAGIC, "snapshot", IMAGE_HEADER_LEN)?;
     let (head, payload) = bytes.split_at(IMAGE_HEADER_LEN);
     let mut reader = Reader(&head[40..]);
@@ -311,7 +311,7 @@ mod tests {
     fn golden_snapshot_never_changes() {
         let bytes = image(OWNER, 4, b"state").unwrap();
         assert_eq!(hex(&bytes), include_str!("../tests/golden/snapshot.hex").trim());
-        assert_eq!(read_snapshot(&bytes), Ok((OWNER, 4, &b"state"[..])));
+        assert_eq!(read_image(&bytes), Ok((OWNER, 4, &b"state"[..])));
     }
 
     #[test]
@@ -366,7 +366,7 @@ mod tests {
             let what = "snapshot";
             let refused = Err(JournalError::Index { what, index });
             let bytes = image(OWNER, index, b"state").unwrap();
-            assert_eq!(read_snapshot(&bytes), refused);
+            assert_eq!(read_image(&bytes), refused);
         }
         let last = file(MAX_INDEX - 1, &[vec![1], vec![2]]);
         assert_eq!(read(&last).unwrap().records.len(), 2);
@@ -425,7 +425,7 @@ mod tests {
             with_header.extend_from_slice(&bytes);
             prop_assert!(read(&bytes).is_err());
             prop_assert!(read(&with_header).is_ok_and(|journal| journal.records.is_empty()));
-            prop_assert!(read_snapshot(&bytes).is_err());
+            prop_assert!(read_image(&bytes).is_err());
         }
     }
 }

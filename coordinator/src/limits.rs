@@ -46,7 +46,7 @@ pub const MAX_RECORD: usize = 64 << 20;
 /// Largest image of the state.
 pub const MAX_IMAGE: usize = 1 << 30;
 /// Journal bytes since the last image, after which another is taken.
-pub const SNAPSHOT_AFTER: usize = 4 << 20;
+pub const IMAGE_AFTER: usize = 4 << 20;
 /// Maximum number of requests that wait for owners to confirm.
 pub const MAX_WAITING: usize = 16_384;
 
@@ -145,7 +145,7 @@ pub const MAX_DRIFTED_CLOCK_SPREAD: Duration = Duration::from_secs(30);
 pub const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
 /// A journal hangs if it has not stored a decision after this time.
 pub const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// What an empty decision counts towards [`SNAPSHOT_AFTER`]: about the size of its record.
+/// What an empty decision counts towards [`IMAGE_AFTER`]: about the size of its record.
 pub const EMPTY_DECISION_BYTES: usize = 64;
 /// How long all data must have had its copies before a drained and stopped server is forgotten.
 pub const RETIREMENT_DELAY: Duration = Duration::from_secs(5);
@@ -237,7 +237,7 @@ const _: () = assert!(MAX_MAP_BYTES + MAX_LIST_BYTES + MAX_TABLES * 5 + 1_024 < 
 const _: () = assert!(MAX_LIST_BYTES + MAX_SERVERS * (MAX_DOMAIN_NAME + 2) < MAX_PAYLOAD / 2);
 // The largest table fits.
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
-const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);
+const _: () = assert!(IMAGE_AFTER < MAX_RECORD);
 const _: () = assert!(MAX_GRACE.as_millis() < NEW_BACKUP_TIMEOUT.as_millis());
 const _: () = assert!(ADDRESS_BACKOFF.max.as_secs() < FAILURE_TTL.as_secs());
 // One reply of a server fits one command.

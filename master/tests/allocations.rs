@@ -71,7 +71,7 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
         writer.log_mut().set_durable(head, end.offset());
     }
     session.release(store, WallClock::STOPPED, || MasterLease::Held, out);
-    assert!(!session.holds() && out.len() > 20 * ITEMS as usize);
+    assert!(!session.has_pending_replies() && out.len() > 20 * ITEMS as usize);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::path::Path;
 use paxos::{Entry, Record, Slot, Snapshot};
 use ramkeep_cluster::blocking::eventually;
 use ramkeep_coordinator::journal::{self, JournalOwner};
-use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_coordinator::{Command, State};
 use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::{PeerId, ProtocolVersion, postcards};
@@ -29,8 +29,8 @@ fn line(name: &str, state: &[u8]) -> String {
     format!("{name}\t{}\t{:08x}", state.len(), crc32c(state))
 }
 
-fn read_snapshot(file: &[u8]) -> Snapshot {
-    postcards::decode(journal::read_snapshot(file).unwrap().2).unwrap()
+fn read_image(file: &[u8]) -> Snapshot {
+    postcards::decode(journal::read_image(file).unwrap().2).unwrap()
 }
 
 pub(crate) fn record(binary: &Path, release: &Path) {
@@ -45,7 +45,7 @@ pub(crate) fn record(binary: &Path, release: &Path) {
 /// and adds none of its own.
 fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
     let mut commands: Vec<_> = commands.iter().map(postcards::encode).collect();
-    let name = "x".repeat(SNAPSHOT_AFTER);
+    let name = "x".repeat(IMAGE_AFTER);
     let by = Default::default();
     commands.push(postcards::encode(&Command::DropTable { name, by }));
     let members = (1..=3).map(|id| paxos::Member {
@@ -77,7 +77,7 @@ fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
     testbed.start("coordinator-1", "");
     let snapshot = testbed.root().join("coordinator-1/snapshot");
     let snapshot = eventually("a snapshot", || fs::read(&snapshot).ok()).unwrap();
-    read_snapshot(&snapshot).state.to_vec()
+    read_image(&snapshot).state.to_vec()
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn scripts_that_reach_the_limits_make_the_states_of_every_release() {
 fn the_journal_of_a_real_cluster_makes_the_state_in_its_snapshot() {
     for release in releases() {
         let archive = Archive::read(&release.join(DIRECTORIES));
-        let snapshot = read_snapshot(&archive.file("coordinator-1/snapshot"));
+        let snapshot = read_image(&archive.file("coordinator-1/snapshot"));
         let mut entries = BTreeMap::new();
         for name in [EARLIER_JOURNAL, "coordinator-1/journal"] {
             for (_, bytes) in journal::read(&archive.file(name)).unwrap().records {

@@ -73,7 +73,7 @@ pub enum Awaited {
     /// Bytes to receive.
     Bytes,
     /// Free space to send into.
-    Room,
+    Writable,
 }
 
 /// The peer has published an invalid position.
@@ -263,7 +263,7 @@ impl Rings {
     pub fn has(&self, what: Awaited) -> bool {
         match what {
             Awaited::Bytes => self.incoming() != Ok(0),
-            Awaited::Room => self.outgoing() != Ok(capacity(self.is_wide())),
+            Awaited::Writable => self.outgoing() != Ok(capacity(self.is_wide())),
         }
     }
 

@@ -28,7 +28,7 @@ proptest! {
             let capacity = if sender.is_wide() { RING_BYTES } else { NARROW_BYTES };
             let has_room = sent - received < capacity;
             let has_bytes = sent > received;
-            prop_assert_eq!(sender.has(Awaited::Room), has_room);
+            prop_assert_eq!(sender.has(Awaited::Writable), has_room);
             prop_assert_eq!(receiver.has(Awaited::Bytes), has_bytes);
             match step {
                 0..4 => {
@@ -71,7 +71,7 @@ fn impossible_positions_are_errors() {
         for field in [0, 64] {
             file.write_all_at(&position.to_ne_bytes(), SECOND_HALF + field).unwrap();
         }
-        assert!(victim.has(Awaited::Bytes) && victim.has(Awaited::Room));
+        assert!(victim.has(Awaited::Bytes) && victim.has(Awaited::Writable));
         assert_eq!(victim.receive(&mut [0; 9]), Err(BrokenRing));
         assert_eq!(victim.send(b"x"), Err(BrokenRing));
     }

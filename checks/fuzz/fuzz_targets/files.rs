@@ -92,7 +92,7 @@ fn with_magic(mut slot: [u8; SUPERBLOCK_LEN], geometry: Geometry) -> [u8; SUPERB
 
 fn journal_file(bytes: &[u8]) {
     let _ = journal::read(bytes);
-    let _ = journal::read_snapshot(bytes);
+    let _ = journal::read_image(bytes);
 }
 
 /// Lays the input out as a journal whose header and first records fit, and recovers from it.

@@ -256,11 +256,11 @@ impl StoreRun {
         for _ in 0..10_000 {
             self.make_durable();
             self.take_answers();
-            if !self.session.holds() {
+            if !self.session.has_pending_replies() {
                 break;
             }
         }
-        assert!(!self.session.holds() && self.events.is_empty());
+        assert!(!self.session.has_pending_replies() && self.events.is_empty());
         assert!(self.scans.is_empty() && self.answers.is_empty());
         for ((table, first, last), answer) in &self.pages {
             self.model.check_page(*table, *first..=*last, answer);
@@ -451,7 +451,7 @@ fn raw(bytes: &[u8]) {
     // Refused or not: what was answered is whole.
     let _ = batch.run_envelope(&header, bytes);
     batch.end(|| MasterLease::Held);
-    while session.holds() {
+    while session.has_pending_replies() {
         session.release(&store, WallClock::STOPPED, || MasterLease::Held, &mut out);
     }
     answers(&out);

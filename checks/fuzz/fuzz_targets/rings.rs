@@ -27,7 +27,7 @@ fuzz_target!(|steps: Vec<RingStep>| {
         let (was_ready, len, moved) = match step {
             RingStep::Send(len) => {
                 let len = usize::from(len) + 1;
-                (rings.has(Awaited::Room), len, rings.send(&bytes[..len]))
+                (rings.has(Awaited::Writable), len, rings.send(&bytes[..len]))
             }
             RingStep::Receive(len) => {
                 let into = &mut bytes[..=len as usize % (2 * RING_BYTES)];

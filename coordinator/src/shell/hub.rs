@@ -177,7 +177,7 @@ impl Hub {
     ) -> Result<bool, Refusal> {
         let mut inner = self.inner.lock();
         // Backpressure: the envelope stays unread until the caller has taken its answers.
-        if unsent > batch.room() || !inner.frontend.takes(session, unsent) {
+        if unsent > batch.max_output_bytes() || !inner.frontend.takes(session, unsent) {
             return Ok(false);
         }
         let Some(envelope) = batch.next() else {

@@ -211,7 +211,7 @@ impl Moves {
         tables: &Tables,
     ) -> Result<Vec<(TableId, Vec<Tablet>)>, Refused> {
         let mut after = Vec::new();
-        let mut spare = tables.room().saturating_sub(RESERVED_TABLETS);
+        let mut spare = tables.spare_tablets().saturating_sub(RESERVED_TABLETS);
         // A commit that was lost has happened, whatever has become of the masters and the limits.
         let may_refuse = !self.doubted.contains(&what.id);
         // The rescue may also have lost a table, or the recovery that gave the ranges to the source.

@@ -392,7 +392,7 @@ fn split_lost(
         added += new.len() - old.len();
         split.insert(table, new);
     }
-    if added > tables.room() {
+    if added > tables.spare_tablets() {
         return Err(Refused::Limit(format!("{MAX_TABLETS} tablets")));
     }
     Ok(split)

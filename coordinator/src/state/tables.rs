@@ -193,7 +193,7 @@ impl Tables {
 
     /// How many more tablets the map may have. One is kept back for each table that may yet be created.
     #[must_use]
-    pub fn room(&self) -> usize {
+    pub fn spare_tablets(&self) -> usize {
         let reserved = MAX_TABLES.saturating_sub(self.count());
         MAX_TABLETS.saturating_sub(reserved + self.counts.values().sum::<usize>())
     }
@@ -446,7 +446,7 @@ impl Tables {
         }
         let mut order: Vec<_> = load.into_iter().map(|(id, count)| (count, id)).collect();
         order.sort_unstable();
-        let spare = self.room().saturating_sub(RESERVED_TABLETS);
+        let spare = self.spare_tablets().saturating_sub(RESERVED_TABLETS);
         order.truncate(MAX_TABLETS_PER_TABLE.min(1 + spare));
         order.into_iter().map(|(_, id)| id).collect()
     }

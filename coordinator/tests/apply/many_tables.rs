@@ -45,7 +45,7 @@ fn all_tables_fit_with_the_longest_names_on_many_servers() {
     (0..MAX_TABLES).for_each(|number| _ = made(&mut state, &name(number)));
     let refused = Refused::Limit("16384 tables".into());
     assert_eq!(state.apply(&create("one more")), Err(refused));
-    assert_eq!(state.tables().room(), RESERVED_TABLETS);
+    assert_eq!(state.tables().spare_tablets(), RESERVED_TABLETS);
     let mut counts = state.tables().counts();
     assert!(counts.all(|some| matches!(some.count, 3_276 | 3_277)));
     MapCopy::default().catch_up(&state);

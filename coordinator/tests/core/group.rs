@@ -1,7 +1,7 @@
 //! A group of coordinators: the next leader finishes the work of a failed one.
 
 use paxos::Incarnation;
-use ramkeep_coordinator::limits::{MAX_UNWRITTEN_BYTES, SNAPSHOT_AFTER};
+use ramkeep_coordinator::limits::{IMAGE_AFTER, MAX_UNWRITTEN_BYTES};
 use ramkeep_wire::coordinator::{Answer, Once, Refused, Request, TabletState};
 use ramkeep_wire::{MapVersion, PeerId, ReplicationEpoch, SegmentId};
 
@@ -252,7 +252,7 @@ fn one_whose_disk_was_wiped_comes_back_as_another() {
 }
 
 /// Bytes of commands that cause a snapshot and a trim of the log.
-const BYTES_UNTIL_TRIM: usize = SNAPSHOT_AFTER + paxos::limits::KEPT_BYTES + 100_000;
+const BYTES_UNTIL_TRIM: usize = IMAGE_AFTER + paxos::limits::KEPT_BYTES + 100_000;
 
 /// Makes the leader decide commands of the given total size.
 fn decide(world: &mut World, bytes: usize) {

@@ -186,7 +186,7 @@ fn what_a_drop_leaves_is_tried_whatever_its_master_had() {
 #[ignore = "slow"]
 fn recoveries_leave_the_kept_tablets_to_those_that_must_cut() {
     let (mut world, [m, ..], _) = cast();
-    let room = |world: &World| world.state().tables().room();
+    let room = |world: &World| world.state().tables().spare_tablets();
     // Each table takes three spare tablets.
     let mut names = (0..RESERVED_TABLETS / 3).map(|number| number.to_string());
     while names.len() > 0 {

@@ -50,7 +50,7 @@ use crate::replication::{
     MIN_HEAD_WINDOW, RENEWALS_PER_LEASE, Replication, ReplicationConfig, ReplicationOutput,
     SUSPECT_EIGHTHS,
 };
-use crate::standby::{Appointer, Following, Repair};
+use crate::standby::{Appointer, FollowedMasters, Repair};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
 use scrub::Scrub;
@@ -94,7 +94,7 @@ pub struct Master {
     recoveries: Mutex<RecoveryMaster>,
     snapshot: Mutex<Option<SnapshotAttempt>>,
     mover: Mutex<Mover>,
-    following: Following,
+    following: FollowedMasters,
     repair: Mutex<Repair>,
     /// Changes with [`Master::backups`]. The shell polls it.
     links_version: AtomicU64,
@@ -202,7 +202,7 @@ impl Master {
             recoveries: Mutex::new(RecoveryMaster::new(config.cluster)),
             snapshot: Mutex::default(),
             mover: Mutex::default(),
-            following: Following::default(),
+            following: FollowedMasters::default(),
             repair: Mutex::default(),
             config,
             store,
@@ -255,7 +255,7 @@ impl Master {
         (settings.replicas == 0).then(|| Duration::from_micros(part))
     }
 
-    /// Whether lost replicas are being replaced. If so, call [`Master::pump`] every millisecond.
+    /// Whether lost replicas are being replaced. If so, call [`Master::certify_and_send`] every millisecond.
     #[must_use]
     pub fn is_healing(&self) -> bool {
         self.control.lock().replication.map.is_healing()
@@ -300,7 +300,7 @@ impl Master {
     }
 
     /// Takes in an acknowledgement from the current connection to a backup. Call
-    /// [`Master::pump`] after a run of these.
+    /// [`Master::certify_and_send`] after a run of these.
     pub fn handle_ack(&self, now: Micros, from: ServerId, ack: &ReplicateAck) {
         self.handle_ack_if(now, from, ack, || true);
     }
@@ -366,7 +366,7 @@ impl Master {
         if self.is_fenced() { Cleaned::Idle } else { self.store.help(owes) }
     }
 
-    /// Runs periodic tasks. Call it every few milliseconds, followed by [`Master::pump`].
+    /// Runs periodic tasks. Call it every few milliseconds, followed by [`Master::certify_and_send`].
     pub fn handle_tick(&self, now: Micros) {
         let mut control = self.control.lock();
         let control = &mut *control;
@@ -428,7 +428,7 @@ impl Master {
         control.replication.leases.set_suspended(self.is_lease_suspended());
     }
 
-    /// Resumes lease renewal after a reader needed the lease. Call [`Master::pump`] afterwards.
+    /// Resumes lease renewal after a reader needed the lease. Call [`Master::certify_and_send`] afterwards.
     pub fn resume(&self, now: Micros) {
         self.update_lease_renewal(now, &mut self.control.lock());
     }

@@ -70,7 +70,7 @@ impl Master {
         }
     }
 
-    /// Does the work of a move's target. Returns whether to call [`Master::pump`].
+    /// Does the work of a move's target. Returns whether to call [`Master::certify_and_send`].
     pub fn drive_move(&self, now: Micros) -> bool {
         match &mut self.mover.lock().current {
             Some((_, Side::Target(target))) => target.drive(now, &self.store),

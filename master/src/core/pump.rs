@@ -30,7 +30,7 @@ use crate::store::Writer;
 impl Master {
     /// Sends the due messages to backups. Returns true if the durable or synced position has
     /// advanced, so that held replies can be released.
-    pub fn pump(&self, now: Micros, sink: &mut impl Sink) -> bool {
+    pub fn certify_and_send(&self, now: Micros, sink: &mut impl Sink) -> bool {
         if self.is_fenced() {
             return false;
         }

@@ -250,7 +250,7 @@ impl Master {
     }
 
     /// Handles the answer to the last request (`None`: no answer). Returns true if a damaged
-    /// replica was found; then call [`Master::pump`].
+    /// replica was found; then call [`Master::certify_and_send`].
     pub fn handle_scrubbed(&self, answer: Option<&(BackupResponse, &[u8])>) -> bool {
         // Hash without holding the control lock.
         let Some(mut reading) = self.control.lock().scrub.reading.take() else {

@@ -77,7 +77,7 @@ impl Master {
         all
     }
 
-    /// Handles the reply to a listing (`None`: no reply). Call [`Master::pump`] afterwards.
+    /// Handles the reply to a listing (`None`: no reply). Call [`Master::certify_and_send`] afterwards.
     pub fn handle_follow_reply(&self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
         let control = &mut *self.control.lock();
         if let Some(FollowReply::Follows(progress)) = &reply {

@@ -71,11 +71,11 @@ fn memory_for(size: &DataSize, sorted: u64) -> u64 {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Following {
+pub(crate) struct FollowedMasters {
     masters: Mutex<BTreeMap<ServerId, Followed>>,
 }
 
-impl Following {
+impl FollowedMasters {
     /// Refuses `master` if this server follows one of its `neighbours`, because it could take over from
     /// only one of them. If it follows both, it keeps the older one.
     pub(crate) fn check_neighbours(

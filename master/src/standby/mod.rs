@@ -14,5 +14,5 @@ mod followed;
 mod repair;
 
 pub(crate) use appointing::{Appointer, LogOutline};
-pub(crate) use followed::Following;
+pub(crate) use followed::FollowedMasters;
 pub(crate) use repair::{FetchedRepair, Repair};

@@ -47,7 +47,7 @@ fn a_segment_of_a_newer_version_is_neither_damaged_nor_skipped() {
             let OrderReply::CannotRecover(why) = &reply else {
                 panic!("{reply:?}");
             };
-            let named = format!("{segment:?} is intact, but a newer version");
+            let named = format!("segment {segment} is intact, but a newer version");
             assert!(why.starts_with(&named), "{why}");
             assert!(why.ends_with("upgrade this server"), "{why}");
             assert!(rig.bad().is_empty(), "{:?}", rig.bad());

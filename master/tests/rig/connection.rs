@@ -198,7 +198,7 @@ pub(crate) fn call(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Repl
 /// The same, but `None` if the master parks the operation.
 pub(crate) fn call_or_park(store: &Store, client: &mut Connection, ask: Ask<'_>) -> Option<Reply> {
     let id = client.send(store, &[ask])[0];
-    while client.session.holds() {
+    while client.session.has_pending_replies() {
         make_durable(store);
         client.release(store);
     }

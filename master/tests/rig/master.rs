@@ -65,7 +65,7 @@ impl Rig {
     /// Delivers what the master sends. Returns the acknowledgements, which the master has not seen.
     fn pump(&mut self) -> Vec<(ServerId, ReplicateAck)> {
         let mut links = Links { backups: &mut self.backups, freed: &mut self.freed, acks: vec![] };
-        self.master.pump(self.now, &mut links);
+        self.master.certify_and_send(self.now, &mut links);
         links.acks
     }
 

@@ -67,7 +67,7 @@ fn writers_that_help_the_cleaner_need_not_wait() {
     for number in 0..20 * keys {
         let key = if number < keys { number } else { random.below(keys) };
         let status = put(&store, TABLE, &key.to_le_bytes(), &[7; 100]);
-        let debt = store.writer().cleaning_debt();
+        let debt = store.writer().assist_bytes();
         waits += u32::from(status == Status::RetryLater);
         all_is_durable(&store);
         if debt > 0 {

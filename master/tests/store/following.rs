@@ -20,7 +20,7 @@ const IN_TRANSIT: usize = 7;
 fn filled(follows: bool) -> Store {
     let store = store(true, SEGMENT, BUDGET);
     if follows {
-        store.follow_data();
+        store.make_memory_elastic();
     }
     (0..KEYS).for_each(|key| change(&store, TABLE, key, Some(VALUE)));
     store
@@ -39,7 +39,7 @@ fn overwrite(store: &Store, count: u32, after: impl Fn(u64)) -> usize {
         let key = (random.below(KEYS.into()) as u32).to_le_bytes();
         assert_eq!(put(store, TABLE, &key, VALUE), Status::Ok);
         store.writer().update_write_rate(Micros(0));
-        let debt = store.writer().cleaning_debt();
+        let debt = store.writer().assist_bytes();
         all_is_durable(store);
         after(debt);
         longest = longest.max(segments(store));

@@ -255,7 +255,9 @@ impl Run {
         self.check_replies();
         let unanswered: BTreeSet<_> = self.expected.iter().flat_map(BTreeMap::keys).collect();
         assert!(unanswered.is_empty(), "never answered: {unanswered:?}");
-        assert!(self.connections.iter().all(|connection| !connection.session.holds()));
+        assert!(
+            self.connections.iter().all(|connection| !connection.session.has_pending_replies())
+        );
         self.check_log();
         assert_eq!(self.store.stats().objects, self.model.objects.len() as u64);
     }

@@ -123,8 +123,8 @@ fn touches_of_a_large_value_wait_for_the_backups_and_copy_a_bounded_amount() {
         assert_eq!(batch.run_items(&header(), &payload, 0), Ok(Some(1)));
         batch.end(|| MasterLease::Held);
         assert!(client.replies().is_empty());
-        assert!(client.session.held() < 2 * MAX_VALUE);
-        while client.session.holds() {
+        assert!(client.session.pending_bytes() < 2 * MAX_VALUE);
+        while client.session.has_pending_replies() {
             make_durable(&store);
             client.release(&store);
         }

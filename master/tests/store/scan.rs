@@ -251,7 +251,7 @@ fn a_scan_of_a_sparse_table_gives_way_to_others() {
     let ids = connection.send(&store, &[ask(Op::Scan, b"", &all), ask(Op::Read, b"absent", b"")]);
     let replies = connection.replies();
     assert_eq!(replies.keys().copied().collect::<Vec<_>>(), [ids[1]], "the read went first");
-    assert!(connection.session.holds());
+    assert!(connection.session.has_pending_replies());
     let visibility = scan(&store, EVERYTHING, |_, _| ());
     assert_eq!(visibility, [(5u32.to_le_bytes().to_vec(), b"five".to_vec())]);
 }

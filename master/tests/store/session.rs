@@ -108,7 +108,7 @@ fn held_answers_are_bounded_and_a_connection_with_so_many_is_full() {
     make_durable(&store);
     connection.release(&store);
     assert_eq!(connection.replies().len(), MAX_IN_FLIGHT_ITEMS);
-    assert!(!connection.session.is_full() && !connection.session.holds());
+    assert!(!connection.session.is_full() && !connection.session.has_pending_replies());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn without_the_master_lease_nothing_that_was_looked_up_goes_out() {
     connection.write(&store, b"k", b"v").unwrap();
     let asks = [ask(Op::Read, b"k", b""), ask(Op::Read, b"absent", b"")];
     connection.send_under(&store, MasterLease::Lost, &asks);
-    assert!(connection.out.is_empty() && connection.session.holds());
+    assert!(connection.out.is_empty() && connection.session.has_pending_replies());
     assert!(!connection.session.release(
         &store,
         WallClock::STOPPED,
@@ -201,10 +201,10 @@ fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     let mut out = Vec::new();
     let (payload, _) = Connection::default().request(&[ask(Op::Write, b"k", b"v")]);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
-    assert!(batch.cleaning_debt().is_none());
+    assert!(batch.assist_bytes().is_none());
     batch.run_envelope(&header(), &payload).unwrap();
     batch.run_envelope(&header(), &payload).unwrap();
-    assert!(batch.cleaning_debt().is_some());
+    assert!(batch.assist_bytes().is_some());
     assert_eq!(store.stats().objects, 1, "the lock is free again");
     batch.end(|| MasterLease::Held);
     let (envelope, len) = envelope::parse(&out).unwrap().unwrap();
@@ -237,7 +237,7 @@ fn a_lease_that_does_not_come_back_sends_readers_elsewhere_and_keeps_writers_wai
         [Status::WrongServer; 3],
         "what was looked up does, whatever was asked"
     );
-    assert!(!connection.session.holds());
+    assert!(!connection.session.has_pending_replies());
 }
 
 #[test]

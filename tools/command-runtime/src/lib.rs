@@ -25,12 +25,12 @@ pub mod runtime;
 pub mod save;
 pub mod servers;
 pub mod shortages;
+mod signal_probe;
 mod signals;
 pub mod spool;
 pub mod survey;
 pub mod svg;
 pub mod units;
-mod witness;
 
 pub use cluster::args::UpArgs;
 pub use cluster::settings::{
@@ -45,6 +45,6 @@ pub use failure::{Failure, FailureKind};
 pub use global::{Global, LogFormat};
 pub use output::{Printer, one_line};
 pub use relay::{RelayedSignals, exit_by_sigint};
+pub use signal_probe::SignalProbe;
 pub use signals::{StopSignal, StopSignals};
 pub use units::Size;
-pub use witness::SignalWitness;

@@ -117,7 +117,7 @@ impl Session for ProcessSession {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        while out.len() <= batch.room() {
+        while out.len() <= batch.max_output_bytes() {
             let Some(request) = batch.next() else { break };
             if request.header.kind == Kind::StopRequest {
                 self.stop.handle(&request, out)?;

@@ -99,7 +99,7 @@ pub struct Batch<'a> {
     /// Restricts the batch to the kinds that this table routes to this service.
     only: Option<(&'a [u8; KIND_CODES], u8)>,
     failure: Option<Refusal>,
-    room: usize,
+    max_output_bytes: usize,
     pub(crate) direct: Option<&'a DirectSender<'a>>,
     /// The batch yields nothing more once this many bytes are taken.
     turn: usize,
@@ -129,7 +129,7 @@ impl<'a> Batch<'a> {
             expect: None,
             only: None,
             failure: None,
-            room: MAX_UNSENT,
+            max_output_bytes: MAX_UNSENT,
             direct: None,
             turn: usize::MAX,
             is_next_begun: false,
@@ -144,10 +144,10 @@ impl<'a> Batch<'a> {
         batch
     }
 
-    /// Sets [`Batch::room`].
+    /// Sets [`Batch::max_output_bytes`].
     #[must_use]
-    pub fn with_room(self, room: usize) -> Self {
-        Self { room, ..self }
+    pub fn with_max_output_bytes(self, max_output_bytes: usize) -> Self {
+        Self { max_output_bytes, ..self }
     }
 
     /// Ends the batch once `bytes` bytes are taken. `usize::MAX` lifts the limit.
@@ -185,8 +185,8 @@ impl<'a> Batch<'a> {
     /// A session stops answering above this many bytes of unsent replies. A service with few
     /// clients may assume `MAX_UNSENT`.
     #[must_use]
-    pub fn room(&self) -> usize {
-        self.room
+    pub fn max_output_bytes(&self) -> usize {
+        self.max_output_bytes
     }
 
     /// The sender that bypasses the send queue for large replies, if it is available in this turn.

@@ -27,7 +27,7 @@ pub struct CoordinatorConfig {
     /// Bytes of a crashed master's log for one recovery master.
     pub partition_bytes: u64,
     /// Bytes of commands after which a snapshot is taken.
-    pub snapshot_after: usize,
+    pub image_after: usize,
     /// `--accept-power-loss`.
     pub accepts_power_losses: bool,
     /// Whether balancing is on unless an operator says otherwise.
@@ -64,7 +64,7 @@ impl CoordinatorNode {
         let core = Coordinator::new(now, setup, disk.stored())
             .expect("a coordinator reads its disk")
             .partitioning_by(Some(config.partition_bytes), 1)
-            .with_snapshots_after(config.snapshot_after)
+            .with_images_after(config.image_after)
             .accepting_power_losses(config.accepts_power_losses)
             .with_min_replicas(config.min_replicas)
             .balancing_by_default(config.balances);

@@ -575,7 +575,7 @@ impl ServerNode {
                 ServerOutput::Foreign { ours, theirs } => {
                     context.log(format_args!("met {theirs} instead of {ours}"));
                 }
-                ServerOutput::Adopt { server } => {
+                ServerOutput::Enlisted { server } => {
                     context.log(format_args!("enlisted as {server:?} at {}", self.address));
                 }
                 ServerOutput::StartReplay(id, replayer) => {
@@ -691,7 +691,7 @@ impl ServerNode {
     fn release(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         for (inbound, (client, wake)) in &mut self.clients {
-            if !wake.take() || !client.session().holds() {
+            if !wake.take() || !client.session().has_pending_replies() {
                 continue;
             }
             let mut out = Vec::new();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Roles, Settings};
 
@@ -282,7 +282,7 @@ fn new_world(
             true => *rng.choose(&[512, 2 << 10, 4 << 10]),
             false => *rng.choose(&[4 << 10, 64 << 10, 1 << 30]),
         },
-        snapshot_after: *rng.choose(&[1 << 10, 16 << 10, SNAPSHOT_AFTER]),
+        image_after: *rng.choose(&[1 << 10, 16 << 10, IMAGE_AFTER]),
         reconnect: Duration::from_millis(*rng.choose(&[1, 10, 50])),
         lines: options.lines,
     })

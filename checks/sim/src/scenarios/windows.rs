@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_wire::coordinator::{Roles, Settings};
 
 use super::stage::{REPLICAS, ensure};
@@ -120,7 +120,7 @@ fn stage_with(clients: u32, lines: Lines) -> Result<ScenarioStage, String> {
         delays: Delays { usual: (DELAY, DELAY + 1), late_per_mille: 0, late: (0, 0) },
         sync: vec![(500, 600)],
         partition_bytes: 1 << 30,
-        snapshot_after: SNAPSHOT_AFTER,
+        image_after: IMAGE_AFTER,
         reconnect: Duration::from_millis(10),
         lines,
     });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_backup::DiskOptions;
-use ramkeep_coordinator::limits::{PARTITION_BYTES, SNAPSHOT_AFTER};
+use ramkeep_coordinator::limits::{IMAGE_AFTER, PARTITION_BYTES};
 use ramkeep_server::core::RECONNECT_DELAY;
 use ramkeep_wire::coordinator::{Roles, ServerState, Settings};
 
@@ -34,7 +34,7 @@ impl World {
             delays: Delays { late_per_mille: 0, ..Delays::default() },
             sync: vec![(500, 2_000)],
             partition_bytes: PARTITION_BYTES,
-            snapshot_after: SNAPSHOT_AFTER,
+            image_after: IMAGE_AFTER,
             reconnect: RECONNECT_DELAY,
             lines,
         });

@@ -41,7 +41,7 @@ impl World {
             let config = CoordinatorConfig {
                 core,
                 partition_bytes: self.config.partition_bytes,
-                snapshot_after: self.config.snapshot_after,
+                image_after: self.config.image_after,
                 accepts_power_losses: self.accepts_power_losses,
                 balances: self.balances,
                 min_replicas: if self.may_degrade { 1 } else { self.config.settings.replicas },

@@ -146,7 +146,7 @@ pub struct WorldConfig {
     /// Bytes of a crashed master's log for one recovery master.
     pub partition_bytes: u64,
     /// Bytes of commands after which a coordinator takes a snapshot.
-    pub snapshot_after: usize,
+    pub image_after: usize,
     /// How long servers wait before they try again to reach each other.
     pub reconnect: Duration,
     /// How much of the trace is kept as text.
@@ -277,7 +277,7 @@ impl World {
             delays,
             sync: vec![(100, 500)],
             partition_bytes: 1 << 30,
-            snapshot_after: ramkeep_coordinator::limits::SNAPSHOT_AFTER,
+            image_after: ramkeep_coordinator::limits::IMAGE_AFTER,
             reconnect: Duration::from_millis(1),
             lines: Lines::No,
         })

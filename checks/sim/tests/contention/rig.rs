@@ -108,7 +108,7 @@ impl Rig {
         self.session.handle_tick(self.now);
         self.store.tick_waits(self.now);
         let mut answers = Vec::new();
-        if self.connection.holds() {
+        if self.connection.has_pending_replies() {
             answers.push((Target::Server(MASTER), self.number, self.replicate()));
         }
         while let Some((target, connection)) = self.session.next_send(self.now) {

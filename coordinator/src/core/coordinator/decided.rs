@@ -111,7 +111,7 @@ impl Coordinator {
                 self.unsaved += commands.iter().map(|bytes| bytes.len()).sum::<usize>();
             }
         }
-        if self.unsaved >= self.snapshot_after {
+        if self.unsaved >= self.image_after {
             self.unsaved = 0;
             let state = self.image().into();
             self.consensus.node_mut().save_snapshot(slot, state);

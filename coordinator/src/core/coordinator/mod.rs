@@ -99,7 +99,7 @@ pub struct Coordinator {
     /// Bytes of commands applied since the last image.
     unsaved: usize,
     /// An image is taken when `unsaved` reaches this.
-    snapshot_after: usize,
+    image_after: usize,
     /// The number of journal syncs.
     syncs: u64,
     /// A decision was unreadable, so no more are applied.
@@ -150,7 +150,7 @@ impl Coordinator {
             applied: Slot(0),
             last_binding: Slot(0),
             unsaved: 0,
-            snapshot_after: crate::limits::SNAPSHOT_AFTER,
+            image_after: crate::limits::IMAGE_AFTER,
             syncs: 0,
             stopped: false,
             step_down: StepDown::default(),
@@ -176,10 +176,10 @@ impl Coordinator {
     }
 
     /// Takes an image after `bytes` of commands, instead of
-    /// [`SNAPSHOT_AFTER`](crate::limits::SNAPSHOT_AFTER).
+    /// [`IMAGE_AFTER`](crate::limits::IMAGE_AFTER).
     #[must_use]
-    pub fn with_snapshots_after(mut self, bytes: usize) -> Self {
-        self.snapshot_after = bytes;
+    pub fn with_images_after(mut self, bytes: usize) -> Self {
+        self.image_after = bytes;
         self
     }
 

@@ -225,7 +225,7 @@ impl RecoveryProgress {
         // The last places in the tablet map are for partitions that fit nowhere unless they are
         // split.
         let kept = if self.refusals == 0 { RESERVED_TABLETS } else { 0 };
-        let spare_tablets = tables.room().saturating_sub(kept);
+        let spare_tablets = tables.spare_tablets().saturating_sub(kept);
         for parts in partitions::plan(&down, masters, &sizes, spare_tablets) {
             self.proposed += 1;
             let end = found.end;

@@ -39,7 +39,7 @@ pub use error::FilesError;
 pub const LOCK: &str = "lock";
 const JOURNAL_NEW: &str = "journal.new";
 /// The name of the image in a directory.
-pub const SNAPSHOT: &str = "snapshot";
+pub const IMAGE: &str = "snapshot";
 const IMAGE_NEW: &str = "snapshot.new";
 /// Bytes that are preallocated after the journal's last record.
 const PREALLOCATED_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
@@ -60,7 +60,7 @@ pub struct DirectoryContents {
 pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
-        return Ok(![SNAPSHOT, IMAGE_NEW].iter().any(|file| directory.join(file).exists()));
+        return Ok(![IMAGE, IMAGE_NEW].iter().any(|file| directory.join(file).exists()));
     };
     let read = bad(&path, journal::read(&bytes))?;
     Ok(read.after == 0 && read.records.is_empty())
@@ -113,7 +113,7 @@ impl Files {
         let directory = Directory::open(directory)?;
         let Some(bytes) = disk::read(&path)? else {
             // An image without a journal means that promises are lost. This is no new directory.
-            for image in [SNAPSHOT, IMAGE_NEW] {
+            for image in [IMAGE, IMAGE_NEW] {
                 if directory.path.join(image).exists() {
                     return Err(FilesError::Missing(path));
                 }
@@ -236,7 +236,7 @@ impl Files {
         // This rename is the commit. After a crash, `load_image` makes up for the next one. In the
         // other order, the old journal would be left without its image.
         self.directory.rename(JOURNAL_NEW, JOURNAL)?;
-        self.directory.rename(IMAGE_NEW, SNAPSHOT)?;
+        self.directory.rename(IMAGE_NEW, IMAGE)?;
         self.journal = InPlace::new(path, journal);
         self.last = index + records.len() as u64;
         self.end = end as u64;
@@ -281,14 +281,14 @@ fn load_image(
     owner: JournalOwner,
     index: u64,
 ) -> Result<Vec<u8>, FilesError> {
-    let path = directory.path.join(SNAPSHOT);
+    let path = directory.path.join(IMAGE);
     let fresh = directory.path.join(IMAGE_NEW);
     let bytes = disk::read(&fresh)?.unwrap_or_default();
-    let read = journal::read_snapshot(&bytes);
+    let read = journal::read_image(&bytes);
     if let Ok((found, at, payload)) = read
         && (found, at) == (owner, index)
     {
-        directory.rename(IMAGE_NEW, SNAPSHOT)?;
+        directory.rename(IMAGE_NEW, IMAGE)?;
         return Ok(payload.to_vec());
     }
     // The journal may name the image that a newer version has not renamed yet.
@@ -302,7 +302,7 @@ fn renamed_image(path: PathBuf, owner: JournalOwner, index: u64) -> Result<Vec<u
     let Some(bytes) = disk::read(&path)? else {
         return Err(FilesError::Missing(path));
     };
-    let (found, at, payload) = bad(&path, journal::read_snapshot(&bytes))?;
+    let (found, at, payload) = bad(&path, journal::read_image(&bytes))?;
     check_owner(&path, owner.peer, found)?;
     if found != owner {
         let found = "of another directory".into();

@@ -133,7 +133,7 @@ fn lost_and_foreign_files_are_refused() {
     let (mut files, _) = open(directory.path()).unwrap();
     files.save_image(b"state", &[]).unwrap();
     drop(files);
-    let image = directory.path().join(SNAPSHOT);
+    let image = directory.path().join(IMAGE);
     let bytes = std::fs::read(&image).unwrap();
     std::fs::remove_file(&image).unwrap();
     assert!(matches!(open(directory.path()), Err(FilesError::Missing(_))));
@@ -319,7 +319,7 @@ fn a_machine_that_fails_keeps_any_sectors_of_the_last_record_and_no_hole() {
 
 #[test]
 fn files_of_a_newer_version_are_refused_as_such_and_left_alone() {
-    for (name, renamed) in [(JOURNAL, JOURNAL), (SNAPSHOT, SNAPSHOT), (SNAPSHOT, IMAGE_NEW)] {
+    for (name, renamed) in [(JOURNAL, JOURNAL), (IMAGE, IMAGE), (IMAGE, IMAGE_NEW)] {
         let directory = tempfile::tempdir().unwrap();
         let (mut files, _) = open(directory.path()).unwrap();
         files.save_image(b"state", &records(2)).unwrap();
@@ -328,7 +328,7 @@ fn files_of_a_newer_version_are_refused_as_such_and_left_alone() {
         bytes[6] += 1;
         std::fs::remove_file(directory.path().join(name)).unwrap();
         std::fs::write(directory.path().join(renamed), bytes).unwrap();
-        let all = || [JOURNAL, SNAPSHOT, IMAGE_NEW].map(|file| directory.path().join(file));
+        let all = || [JOURNAL, IMAGE, IMAGE_NEW].map(|file| directory.path().join(file));
         let contents = || all().map(|path| std::fs::read(path).ok());
         let before = contents();
         let refused = open(directory.path()).unwrap_err();
@@ -344,10 +344,10 @@ fn a_snapshot_that_the_journal_does_not_name_is_refused() {
     written(directory.path(), 3);
     let (mut files, _) = open(directory.path()).unwrap();
     files.save_image(b"state", &[]).unwrap();
-    let old = std::fs::read(directory.path().join(SNAPSHOT)).unwrap();
+    let old = std::fs::read(directory.path().join(IMAGE)).unwrap();
     files.save_image(b"later", &[]).unwrap();
     drop(files);
-    std::fs::write(directory.path().join(SNAPSHOT), old).unwrap();
+    std::fs::write(directory.path().join(IMAGE), old).unwrap();
     let refused = open(directory.path()).unwrap_err();
     assert!(matches!(refused, FilesError::Other { .. }), "{refused}");
 }

@@ -93,7 +93,7 @@ fn a_snapshot_and_what_came_after_make_the_same_state() {
         written += name.len();
         // Refused, but decided and journaled all the same.
         world.drop_table(&name);
-        if written > SNAPSHOT_AFTER + 10_000 {
+        if written > IMAGE_AFTER + 10_000 {
             break;
         }
     }

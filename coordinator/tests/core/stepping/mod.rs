@@ -6,7 +6,7 @@ use paxos::Record;
 use paxos::limits::MAX_IN_FLIGHT;
 use ramkeep_coordinator::Coordinator;
 use ramkeep_coordinator::core::RecoverError;
-use ramkeep_coordinator::limits::{CLIENT_LEASE, MAX_ADDRESSES, SNAPSHOT_AFTER};
+use ramkeep_coordinator::limits::{CLIENT_LEASE, IMAGE_AFTER, MAX_ADDRESSES};
 use ramkeep_wire::coordinator::{
     Answer, Enlist, Heartbeat, Refused, Request, ServerState, Symptom, TabletState,
 };

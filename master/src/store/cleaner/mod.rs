@@ -353,7 +353,7 @@ impl Store {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
 
-    /// Lets a writer clean `assist_bytes` (see [`Writer::cleaning_debt`]). Returns at once if another
+    /// Lets a writer clean `assist_bytes` (see [`Writer::assist_bytes`]). Returns at once if another
     /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
     /// too.
     pub fn help(&self, assist_bytes: u64) -> Cleaned {

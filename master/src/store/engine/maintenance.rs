@@ -28,7 +28,7 @@ impl Store {
     }
 
     /// Faults in the memory that is needed next, given the segments that were `filled` lately.
-    /// Releases log memory that the index needs. After [`Self::follow_data`], it also releases all
+    /// Releases log memory that the index needs. After [`Self::make_memory_elastic`], it also releases all
     /// that was not needed in the last moments before `now`.
     ///
     /// Call from a background thread. Returns true if it populated or released a segment; there may
@@ -57,7 +57,7 @@ impl Store {
 
     /// Makes the cleaner keep the log near the size of its live data, and releases the memory of
     /// free segments. Otherwise a log grows to its budget, and stays resident.
-    pub fn follow_data(&self) {
+    pub fn make_memory_elastic(&self) {
         self.writer().pace.is_elastic = true;
     }
 
@@ -139,7 +139,7 @@ impl Writer {
     /// zero as free segments fall below half of the target. So writers slow down before they stall,
     /// but not while the cleaner's thread keeps up. A writer that stalled owes the maximum. With
     /// elastic memory, a log that is far longer than its live data also causes debt.
-    pub fn cleaning_debt(&mut self) -> u64 {
+    pub fn assist_bytes(&mut self) -> u64 {
         self.pace.take_assist_bytes(&self.log, &self.account, self.client_segment_limit())
     }
 

@@ -178,9 +178,9 @@ impl<'s> OperationBatch<'s> {
         self.output.is_full() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
     }
 
-    /// The bytes that this batch should clean (see [`Writer::cleaning_debt`]). `None` unless it had a
+    /// The bytes that this batch should clean (see [`Writer::assist_bytes`]). `None` unless it had a
     /// mutation or read an overdue object.
-    pub fn cleaning_debt(&self) -> Option<u64> {
+    pub fn assist_bytes(&self) -> Option<u64> {
         self.assist_bytes
     }
 
@@ -296,7 +296,7 @@ impl<'s> OperationBatch<'s> {
             }
             self.work = self.work_with_hold(&writer);
             self.assist_bytes =
-                Some(MAX_ASSIST_BYTES.min(self.assist_bytes.unwrap_or(0) + writer.cleaning_debt()));
+                Some(MAX_ASSIST_BYTES.min(self.assist_bytes.unwrap_or(0) + writer.assist_bytes()));
             // After a long hold, the lock goes straight to a waiting thread.
             if self.is_spent() {
                 MutexGuard::unlock_fair(writer);

@@ -146,7 +146,7 @@ impl DataSession {
     }
 
     /// Whether replies are pending, so that [`release`](Self::release) must be called again.
-    pub fn holds(&self) -> bool {
+    pub fn has_pending_replies(&self) -> bool {
         !self.held.is_empty()
             || !self.syncing.is_empty()
             || !self.scans.is_empty()
@@ -174,7 +174,7 @@ impl DataSession {
     }
 
     /// Bytes of the replies that wait.
-    pub fn held(&self) -> usize {
+    pub fn pending_bytes(&self) -> usize {
         self.held.len() + self.syncing.len()
     }
 

@@ -145,7 +145,7 @@ impl<C: LinkCarrier> DataConnection<C> {
     ) -> Result<(), Refusal> {
         let master = self.plane.master();
         let session = &mut self.session;
-        let max_output_bytes = batch.room();
+        let max_output_bytes = batch.max_output_bytes();
         let was_idle = master.is_lease_suspended();
         let mut mutated = false;
         let mut ended = Micros(0);
@@ -163,7 +163,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 operations.send_directly(DirectReplies { lease, send });
             }
             let outcome = run_envelopes(&mut operations, batch, &mut self.done);
-            if let Some(help) = operations.cleaning_debt() {
+            if let Some(help) = operations.assist_bytes() {
                 mutated = master.has_backups();
                 assist_bytes += help;
             }
@@ -193,7 +193,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if assist_bytes > 0 && master.help(assist_bytes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
-        if self.session.holds() {
+        if self.session.has_pending_replies() {
             self.release(out, clock, wall);
         }
         if was_idle || self.plane.master().store().is_quota_survey_due() {
@@ -294,7 +294,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             state
         };
         let mut released = session.release(store, wall, lease, out);
-        if !session.holds() {
+        if !session.has_pending_replies() {
             return released;
         }
         if self.registered != Some(plane.wakes()) {

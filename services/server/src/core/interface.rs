@@ -126,7 +126,7 @@ pub enum ServerOutput {
         theirs: ClusterId,
     },
     /// The process is enlisted. New connections carry this id.
-    Adopt { server: ServerId },
+    Enlisted { server: ServerId },
     /// Drive this replayer.
     StartReplay(RecoveryId, Box<Replayer>),
     /// Call [`DataPlane::pump`](super::DataPlane::pump).

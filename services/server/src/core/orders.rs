@@ -36,7 +36,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        while out.len() <= batch.room() {
+        while out.len() <= batch.max_output_bytes() {
             let Some(envelope) = batch.next() else { break };
             self.handle_request(now, wall, &envelope, out)?;
         }

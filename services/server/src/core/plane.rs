@@ -162,7 +162,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     /// Returns whether more is durable.
     pub fn pump(&self, now: Micros) -> bool {
         let mut sink = LinkSink::new(self.master.me(), &self.links);
-        let moved = self.master.pump(now, &mut sink);
+        let moved = self.master.certify_and_send(now, &mut sink);
         // The sink runs under the master's lock, which removing a connection takes too.
         let lost = sink.into_lost();
         if !lost.is_empty() {

@@ -403,8 +403,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 self.identity.join(enlisted.cluster);
                 self.identity.set_party(Party::server(server));
                 self.phase = ServerPhase::Enlisted(Box::new(enlisted));
-                let adopt = ServerOutput::Adopt { server };
-                self.outbox.outputs.push_back(adopt);
+                let output = ServerOutput::Enlisted { server };
+                self.outbox.outputs.push_back(output);
                 // Reconnect, so that the connections carry the new id.
                 self.outbox.leader.reconnect(now);
             }

@@ -26,7 +26,7 @@ pub(super) fn populate_ahead(
     replays: Arc<ParkedThreads>,
 ) {
     if !all {
-        plane.master().store().follow_data();
+        plane.master().store().make_memory_elastic();
     }
     let weak = Arc::downgrade(plane);
     let work = move |is_stopped: &AtomicBool| {

@@ -133,11 +133,11 @@ impl Session for DataPort {
     }
 
     fn holds(&self) -> bool {
-        self.connection.session().holds()
+        self.connection.session().has_pending_replies()
     }
 
     fn held(&self) -> usize {
-        self.connection.session().held()
+        self.connection.session().pending_bytes()
     }
 
     fn take_work(&mut self) -> u64 {
@@ -158,7 +158,7 @@ impl Session for ControlPort {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        while out.len() <= batch.room() {
+        while out.len() <= batch.max_output_bytes() {
             let began = clock::now();
             let bulk = match batch.peek() {
                 Some(Kind::Pull) => Some(StallCause::Move),

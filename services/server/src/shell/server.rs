@@ -317,12 +317,12 @@ impl ServerShell {
                  If a ramkeep from before the first release wrote that directory, keep it: \
                  docs/upgrading.md says how to move its data"
             ),
-            ServerOutput::Adopt { server } => {
+            ServerOutput::Enlisted { server } => {
                 if let Some(plane) = core.plane() {
                     self.begin(plane);
                 }
                 me.start_mirroring();
-                // The core emits `Adopt` only once.
+                // The core emits `Enlisted` only once.
                 drop(self.joined.set(server));
             }
             ServerOutput::StartReplay(id, replayer) => me.start_replay(id, *replayer),
@@ -357,7 +357,7 @@ impl ServerShell {
         );
         standing_by::stand_by(&self.background, plane, self.standing_by.clone());
         cleaning::clean(&self.background, plane, self.threads.clone(), self.idle_threads.clone());
-        // The core emits `Adopt` only once.
+        // The core emits `Enlisted` only once.
         drop(self.plane.set(plane.clone()));
     }
 }

@@ -207,7 +207,7 @@ impl Stage {
             match output {
                 ServerOutput::Outbound(output) => self.handle_outbound(output),
                 ServerOutput::Foreign { theirs, .. } => self.foreign.push(theirs),
-                ServerOutput::Adopt { server } => self.adopted.push(server),
+                ServerOutput::Enlisted { server } => self.adopted.push(server),
                 ServerOutput::Pump => {
                     let plane = self.core.plane().unwrap().clone();
                     plane.pump(self.now);

@@ -163,7 +163,7 @@ impl ShmStream {
         let ended = self.0.ended.load(Ordering::Acquire);
         match self.0.rings.receive(into).map_err(|_| Errno::PROTO)? {
             0 if ended => Ok(0),
-            count => self.moved(count, Awaited::Room),
+            count => self.moved(count, Awaited::Writable),
         }
     }
 

@@ -264,7 +264,7 @@ impl Stream {
 
     /// After a blocked write: ready when a write may not block.
     pub(crate) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll(cx, Awaited::Room)
+        self.poll(cx, Awaited::Writable)
     }
 
     #[inline]
@@ -274,7 +274,7 @@ impl Stream {
             Medium::Shm(rings, poller) => rings.poll(cx, what, poller.as_deref()).map(Ok),
             Medium::Portable(stream) => match what {
                 Awaited::Bytes => stream.poll_readable(cx),
-                Awaited::Room => stream.poll_writable(cx),
+                Awaited::Writable => stream.poll_writable(cx),
             },
         }
     }

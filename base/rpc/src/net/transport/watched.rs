@@ -50,7 +50,7 @@ impl WatchedSocket {
         };
         let ready = match what {
             Awaited::Bytes => events.poll_read_ready(cx),
-            Awaited::Room => events.poll_write_ready(cx),
+            Awaited::Writable => events.poll_write_ready(cx),
         };
         ready.map_ok(|mut ready| ready.clear_ready())
     }
@@ -75,7 +75,7 @@ mod tests {
     async fn bytes_that_came_while_nobody_watched_end_the_next_wait() {
         let (ours, mut peer) = UnixStream::pair().unwrap();
         let socket = WatchedSocket::new(ours.into(), Interest::READABLE | Interest::WRITABLE);
-        poll_fn(|cx| socket.poll(cx, Awaited::Room)).await.unwrap();
+        poll_fn(|cx| socket.poll(cx, Awaited::Writable)).await.unwrap();
         socket.unwatch();
         peer.write_all(b"x").unwrap();
         poll_fn(|cx| socket.poll(cx, Awaited::Bytes)).await.unwrap();

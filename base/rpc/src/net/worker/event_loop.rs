@@ -106,8 +106,10 @@ impl LoopEntry {
         let (Some(rings), NextTurn::When { bytes, writable }) = (rings, self.next) else {
             return false;
         };
-        let mut awaited =
-            bytes.then_some(Awaited::Bytes).into_iter().chain(writable.then_some(Awaited::Room));
+        let mut awaited = bytes
+            .then_some(Awaited::Bytes)
+            .into_iter()
+            .chain(writable.then_some(Awaited::Writable));
         if arms { rings.arm(awaited) } else { awaited.any(|what| rings.has(what)) }
     }
 }

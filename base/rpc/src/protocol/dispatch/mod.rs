@@ -150,7 +150,7 @@ impl Dispatch {
         direct: Option<&DirectSender<'_>>,
     ) -> Dispatched {
         let expect = Expect::accepted(local, self.sessions.peer.party);
-        let mut batch = Batch::expecting(bytes, expect).with_room(out.max_bytes());
+        let mut batch = Batch::expecting(bytes, expect).with_max_output_bytes(out.max_bytes());
         batch.direct = direct;
         batch.end_after(MAX_TURN);
         let offered = self.sessions.offer(&self.router, now, &mut batch, out);

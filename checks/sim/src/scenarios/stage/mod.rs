@@ -10,7 +10,7 @@ mod standbys;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, TableId};
@@ -86,7 +86,7 @@ impl ScenarioStage {
     pub fn of_release(release: ProtocolVersion, group: u32, lines: Lines) -> Result<Self, String> {
         let mut world = Self::world(REPLICAS, PARTITION, lines);
         world.releases.usual = release;
-        world.config.snapshot_after = 256;
+        world.config.image_after = 256;
         Self::within(world, group, 4, FRAMES)
     }
 
@@ -137,7 +137,7 @@ impl ScenarioStage {
             delays: Delays { usual: (50, 60), late_per_mille: 0, late: (0, 0) },
             sync: vec![(500, 600)],
             partition_bytes,
-            snapshot_after: SNAPSHOT_AFTER,
+            image_after: IMAGE_AFTER,
             reconnect: Duration::from_millis(10),
             lines,
         })

@@ -1,7 +1,7 @@
 //! Detects whether a signal was sent to this process alone, or to its whole process group.
 //!
-//! The kernel does not report this, so an idle child, the *witness*, stays in the group and records
-//! its signals. Linux signals the newest member of a group first, so the witness has a signal
+//! The kernel does not report this, so an idle child, the *probe*, stays in the group and records
+//! its signals. Linux signals the newest member of a group first, so the probe has a signal
 //! before its parent queries it.
 
 use std::collections::BTreeMap;
@@ -18,20 +18,20 @@ use rustix::process::{Pid, Signal};
 
 use crate::relay::RELAYED;
 
-/// The name under which this program is a witness. `pkill ramkeep` must not match it, or that signal would
+/// The name under which this program is a probe. `pkill ramkeep` must not match it, or that signal would
 /// seem to be the group's.
-const NAME: &str = "signal-witness";
-/// Timeout for a query. After a timeout, the witness is no longer used.
+const NAME: &str = "signal-probe";
+/// Timeout for a query. After a timeout, the probe is no longer used.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The parent's end of a witness, which exits when this is dropped.
-pub struct SignalWitness {
+/// The parent's end of a probe, which exits when this is dropped.
+pub struct SignalProbe {
     pid: Pid,
     socket: UnixStream,
 }
 
-impl SignalWitness {
-    /// Starts a witness, and waits until it listens.
+impl SignalProbe {
+    /// Starts a probe, and waits until it listens.
     pub fn start() -> io::Result<Self> {
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
@@ -41,12 +41,12 @@ impl SignalWitness {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        let witness = Self { pid: Pid::from_child(&child), socket };
-        witness.has_received(Signal::INT);
-        Ok(witness)
+        let probe = Self { pid: Pid::from_child(&child), socket };
+        probe.has_received(Signal::INT);
+        Ok(probe)
     }
 
-    /// The witness's process id.
+    /// The probe's process id.
     pub fn pid(&self) -> Pid {
         self.pid
     }
@@ -65,7 +65,7 @@ impl SignalWitness {
         answer == [1]
     }
 
-    /// Whether this process was started as a witness.
+    /// Whether this process was started as a probe.
     pub fn is_this_process() -> bool {
         std::env::args_os().eq([NAME])
     }
