@@ -91,9 +91,15 @@ impl Connection {
         asks: &[Ask<'_>],
     ) -> Vec<u32> {
         let (payload, ids) = self.request(asks);
+        // A large value takes its checksum from the envelope, as in a server.
+        let mut bytes = Vec::new();
+        let start = envelope::begin(&mut bytes, header());
+        bytes.extend(payload);
+        envelope::seal(&mut bytes, start);
         let wall = WallClock(&|| self.wall);
         let mut batch = self.session.begin(store, wall, &mut self.out);
-        batch.run_envelope(&header(), &payload).unwrap();
+        batch.set_verified(&bytes);
+        batch.run_envelope(&header(), &bytes[envelope::HEADER_LEN..]).unwrap();
         batch.end(|| lease);
         ids
     }

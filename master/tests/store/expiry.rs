@@ -65,6 +65,14 @@ fn no_answer_calls_an_object_expired_before_its_tombstone_is_durable() {
 }
 
 #[test]
+fn a_large_value_is_removed_at_its_deadline_without_a_read() {
+    let store = store(true, 1 << 20, 16);
+    let value = vec![7; 100_000];
+    assert_eq!(write_for(&store, &mut Connection::default(), b"k", &value), Status::Ok);
+    assert_eq!(remove_overdue(&store, DEADLINE), 1);
+}
+
+#[test]
 fn a_master_that_cannot_append_says_nothing_of_an_overdue_object() {
     let (store, mut client) = with_object();
     store.set_write_gate(Gate::NotEnoughBackups);

@@ -138,8 +138,7 @@ pub(crate) fn due_time(object: &Object<'_>) -> Option<WallTime> {
 #[inline]
 pub(crate) fn due_time_of_entry(entry: &NewEntry<'_>) -> Option<WallTime> {
     match entry {
-        NewEntry::Object(object) => due_time(object),
         NewEntry::Verbatim(bytes) => due_time(&object_in_memory(bytes)?),
-        _ => None,
+        other => due_time(other.object()?),
     }
 }
