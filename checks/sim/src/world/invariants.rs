@@ -1,4 +1,4 @@
-//! Calls the `check_invariants` of masters and coordinators. A violation panics, which is a finding.
+//! Calls the `check_invariants` of masters, backups and coordinators. A violation panics, which is a finding.
 //!
 //! # Invariants
 //! 1. The checks change nothing and draw nothing, so a run is the same without them.
@@ -24,12 +24,16 @@ impl World {
             return;
         }
         let size = match &running.node {
-            SimNode::Server(node) => node.master().map_or(0, |master| {
-                master.check_invariants();
-                master.store().stats().objects
-            }),
+            SimNode::Server(node) => {
+                node.backup().inspect(|backup| backup.check_invariants());
+                node.master().map_or(0, |master| {
+                    master.check_invariants();
+                    master.store().stats().objects
+                })
+            }
             SimNode::Coordinator(node) => {
                 node.core().state().check_invariants();
+                node.core().node().check_invariants();
                 self.machines.len() as u64
             }
             _ => 0,
