@@ -71,7 +71,9 @@ pub fn expected_outage(factors: OutageFactors) -> Duration {
             let wanted =
                 log_bytes.div_ceil(BYTES_PER_SHARE).max(objects.div_ceil(OBJECTS_PER_SHARE));
             let shares = wanted.min(factors.machines).clamp(1, MAX_SHARES);
-            DETECTION + whole_replay.div_f64(shares as f64)
+            // Each recovery master also fetches and verifies the shares of the others.
+            let of_others = (log_bytes - log_bytes / shares) as f64 * COPY_SECONDS_PER_BYTE;
+            DETECTION + whole_replay.div_f64(shares as f64) + Duration::from_secs_f64(of_others)
         }
     }
 }
@@ -105,7 +107,8 @@ mod tests {
     #[test]
     fn a_scattered_recovery_is_shared_by_machines_if_the_log_is_large() {
         let replay = |objects, machines| seconds(objects, machines, None) - seconds(0, 0, None);
-        assert!((replay(8_000_000, 1) / replay(8_000_000, 4) - 4.0).abs() < 1e-3);
+        // Three quarters of the 1,152 MB are only fetched and verified.
+        assert!((replay(8_000_000, 4) - replay(8_000_000, 1) / 4.0 - 1.296).abs() < 1e-3);
         assert!((replay(500_000, 1) / replay(500_000, 4) - 1.0).abs() < 1e-3);
     }
 }
