@@ -46,7 +46,7 @@ use ramkeep_wire::limits::is_table_name;
 use self::choice::Alternatives;
 use self::fronts::{RestoredCollections, is_front_table};
 pub use self::objects::RestoreTotals;
-use self::staging::Staging;
+use self::staging::{StagedTable, Staging};
 use crate::snapshots::{admit, failure};
 use crate::{Observer, unless_stopped};
 
@@ -132,15 +132,7 @@ impl RestoreOptions {
             } else {
                 rights::compare_for_cluster(&target, &manifest).await?;
             }
-            let tables = staging.create().await?;
-            indexes::restore(&target, &tables).await?;
-            let mut collections = RestoredCollections::new(&tables);
-            let written = objects::write(&target, &contents, &tables, &mut collections).await?;
-            objects::reserve_versions(&target, &tables, contents.safe_version()).await?;
-            // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
-            rights::restore_for_tables(&target, &tables).await?;
-            disks::until_synced(&target).await?;
-            Ok((tables, written, collections))
+            fill_tables(&target, &staging, &contents).await
         };
         let (tables, written, collections) = match unless_stopped(&mut stops, fill).await {
             Ok(filled) => filled,
@@ -244,6 +236,23 @@ impl<'a> TargetCluster<'a> {
             }
         })
     }
+}
+
+/// Makes the staging tables, and returns when they lack only their names.
+async fn fill_tables<'a>(
+    target: &TargetCluster<'_>,
+    staging: &Staging<'a>,
+    contents: &Contents<'_>,
+) -> Result<(Vec<StagedTable<'a>>, RestoreTotals, RestoredCollections), Failure> {
+    let tables = staging.create().await?;
+    indexes::restore(target, &tables).await?;
+    let mut collections = RestoredCollections::new(&tables);
+    let written = objects::write(target, contents, &tables, &mut collections).await?;
+    objects::reserve_versions(target, &tables, contents.safe_version()).await?;
+    // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
+    rights::restore_for_tables(target, &tables).await?;
+    disks::until_synced(target).await?;
+    Ok((tables, written, collections))
 }
 
 fn check_free(wanted: &[WantedTable<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {
