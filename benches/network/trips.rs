@@ -28,7 +28,6 @@ const CONTENDED: Duration = Duration::from_millis(2_500);
 /// The contended lists, and the elements that they have at first.
 const LISTS: [(&str, usize); 2] = [("short", 1), ("long", 1_000)];
 
-/// What is timed.
 #[derive(Clone, Copy, Debug)]
 enum TimedCall {
     Read,

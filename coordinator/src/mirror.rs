@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 /// The tag that precedes the first record.
 const NO_TAG: [u8; 32] = [0; 32];
 
-/// One record of a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MirrorRecord {
     /// The first record.

@@ -173,7 +173,6 @@ impl Cluster {
         self.up.process.line().unwrap().parse().unwrap()
     }
 
-    /// The members of one role.
     pub(crate) fn of_role(&self, role: &str) -> Vec<&Member> {
         self.members.iter().filter(|member| member.role == role).collect()
     }

@@ -23,7 +23,6 @@ use crate::mapping::Mapping;
 /// Words in a cache line; few under loom, whose work grows with every word.
 pub const WORDS_PER_LINE: usize = if cfg!(loom) { 3 } else { 8 };
 
-/// One cache line of atomic words.
 pub type CacheLine = [AtomicWord; WORDS_PER_LINE];
 
 /// A fixed number of cache lines of atomic words, zero at first.
@@ -117,7 +116,6 @@ impl AtomicArray {
         Ok(Self { words: (0..lines).map(line).collect(), lines })
     }
 
-    /// The line `index`.
     #[must_use]
     pub fn line(&self, index: usize) -> &CacheLine {
         &self.words[index]

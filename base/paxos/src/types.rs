@@ -151,7 +151,6 @@ impl Group {
         u64::from(self.generation) << 32
     }
 
-    /// The member with this id.
     #[must_use]
     pub fn member(&self, id: PeerId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)

@@ -50,10 +50,8 @@ impl fmt::Display for Check {
     }
 }
 
-/// A check that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
-    /// The check.
     pub check: Check,
     /// What was seen.
     pub detail: String,

@@ -16,11 +16,9 @@ use crate::trace::Trace;
 
 /// What a process may use while it handles one input.
 pub struct Context<'a> {
-    /// This process.
     pub me: ProcessId,
     /// The clock reading at the start of this input.
     pub now: Micros,
-    /// Its clock.
     pub clock: Clock,
     /// The random stream of this process.
     pub rng: &'a mut Rng,
@@ -30,7 +28,6 @@ pub struct Context<'a> {
     pub group: &'a mut GroupWatch,
     /// The listening process at each address.
     pub listeners: &'a BTreeMap<String, ProcessId>,
-    /// The network.
     pub network: &'a mut Network,
     /// The queue of future events.
     pub events: &'a mut Events<Event>,

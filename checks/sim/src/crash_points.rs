@@ -17,7 +17,6 @@ ramkeep_wire::named! {
     FenceAnswered = "fence-answered",
     /// The leader knows where a log ends.
     EndChosen = "end-chosen",
-    /// The plan is decided.
     PlanDecided = "plan-decided",
     /// A backup is asked for bytes by a recovery master.
     FirstFetch = "first-fetch",
@@ -82,7 +81,6 @@ impl EndsSeen {
 /// A point that was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reached {
-    /// The crash point.
     pub point: CrashPoint,
     /// The machine concerned, if there is a single one.
     pub machine: Option<usize>,

@@ -13,7 +13,6 @@ use ramkeep_coordinator::DiskJob;
 
 use crate::rng::Rng;
 
-/// A coordinator's disk.
 #[derive(Clone, Debug)]
 pub struct CoordinatorDisk {
     /// Identifies the disk. Wiping changes it.
@@ -88,7 +87,6 @@ impl CoordinatorDisk {
         rng.micros(least * self.slow..most * self.slow + 1)
     }
 
-    /// Queues a write.
     pub fn queue_write(&mut self, job: DiskJob) {
         self.jobs.push_back(job);
     }

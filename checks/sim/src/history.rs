@@ -139,7 +139,6 @@ pub enum Observed {
     Found {
         /// Its version.
         version: Version,
-        /// Its value.
         value: Vec<u8>,
     },
     /// Read or expire: the object does not exist.
@@ -168,7 +167,6 @@ pub enum Observed {
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedOp {
-    /// Which client.
     pub client: u32,
     /// When it was asked.
     pub invoked: u64,
@@ -188,7 +186,6 @@ impl RecordedOp {
     }
 }
 
-/// A key of a table.
 pub type TableKey = (TableId, Vec<u8>);
 
 /// An operation under way.

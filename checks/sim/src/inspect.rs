@@ -19,7 +19,6 @@ use crate::world::{Disk, MachineRole, World};
 /// What one machine's frames hold of one master's segments.
 #[derive(Clone, Debug)]
 pub struct HeldSegments {
-    /// The machine.
     pub machine: usize,
     /// The complete replicas with their bytes.
     pub replicas: Vec<(ReplicaInfo, Vec<u8>)>,

@@ -55,7 +55,6 @@ pub struct Sighting {
 /// All that clients did with one object.
 #[derive(Debug)]
 pub struct Lifetime {
-    /// Its table.
     pub table: TableId,
     /// Its key and value.
     pub key: Vec<u8>,

@@ -11,7 +11,6 @@ pub enum Event {
     Net(NetEvent),
     /// A process's timer expires.
     Timer {
-        /// The process.
         process: ProcessId,
         /// The number of the timer. Only the newest timer fires.
         number: u64,

@@ -18,7 +18,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// A call in flight to a server.
 #[derive(Debug)]
 pub(super) enum ServerRequest {
-    /// An order.
     Order(Box<OrderCommand>),
     /// A query, by its token.
     Ask(u64),

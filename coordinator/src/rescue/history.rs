@@ -90,7 +90,6 @@ pub(super) struct Continued {
     pub(super) holes: Vec<u64>,
 }
 
-/// The survivor's journal.
 #[derive(Debug)]
 pub(super) struct SurvivorJournal {
     /// The slots that it knows to be decided.

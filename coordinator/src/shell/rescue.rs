@@ -75,7 +75,6 @@ impl Survivor {
         Ok(Self { survey, owner, directory: directory.to_owned(), files })
     }
 
-    /// The survivor's id.
     #[must_use]
     pub fn peer(&self) -> PeerId {
         self.owner.peer

@@ -76,7 +76,6 @@ impl ClientLeases {
         }
     }
 
-    /// Whether the client holds a lease.
     #[must_use]
     pub fn holds(&self, client: ClientId) -> bool {
         self.leases.contains_key(&client)

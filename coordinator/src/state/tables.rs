@@ -181,7 +181,6 @@ impl Tables {
         self.unsettled.iter().map(|table| &self.by_id[table])
     }
 
-    /// All tablets of the unsettled tables.
     pub(super) fn unsettled_tablets(&self) -> impl Iterator<Item = &Tablet> + '_ {
         self.unsettled().flat_map(|record| &record.table.tablets)
     }

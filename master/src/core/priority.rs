@@ -49,7 +49,6 @@ impl ClientPriority {
         last != 0 && now < Micros(last) + period
     }
 
-    /// The pause of a client's scan.
     #[must_use]
     #[inline]
     pub fn scan_pause(&self, now: Micros) -> Pause {

@@ -179,7 +179,6 @@ impl IndexWriter {
             || words.filter(has_same_tag).count() >= MAX_SAME_TAG.max(per_tag_when_full)
     }
 
-    /// The buckets of a chain.
     fn chain(&self, bucket_id: BucketId) -> impl Iterator<Item = &CacheLine> {
         let next = |line: &&CacheLine| linked(line).map(|next| self.index.overflow.line(next));
         std::iter::successors(Some(self.first_line(bucket_id)), next)

@@ -324,7 +324,6 @@ impl RecoveryMaster {
         self.started.pop_front()
     }
 
-    /// The next task for a recovery's replayer.
     fn next_job(&mut self, id: RecoveryId) -> ReplayerTask {
         match self.active.iter_mut().find(|active| active.id == id) {
             None => ReplayerTask::Ended,

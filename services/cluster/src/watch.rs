@@ -24,7 +24,6 @@ pub struct LeaderStatus {
     pub at: Instant,
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The status of the cluster.
     pub status: ClusterStatus,
 }
 

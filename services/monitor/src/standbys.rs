@@ -50,7 +50,6 @@ impl StandbyStatus {
         }
     }
 
-    /// The appointed server and its progress.
     pub fn appointed(&self) -> Option<(ServerId, FollowProgress)> {
         match self {
             Self::Ready(server, progress) | Self::NotReady(server, progress, _) => {

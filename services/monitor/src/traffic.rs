@@ -77,7 +77,6 @@ fn p99(old: &Latencies, new: &Latencies) -> Option<u64> {
     Some(LATENCY_BOUNDS_US[bucket.min(LATENCY_BOUNDS_US.len() - 1)])
 }
 
-/// The name of the operation with this code.
 pub fn operation_name(code: u8) -> &'static str {
     match Op::from_code(code) {
         Some(Op::Read) => "read",
@@ -100,7 +99,6 @@ pub fn operation_name(code: u8) -> &'static str {
     }
 }
 
-/// The name of the status with this code.
 pub fn status_name(code: u8) -> &'static str {
     match Status::from_code(code) {
         Some(Status::Ok) => "ok",

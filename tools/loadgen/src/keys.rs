@@ -88,7 +88,6 @@ fn scramble(rank: u64) -> u64 {
     rank.to_le_bytes().into_iter().fold(OFFSET_BASIS, step).cast_signed().unsigned_abs()
 }
 
-/// The text of a key.
 pub(crate) fn key_text(number: u64) -> [u8; KEY_LEN] {
     let mut text = *b"user0000000000000000";
     let mut rest = number;

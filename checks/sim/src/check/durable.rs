@@ -129,7 +129,6 @@ pub enum Discrepancy {
     /// An answer named a state that the log does not reach.
     #[error("{place:?}: the log ends at {replayed:?}, but a client was told of {acknowledged:?}")]
     Lost {
-        /// Of which key.
         place: TableKey,
         /// What the log has.
         replayed: KeyState,
@@ -139,7 +138,6 @@ pub enum Discrepancy {
     /// The log has the state, with another value.
     #[error("{place:?}: the log has another value at {state:?} than its write had")]
     WrongValue {
-        /// Of which key.
         place: TableKey,
         /// At which state.
         state: KeyState,
@@ -147,7 +145,6 @@ pub enum Discrepancy {
     /// The log has a value that nobody wrote.
     #[error("{place:?}: the log has a value at {state:?} that nobody wrote")]
     Invented {
-        /// Of which key.
         place: TableKey,
         /// At which state.
         state: KeyState,
@@ -155,7 +152,6 @@ pub enum Discrepancy {
     /// The key was seen absent after the state in which the log leaves it.
     #[error("{place:?}: a client was told that it is absent, the log has it back at {state:?}")]
     CameBack {
-        /// Of which key.
         place: TableKey,
         /// At which state.
         state: KeyState,
@@ -163,7 +159,6 @@ pub enum Discrepancy {
     /// One version for two objects.
     #[error("{place:?}: two objects bear the version of {state:?}")]
     VersionReused {
-        /// Of which key.
         place: TableKey,
         /// At which state.
         state: KeyState,

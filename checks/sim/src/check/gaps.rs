@@ -30,7 +30,6 @@ struct NamedState {
     follows: bool,
 }
 
-/// An open operation.
 #[derive(Debug)]
 struct OpenOperation {
     index: usize,

@@ -17,7 +17,6 @@ pub fn check_history(history: &History) -> Vec<(TableKey, Violation)> {
     history.keys().filter_map(wrong).collect()
 }
 
-/// Checks one key.
 pub fn check_key(operations: &[RecordedOp]) -> Result<(), Violation> {
     zones::check(operations)?;
     let exact = operations

@@ -25,11 +25,8 @@ use ramkeep_wire::{CertificateKey, ClusterId, ReplicationEpoch, SegmentId, Segme
 /// What the coordinator has recorded of a master.
 #[derive(Clone, Debug)]
 pub struct MasterRecord {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The master.
     pub master: ServerId,
-    /// Its certificates' key.
     pub key: CertificateKey,
     /// Below this no open replica counts (SAFETY 13).
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
@@ -75,7 +72,6 @@ pub enum Unrecoverable {
     Missing {
         /// The head that holds the digest.
         head: SegmentId,
-        /// Which segment.
         segment: SegmentId,
         /// How long it was.
         length: u32,
@@ -85,7 +81,6 @@ pub enum Unrecoverable {
 /// The log up to its end, oldest segment first; the last is the head.
 #[derive(Clone, Debug)]
 pub struct VerifiedLog<'a> {
-    /// Its segments.
     pub segments: Vec<VerifiedSegment<'a>>,
     /// The segments that it has adopted, under their original ids.
     pub adopted: Vec<VerifiedSegment<'a>>,

@@ -11,34 +11,28 @@ use crate::network::ConnectionId;
 pub enum ConnectionEvent {
     /// An outbound connection has finished its handshake.
     Up {
-        /// The connection.
         outbound: OutboundId,
         /// This process, as it said hello.
         local: Party,
-        /// The peer.
         peer: Party,
         /// The cluster, as either side knew it; zero if neither did.
         cluster: ClusterId,
     },
     /// An envelope came on an outbound connection.
     Received {
-        /// The connection.
         outbound: OutboundId,
         /// The envelope.
         bytes: Vec<u8>,
     },
     /// An outbound connection has ended, or could not be made.
     Down {
-        /// The connection.
         outbound: OutboundId,
         /// Why.
         end: OutboundEnd,
     },
     /// A peer has connected and finished its handshake.
     Accepted {
-        /// The connection.
         inbound: ConnectionId,
-        /// The peer.
         peer: Party,
         /// Of which cluster, as far as it knew.
         cluster: ClusterId,
@@ -47,7 +41,6 @@ pub enum ConnectionEvent {
     },
     /// An envelope of a kind that is served here came on an accepted connection.
     Request {
-        /// The connection.
         inbound: ConnectionId,
         /// The envelope.
         bytes: Vec<u8>,
@@ -56,7 +49,6 @@ pub enum ConnectionEvent {
     Gone {
         /// The connection.
         inbound: ConnectionId,
-        /// The peer.
         peer: Party,
     },
 }

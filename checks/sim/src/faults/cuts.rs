@@ -79,7 +79,6 @@ pub(crate) struct CutPlan {
 /// How a cluster came through a cut.
 #[derive(Clone, Copy, Debug)]
 pub struct CutOutcome {
-    /// The kind of the cut.
     pub kind: CutKind,
     /// The longest time until all keys had taken a write.
     pub stall: Duration,

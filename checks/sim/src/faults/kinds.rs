@@ -105,7 +105,6 @@ pub(super) const ALL: [Fault; 23] = [
     Fault::SpoilReplicas,
 ];
 
-/// The faults of coordinators.
 pub(super) const COORDINATOR_FAULTS: &[Fault] = &[
     Fault::KillCoordinator,
     Fault::KillLeader,

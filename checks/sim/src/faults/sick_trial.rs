@@ -49,7 +49,6 @@ pub(crate) struct SickPlan {
 /// How a cluster came through a sickness.
 #[derive(Clone, Debug)]
 pub struct SickOutcome {
-    /// The sickness.
     pub sickness: Sickness,
     /// The longest time until all keys had taken a write, before the loss.
     pub stall: Duration,

@@ -31,7 +31,6 @@ pub use links::{HostLinks, LinkShape, PartialCut};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProcessId(pub u32);
 
-/// A connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -49,23 +48,19 @@ pub enum ConnectFailure {
 pub enum NetEvent {
     /// The connection that `at` asked for is there.
     Opened {
-        /// The connection.
         connection: ConnectionId,
         /// The connecting process.
         at: ProcessId,
     },
     /// The connection that `at` asked for could not be made.
     Failed {
-        /// The connection.
         connection: ConnectionId,
         /// The connecting process.
         at: ProcessId,
-        /// Why.
         why: ConnectFailure,
     },
     /// A process has connected to `at`.
     Accepted {
-        /// The connection.
         connection: ConnectionId,
         /// The listening process.
         at: ProcessId,
@@ -83,7 +78,6 @@ pub enum NetEvent {
     },
     /// `at` learns that the connection is gone.
     Broken {
-        /// The connection.
         connection: ConnectionId,
         /// The notified process.
         at: ProcessId,
@@ -158,7 +152,6 @@ impl VirtualConnection {
 /// How long a connect is tried.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The network.
 #[derive(Debug)]
 pub struct Network {
     rng: Rng,
@@ -365,7 +358,6 @@ impl Network {
         is_new
     }
 
-    /// The other end of a connection.
     #[must_use]
     pub fn other_end(&self, connection: ConnectionId, of: ProcessId) -> Option<ProcessId> {
         let known = self.connections.get(&connection)?;

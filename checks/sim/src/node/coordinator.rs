@@ -78,13 +78,11 @@ impl CoordinatorNode {
         }
     }
 
-    /// The core.
     #[must_use]
     pub fn core(&self) -> &Coordinator {
         self.frontend.core()
     }
 
-    /// Its disk.
     #[must_use]
     pub fn disk(&self) -> &CoordinatorDisk {
         &self.disk

@@ -29,7 +29,6 @@ pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};
 /// A simulated process.
 #[derive(Debug)]
 pub enum SimNode {
-    /// A coordinator.
     Coordinator(Box<CoordinatorNode>),
     /// A server: a master, a backup or both.
     Server(Box<ServerNode>),

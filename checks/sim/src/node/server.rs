@@ -95,7 +95,6 @@ pub struct ServerNode {
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
     /// When each connection was accepted, and the version that it speaks.
     accepted: BTreeMap<ConnectionId, (Micros, ProtocolVersion)>,
-    /// The connections of the backup.
     copies: BTreeMap<ConnectionId, BackupConnection>,
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
@@ -297,7 +296,6 @@ impl ServerNode {
         self.core.me().unwrap_or_default()
     }
 
-    /// Its master.
     #[must_use]
     pub fn master(&self) -> Option<&Master> {
         self.core.master().map(|master| &**master)

@@ -19,7 +19,6 @@ const DIE: u64 = 40;
 /// The deadline in runs that harm only coordinators. A new client must wait for them to return.
 const LONG_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The clients of a run.
 #[derive(Debug)]
 pub(super) struct RunClients {
     rng: Rng,

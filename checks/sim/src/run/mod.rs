@@ -57,7 +57,6 @@ const DRAWN_PERCENT: u64 = 60;
 /// What to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The seed.
     pub seed: u64,
     /// A planted fault.
     pub mutant: Option<Mutant>,
@@ -134,7 +133,6 @@ impl Options {
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct RunReport {
-    /// The seed.
     pub seed: u64,
     /// The violations found.
     pub findings: Vec<String>,
@@ -384,7 +382,6 @@ impl Run {
         self.report.findings.push(format!("{what} (at {at:.3} ms)"));
     }
 
-    /// The checks at the end.
     fn check_at_end(&mut self) {
         if self.report.findings.is_empty() {
             self.check_durability();

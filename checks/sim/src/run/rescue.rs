@@ -33,7 +33,6 @@ const MAX_DELAYS: u32 = 30;
 /// What a rescue has found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RescueCounts {
-    /// Rescues.
     pub rescues: u64,
     /// Those that took a server's mirror.
     pub from_mirrors: u64,
@@ -85,7 +84,6 @@ enum RescuePhase {
     Done,
 }
 
-/// The rescue of a run.
 #[derive(Debug)]
 pub(super) struct RunRescue {
     rng: Rng,

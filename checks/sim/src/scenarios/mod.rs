@@ -272,11 +272,9 @@ macro_rules! with_scenarios {
     } };
 }
 
-/// All scenarios.
 pub const ALL: &[Scenario] = with_scenarios!(scenarios);
 
 impl Scenario {
-    /// The scenario of this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         ALL.iter().copied().find(|scenario| scenario.name == name)

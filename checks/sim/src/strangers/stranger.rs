@@ -22,7 +22,6 @@ enum InboundState {
     In(Party),
 }
 
-/// A stranger.
 #[derive(Debug)]
 pub struct StrangerNode {
     config: StrangerConfig,

@@ -61,7 +61,6 @@ enum VisitPhase {
     Said,
 }
 
-/// A visit.
 #[derive(Debug)]
 pub(super) struct Visit {
     pub(super) connection: ConnectionId,

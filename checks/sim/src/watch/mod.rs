@@ -71,7 +71,6 @@ impl ServerWatch {
         self.answered_lookup |= asked.is_some_and(|asked| asked.answers_lookup(out));
     }
 
-    /// A connection is gone.
     pub(crate) fn gone(&mut self, inbound: ConnectionId) {
         self.asked.remove(&inbound);
     }

@@ -22,7 +22,6 @@ pub(crate) fn name(key: u64) -> Vec<u8> {
     format!("bank-{key}").into_bytes()
 }
 
-/// The key with this name.
 pub(crate) fn key_of(name: &[u8]) -> Option<u64> {
     str::from_utf8(name.strip_prefix(b"bank-")?).ok()?.parse().ok()
 }

@@ -50,7 +50,6 @@ pub struct PlannedCall {
 /// How a workload is mixed.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
-    /// Steps.
     pub steps: usize,
     /// Keys that all clients fight for.
     pub hot: u64,
@@ -115,7 +114,6 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// The workload of one client.
     #[must_use]
     pub fn new(rng: Rng, client: u32, mix: Mix) -> Self {
         Self {

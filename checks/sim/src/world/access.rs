@@ -52,7 +52,6 @@ impl World {
         }
     }
 
-    /// The machines of coordinators.
     pub fn coordinator_machines(&self) -> impl Iterator<Item = usize> + '_ {
         (0..self.machines.len())
             .filter(|m| matches!(self.machines[*m].role, MachineRole::Coordinator(_)))
@@ -119,7 +118,6 @@ impl World {
         }
     }
 
-    /// The boot of a machine.
     #[must_use]
     pub fn boot(&self, machine: usize) -> BootId {
         self.machines[machine].boot

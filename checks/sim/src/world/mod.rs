@@ -50,7 +50,6 @@ pub use self::releases::Releases;
 /// What a machine's disk, or its tmpfs, has while no process runs there.
 #[derive(Clone, Debug)]
 pub enum Disk {
-    /// A coordinator's journal.
     Journal(CoordinatorDisk),
     /// A backup's frames.
     Frames(MemoryStore),
@@ -61,7 +60,6 @@ pub enum Disk {
 /// What runs on a machine.
 #[derive(Clone, Debug)]
 pub enum MachineRole {
-    /// A coordinator.
     Coordinator(CoordinatorConfig),
     /// A server; boot and nonce change with each start.
     Server(ServerConfig),
@@ -71,12 +69,10 @@ pub enum MachineRole {
     Stranger,
 }
 
-/// A machine.
 #[derive(Debug)]
 pub struct Machine {
     /// What runs there.
     pub role: MachineRole,
-    /// Its address.
     pub address: String,
     /// What its disk has.
     pub disk: Disk,
@@ -126,7 +122,6 @@ pub enum Death {
 /// A loss of a machine's frames.
 #[derive(Clone, Debug)]
 pub struct FramesLost {
-    /// The machine.
     pub machine: usize,
     /// The servers whose frames they were.
     pub owners: Vec<ServerId>,
@@ -135,7 +130,6 @@ pub struct FramesLost {
 /// Constants of a world.
 #[derive(Clone, Debug)]
 pub struct WorldConfig {
-    /// The seed.
     pub seed: u64,
     /// Constants of the cluster.
     pub settings: Settings,
@@ -166,11 +160,9 @@ pub struct World {
     pub group: GroupWatch,
     /// The trace of the run.
     pub trace: Trace,
-    /// The network.
     pub network: Network,
     /// The queue of future events.
     pub events: Events<Event>,
-    /// The machines.
     pub machines: Vec<Machine>,
     /// The indexes in `losses` that are not repaired yet.
     pub wiped: BTreeSet<usize>,
@@ -344,7 +336,6 @@ impl World {
         place.clock = place.clock.at_rate(now, ppm);
     }
 
-    /// Schedules a step for the driver.
     pub fn schedule(&mut self, at: Micros, step: DriverStep) {
         self.events.at(at, Event::Step(step));
     }

@@ -27,7 +27,6 @@ use crate::command::Command;
 use crate::limits::{CHECKUP_INTERVAL, FOLLOWER_LINK_DELAY, MIN_CHECKUP_INTERVAL};
 use crate::state::State;
 
-/// The checkups of one server.
 #[derive(Debug, Default)]
 struct ServerCheckups {
     is_in_flight: bool,

@@ -37,7 +37,6 @@ impl BackupProgress {
     }
 }
 
-/// The securing of one end.
 #[derive(Debug)]
 pub(super) struct EndSecuring {
     pub(super) end: LogEnd,

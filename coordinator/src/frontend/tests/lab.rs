@@ -91,9 +91,7 @@ pub(super) struct Lab {
     /// The remote session of each connection between coordinators, by its initiator.
     peer_sessions: BTreeMap<(usize, OutboundId), (usize, SessionId)>,
     pub(super) servers: BTreeMap<ServerId, Played>,
-    /// The replies to sessions.
     pub(super) replies: Vec<(SessionId, u64, Response)>,
-    /// All other outputs.
     pub(super) others: Vec<FrontendOutput>,
     /// The delay between the creation of an output and its polling.
     pub(super) late: Duration,
@@ -380,7 +378,6 @@ impl Lab {
         self.leads().handle_received(now, connection, &parsed(&bytes));
     }
 
-    /// The connection to a server ends.
     pub(super) fn end_connection(&mut self, server: ServerId, end: &OutboundEnd) {
         let connection = self.servers[&server].connection.unwrap();
         let now = self.now;

@@ -66,7 +66,6 @@ impl Segment {
         entries.fold(self, |segment, entry| segment.and(&entry))
     }
 
-    /// A closed replica.
     pub fn closed(&self) -> Replica {
         self.replica(self.bytes.len(), 1, true)
     }

@@ -171,7 +171,6 @@ impl Records {
         }
     }
 
-    /// The bytes of the records of one transaction.
     pub(crate) fn bytes_of(&self, transaction: TransactionId) -> u64 {
         self.by_transaction.get(&transaction).copied().unwrap_or(0)
     }

@@ -166,7 +166,6 @@ pub trait HostTransaction {
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error>;
 
-    /// Reads a key.
     async fn read(&mut self, table: &Self::Table, key: &[u8]) -> Result<Option<Object>, Error> {
         Ok(self.multi_read(table, &[key]).await?.pop().flatten())
     }

@@ -34,7 +34,6 @@ const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// While garbage keeps coming, keys are evicted only for an excess that has lasted for this number of visits.
 const EXCESS_SAMPLES: usize = 3;
 
-/// The reclaimer of one database.
 struct DatabaseReclaimer<'a, H: FrontHost> {
     front: &'a FrontCore<H>,
     db: u8,

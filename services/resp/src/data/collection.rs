@@ -531,7 +531,6 @@ impl Collection {
         Ok(self.set_entry(keyspace, member_key(member), value)?.filter(|_| !was_overdue))
     }
 
-    /// The entry of a member.
     pub(crate) fn entry(member: &[u8], value: Bytes) -> Entry {
         Entry { key: member_key(member).into(), value }
     }

@@ -165,7 +165,6 @@ impl FieldDeadlines {
         tree.len().saturating_sub(self.count.saturating_mul(2))
     }
 
-    /// The deadline of a field.
     pub(super) fn of_field(
         self,
         tree: &mut Tree,

@@ -178,7 +178,6 @@ impl TreeNode {
         out.extend_from_slice(&self.body);
     }
 
-    /// The node in a part.
     pub(super) fn of_part(mut part: Bytes) -> Option<Self> {
         let stamp = part.try_get_u64().ok()?;
         Some(Self { stamp, ..Self::read(part)? })

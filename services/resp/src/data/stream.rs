@@ -147,7 +147,6 @@ impl OpenStream {
         Ok(Some(stream))
     }
 
-    /// Opens the stream of a key, or creates one.
     pub(crate) fn open_or_create(keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<Self> {
         match Self::open(keyspace, key)? {
             Some(stream) => Ok(stream),

@@ -43,7 +43,6 @@ pub enum Reply {
     Boolean(bool),
     /// The null bulk string.
     Null,
-    /// The null array.
     NullArray,
     /// Replies in order.
     Array(Vec<Reply>),

@@ -34,7 +34,6 @@ const OUTBOUND: OutboundRules =
     OutboundRules { backoff: Duration::ZERO, max_waiting: MAX_IN_FLIGHT };
 const CALLS: CallRules = CallRules { timeout: MAX_RESPONSE_TIMEOUT, max_in_flight: MAX_IN_FLIGHT };
 
-/// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchPurpose {
     Recovery(FetchId),

@@ -71,7 +71,6 @@ pub struct SavedTable {
     pub eviction: EvictionPolicy,
     /// The grants on this table alone.
     pub grants: Vec<Grant>,
-    /// Whether it is ordered.
     #[serde(default)]
     pub ordered: bool,
     #[serde(default)]
@@ -227,7 +226,6 @@ impl Manifest {
         self.tables.iter().filter(|table| !is_staging(&table.name))
     }
 
-    /// Whether it has a table of this name.
     #[must_use]
     pub fn has_table(&self, name: &str) -> bool {
         self.tables.iter().any(|table| table.name == name)

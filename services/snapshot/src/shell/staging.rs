@@ -18,7 +18,6 @@ pub struct StagingName<'a> {
 }
 
 impl<'a> StagingName<'a> {
-    /// The prefix of all staging names.
     pub const PREFIX: &'static str = ".restoring-";
 
     /// The name under which a run fills its table number `index`, which will be called `target`.

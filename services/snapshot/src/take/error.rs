@@ -36,7 +36,6 @@ pub enum Obstacle {
 /// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
-    /// The cluster's version has no snapshots.
     #[error(
         "the cluster is at version {0}, which has no snapshots: \
          upgrade all processes, then run `ramkeep upgrade finish`"

@@ -27,7 +27,6 @@ pub struct StagedFiles {
     replaces: bool,
 }
 
-/// Whether a directory is missing or empty.
 pub(super) fn is_missing_or_empty(directory: &Path) -> Result<bool, Failure> {
     let entries = if_exists(fs::read_dir(directory)).map_err(at(directory))?;
     Ok(entries.is_none_or(|mut entries| entries.next().is_none()))

@@ -75,7 +75,6 @@ impl Puts {
     }
 }
 
-/// Keys that the tablet has.
 fn keys(hasher: KeyHasher, tablet: &Tablet) -> impl Iterator<Item = String> {
     let table = tablet.table;
     let range = tablet.first..=tablet.last;

@@ -54,7 +54,6 @@ impl ScenarioStage {
         node.map(|node| node.server()).unwrap_or_default()
     }
 
-    /// Kills the master.
     pub fn kill_master(&mut self) -> ServerId {
         let id = self.master_id();
         self.kill(self.master);

@@ -234,7 +234,6 @@ impl ScenarioStage {
         begun.expect("the clients of a scenario keep running");
     }
 
-    /// A client begins a write.
     pub fn begin_write(&mut self, client: usize, key: &str, value: &str) {
         self.begin(client, key, Invocation::write(value));
     }
@@ -284,7 +283,6 @@ impl ScenarioStage {
         self.last(key).returned != u64::MAX
     }
 
-    /// The master's id.
     #[must_use]
     pub fn master_id(&self) -> ServerId {
         self.server_of(self.master)

@@ -22,7 +22,6 @@ use crate::rng::Rng;
 pub const HASHES: u64 = 3;
 /// The hash that is watched. Few clients read it, because each read would record an expiry for the `EXEC`.
 const WATCHED_HASH: u64 = 2;
-/// The lasting field.
 pub const LASTING_FIELD: i64 = -1;
 /// The milliseconds of a short life. Most end while their client looks.
 const SHORT_LIFE: std::ops::Range<u64> = 10..150;
@@ -54,7 +53,6 @@ pub enum FieldIntent {
     List,
 }
 
-/// The key of a hash.
 #[must_use]
 pub fn hash_key(hash: u64) -> String {
     format!("expiring{hash}")

@@ -45,11 +45,8 @@ pub const PATCHED_WORDS: std::ops::Range<usize> = 90..210;
 /// The type of an album.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlbumKind {
-    /// A list.
     List,
-    /// A hash.
     Hash,
-    /// A sorted set.
     SortedSet,
     /// A set. It shrinks by any members; the others shrink by their last.
     Set,
@@ -70,9 +67,7 @@ pub enum Section {
     Queues,
     /// The transfers that were made, and then the balances.
     Bank,
-    /// All counters.
     Counters,
-    /// One album.
     Album(u64),
     /// The number of marks, as a set, a bitmap and a HyperLogLog count them.
     Marks,
@@ -169,7 +164,6 @@ fn joined(numbers: std::ops::Range<u64>, word: impl Fn(u64) -> String) -> String
     Vec::from_iter(numbers.map(word)).join(" ")
 }
 
-/// The key that has a counter.
 #[must_use]
 pub fn counter_key(counter: u64) -> String {
     match counter < STRING_COUNTERS {

@@ -64,7 +64,6 @@ async fn objects(front: &FrontCore<SimHost>) -> Result<RedisObjects, Error> {
     Ok(all)
 }
 
-/// All objects of a table.
 pub(super) async fn scan(table: &HostTable<SimHost>) -> Result<Vec<(Bytes, Object)>, Error> {
     let mut all = Vec::new();
     let mut next = Some(0);

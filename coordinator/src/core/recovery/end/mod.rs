@@ -94,7 +94,6 @@ pub(super) enum FinderStep {
     Read(HeldReplica),
     /// Give [`EndFinder::verify`] the bytes of this replica.
     Verify(HeldReplica),
-    /// The end is found.
     Found(FoundEnd),
     /// The available replicas determine no end.
     Stuck(UnknownEnd),

@@ -47,7 +47,6 @@ pub(super) fn interval(start: &[u8], end: &[u8]) -> CommandResult<RangeInclusive
     Ok(start..=StreamId(before.ok_or("invalid end ID for the interval")?))
 }
 
-/// The ids after this one.
 pub(super) fn ids_after(id: StreamId) -> RangeInclusive<StreamId> {
     id.next().map_or(StreamId::MAX..=StreamId::MIN, |next| next..=StreamId::MAX)
 }

@@ -43,7 +43,6 @@ fn unless_denied<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 }
 
 impl<H: FrontHost> TableCollections<H> {
-    /// Opens a table.
     pub async fn open(host: &Rc<H>, name: &str) -> Result<Self, Error> {
         Ok(Self {
             host: host.clone(),

@@ -122,7 +122,6 @@ impl Location {
         }
     }
 
-    /// The files in a folder and in its folders.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
         match &self.backend {
             Backend::Directory(directory) => directory.list(folder).await,

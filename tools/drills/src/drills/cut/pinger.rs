@@ -21,7 +21,6 @@ pub(super) struct Pinger {
 }
 
 impl Pinger {
-    /// Creates a pinger for this direction.
     pub(super) fn new(network: &NamespaceNetwork, direction: HostPair) -> Result<Self, Failure> {
         let socket = |host: usize, port: u16| {
             let bound = network.namespace(host).within(|| {

@@ -41,7 +41,6 @@ impl ClusterAccess {
         self.credentials.apply_to(Client::builder().coordinators(self.addresses.clone()))
     }
 
-    /// A client of the cluster.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         // There may be no leader for a while.
         let builder = self.builder().deadline(WAIT_TIMEOUT);

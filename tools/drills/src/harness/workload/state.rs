@@ -76,7 +76,6 @@ impl DataSet {
 /// The keys that one server owned at the start, and what was found about them.
 #[derive(Debug)]
 pub(crate) struct KeyGroup {
-    /// The server.
     pub(crate) owner: ServerId,
     /// Numbers of its objects.
     pub(crate) keys: Vec<u64>,
