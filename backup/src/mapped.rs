@@ -2,6 +2,10 @@
 //!
 //! # Invariants
 //! 1. Only a free frame becomes a [`Spare`], and it is not taken before it is given back.
+//!
+//! # Limits
+//! - On a disk, a backup takes a page fault at its first small write to a page after each sync.
+//!   Writes of 16 KiB or more are system calls, which take none.
 
 use std::io;
 

@@ -4,6 +4,24 @@
 //!
 //! # Invariants
 //! 1. In a full file system no frame gives its memory back, because cleaning needs those frames.
+//!
+//! # Preparing pages
+//! A backup prepares one *spare* frame for every 16 frames in use, and more while frames are taken
+//! quickly. Once a replica is half full, it has at least four spares. In tmpfs, the first eight
+//! frames are allocated as they fill, unless they were prepared. So an empty cluster takes almost
+//! no RAM for frames.
+//!
+//! Cleaning needs frames, also when another program fills the file system. So on a disk, and in a
+//! tmpfs that is small when the server starts, a backup allocates up to 64 frames in advance. In a
+//! large tmpfs, only the spares serve this purpose.
+//!
+//! Frames use huge pages in tmpfs, from Linux 6.1 on. This also speeds up failure detection,
+//! because a killed process unmaps its memory before it closes its sockets.
+//!
+//! # Limits
+//! - Huge pages are used only where normal pages have 4 KiB. Elsewhere, one huge page may exceed a
+//!   master's budget.
+//! - While a recovery waits for an operator, its backups prepare no extra frames.
 
 use std::time::Duration;
 

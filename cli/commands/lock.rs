@@ -2,6 +2,23 @@
 //!
 //! # Invariants
 //! 1. The lock is released only after the command has ended. After a signal, its descendants must have too.
+//!
+//! # Signals and cleanup
+//! - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2 and SIGALRM reach the command and its
+//!   descendants once, whether they were sent to `lock` or to its process group. The signal probe,
+//!   a child named `signal-witness`, tells these cases apart. After a signal, `lock` holds the lock
+//!   until all of them have ended.
+//! - A signal that is sent by the path of the binary, as with `killall /usr/bin/ramkeep`, also
+//!   reaches the probe. It then counts as the group's, and the command may not get it. Name the
+//!   process or its group instead.
+//! - If Ctrl-C ends the command, `lock` releases the lock and dies of SIGINT, so a shell leaves its
+//!   loop.
+//! - A signal that is ignored when `lock` starts stays ignored. Children that it has inherited by
+//!   `exec` get no signals.
+//! - If it may not signal a process, it warns with `signal_not_sent`, and waits for that process.
+//! - If the cluster does not answer the request for the lock, `lock` waits for one further
+//!   `--deadline` to release it. With `--timeout` or after a signal, it waits 2 s. Whenever the
+//!   lock may stay taken, it warns with `lock_not_released`.
 
 use std::convert::Infallible;
 use std::ffi::OsString;

@@ -13,6 +13,11 @@
 //!
 //! # Invariants
 //! 1. A reader gets a prefix of the records that one leader wrote, whatever was done to the bytes.
+//!
+//! # Rejected alternatives
+//! - **A library's AEAD instead of BLAKE3's keyed modes.** ring needs a random source, which no
+//!   core may depend on. RustCrypto's AES-GCM-SIV is generic, so an unoptimised leader would stall
+//!   for over half a second per MiB of state.
 
 use paxos::{Entry, GroupId, Slot, Snapshot};
 use ramkeep_wire::bytes::Reader;

@@ -15,6 +15,26 @@
 //!    rate only delays backpressure.
 //! 3. A burst raises the battery's budget only by its own bytes. Caches and throttles let a disk write
 //!    much faster for a moment than for the time of a battery.
+//!
+//! # Slow disks
+//! Each acknowledgement carries the state of the backup's disk:
+//!
+//! - **Late:** the disk may miss `--sync-every`. Writes wait if all backups of the head are late.
+//! - **At its budget:** the unwritten bytes take half of `--battery` or `--replica-memory`. Masters
+//!   send it no more.
+//! - **Slow:** it is 3 s behind the settings. Masters wait for it only if no other disk has the
+//!   segment.
+//! - **Failed:** masters relocate their replicas.
+//!
+//! The master delays the writes. If the backup delayed its acknowledgements instead, leases would
+//! end.
+//!
+//! # Limits
+//! - If the file system refuses writes, the disk counts as failed, and the backup ignores
+//!   `--replica-memory`.
+//! - Each open replica can exceed a budget by 2.5 MiB. Fetched replicas, and a disk that suddenly
+//!   slows, can exceed it too. A slow or failed disk keeps no budget, so its segments survive only
+//!   on other backups.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //! times 2^-60.2. Each cluster draws its own secret and never changes it, because tablet bounds,
 //! scan cursors and logs contain hashes. Golden values from the reference implementation pin the
 //! function.
+//!
+//! PolymurHash is faster than SipHash on short keys. Ramkeep implements it, because the crate of
+//! that name differs from the reference for long keys.
 
 use std::fmt;
 

@@ -3,6 +3,22 @@
 //! seed gives the same run, byte by byte.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
+//!
+//! # Limits
+//! - Simulated transactions use no deadlines or quotas. Transactions and fronts are not checked
+//!   after an accepted loss, except a power loss.
+//! - Links have no slow start, packet headers or random loss. A partial cut meets no other fault of
+//!   servers or coordinators, and no older release. A kill is noticed even across a cut.
+//! - Seeds with more than k losses do not damage certificates, or bring back old pages of the same
+//!   boot.
+//! - A simulated loan is a copy of its frame, so damage reaches it only when the loan is renewed,
+//!   or by a fault of its own. That fault spares seeds with more than k losses.
+//! - Only scenarios have a rescue after a power failure, below version 16, or without the answers
+//!   of several servers.
+//! - No seed varies a partition's limit of objects. Only scenarios copy a running server or exhaust
+//!   a battery's budget.
+//! - Seeds with power failures have plenty of frames, one protocol version and no read errors.
+//!   Those that may lose a tail use no deadlines or restores.
 #![forbid(unsafe_code)]
 
 pub mod check;

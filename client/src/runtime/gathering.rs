@@ -5,6 +5,9 @@
 //! wake fewer tasks still. Soon each message has one operation, and the kernel does most of the work. So
 //! the driver first takes the answers that are about to arrive.
 //!
+//! The client gathers, and polls for answers, only while most calls begin within 20 microseconds of
+//! the end of another. Only such a program runs faster for that.
+//!
 //! # Invariants
 //! 1. The driver waits for no timer and no server. It only lets the tasks and threads run that are ready,
 //!    which takes a few microseconds if there are none.

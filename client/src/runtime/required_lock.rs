@@ -4,6 +4,8 @@
 //! none may be left when the key is renewed. So a commit needs one of the lock's few *permits*, and a renewal
 //! withholds them all. While permits are short, the keeper merges the commits that wait.
 //!
+//! A transaction never reserves the lock's key, because that would delay renewals.
+//!
 //! # Invariants
 //! 1. The commit checks that the lock's key has a version which its holder has made (SAFETY 111).
 //! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.

@@ -1,6 +1,10 @@
 //! Commits: the prepares of a transaction, and the decisions that follow its result
 //! (`docs/design/transactions.md`).
 //!
+//! The client sends prepares and decisions in windows, so that its other operations pass between
+//! them. The prepares of a large commit ask the masters to leave the locks alone for up to 8 s
+//! (SAFETY 103). Such a commit returns only after its decisions.
+//!
 //! # Invariants
 //! 1. All prepares of a commit have consecutive rpc ids under one lease.
 //! 2. The client decides only what is certain: a commit after every yes, and an abort after a prepare

@@ -1,5 +1,9 @@
 //! The servers as this client sees them: their queued and unanswered operations, and their health.
 //!
+//! A server that hangs closes no connection. So a client asks for changes of the map once a server
+//! has left requests unanswered for 500 ms. It asks again after each further sixteenth of that
+//! silence, and at least every 500 ms.
+//!
 //! # Invariants
 //! 1. At most [`MAX_IN_FLIGHT_ITEMS`] items are on a connection; others wait in order.
 //! 2. A server is in the ready list at most once, and always when it is ready.

@@ -1,5 +1,14 @@
 //! Watches, locks and groups (`docs/design/waiting.md`). Their logic is async, but has no runtime, clock or
 //! sockets: a [`WaitingHost`] gives them. So the simulator runs it as it ships.
+//!
+//! # Limits
+//! - The keys of dead waiters expire within 20 s. Each gap that waiters leave in a queue adds 16
+//!   bytes to it.
+//! - A write to a lock's key is retried for ten minutes, or until 32,768 later writes of its
+//!   connections have begun. A lock that is granted after that, or after its program has ended,
+//!   stays until it expires.
+//! - Clients of release 0.1.2 wait in a queue of their own. The first waiters of both queues
+//!   compete for the lock.
 
 mod lock;
 mod members;

@@ -7,6 +7,11 @@
 //! # Invariants
 //! 1. Each wait names the version that was seen last, and versions never repeat. So no change is missed,
 //!    whichever master gets the wait, and however often it is sent (SAFETY 106).
+//!
+//! # Connections and expiry
+//! A client sends its waits over connections of their own, which never poll. A watch of an expiring
+//! key reads it at its deadline, because a master expires an object promptly only when it is
+//! accessed.
 
 use std::time::Duration;
 

@@ -5,6 +5,10 @@
 //!    no backoff.
 //! 2. The first failure causes no backoff. From the second on, each doubles the backoff.
 //! 3. Each failure removes the records of addresses that no listed server has.
+//!
+//! # Limits
+//! - A server that balancing avoids still gets replicas, new tables and recovered tablets. A new
+//!   leader forgets the back-off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -20,6 +20,10 @@
 //! 4. Another server's report only starts a suspicion, at most once per [`MIN_REPORT_INTERVAL`]. The
 //!    leader's own probes decide (SAFETY 10).
 //! 5. Where live processes have stalled lately, a silent server gets more time ([`Grace`]).
+//!
+//! # Limits
+//! - A new leader knows of no stalls, so it waits 300 ms longer before it declares a silent server
+//!   crashed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,6 +14,10 @@
 //!
 //! This assumes that at least one backup of the master's head is not a zombie. A recovery fences
 //! the master while it asks the backups for their replicas, and does not need that assumption.
+//!
+//! # Limits
+//! - If a master and all backups of its head still run after they were declared crashed, the master
+//!   keeps its lease. This affects the drop of a table, but not recovery.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -21,6 +21,15 @@
 //!    learn of the new group.
 //! 3. The cluster stays the same, so servers and clients keep working.
 //! 4. The new group issues no id that the lost coordinators may have issued (SAFETY 38).
+//!
+//! # Limits
+//! - A server learns within half a second that a decision is published. If it stops sooner, and has
+//!   missed no other decision, it does not notice that it has diverged.
+//! - Only a server with a mirror can notice that it has diverged. Any other that was silent joins
+//!   the rescued cluster.
+//! - A mirror on a failed disk lasts only while its server runs.
+//! - Client leases that were opened in the last half second count as ended.
+//! - In a cluster without backups, masters keep the mirrors in memory.
 
 mod history;
 mod survey;

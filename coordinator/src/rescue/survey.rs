@@ -4,6 +4,18 @@
 //! 1. The chosen history has every decision on which an answering server has acted. If there is no such
 //!    history, nothing is chosen (SAFETY 126).
 //! 2. A server can withhold its mirror or block the choice, but cannot add a decision.
+//!
+//! # Eras
+//! Each rescue begins an *era*, and the state records the slot at which the previous one ended. A
+//! server that knows a later published slot of that era has *diverged*. The state keeps its address
+//! until another server enlists there, or until the next rescue. That rescue prefers its mirror to
+//! the later era, unless an answering server has followed that era too.
+//!
+//! # Below cluster version 16
+//! There are no mirrors. The command stops if a server has a newer id or server list than the
+//! survivor. A restarted server has no list, so the command also stops if the backups have a log
+//! that the survivor does not know, or have freed one that it takes for alive. Otherwise the new
+//! leader asks the masters for the moves and takeovers that the survivor has missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

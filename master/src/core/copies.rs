@@ -3,6 +3,9 @@
 //!
 //! # Invariants
 //! 1. A backup serves a copy only if its bytes match the segment's certificate.
+//!
+//! # Limits
+//! - A healing copy that fails verification still counts against the limit of concurrent copies.
 
 use std::collections::BTreeMap;
 

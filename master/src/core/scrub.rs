@@ -8,6 +8,10 @@
 //!    exist, every second read serves a repair.
 //! 3. One request at a time (`scrub_pace.rs`), and none while a crashed master's tablets wait.
 //! 4. Verification uses only the certificate. No entry is parsed, so none can be too new.
+//!
+//! # Limits
+//! - Scrubbing does not read open heads. An idle master reads at most ten pieces of 248 KiB in a
+//!   second, so a pass can take longer than `--scrub-every`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -7,6 +7,10 @@
 //!    cleaner checks again. Otherwise heads could take the frames that cleaning needs.
 //! 3. New heads may then use the frames that backups reserve for cleaning, because no segment
 //!    leaves the log before the head is durable.
+//!
+//! # Limits
+//! - A master learns of free frames only from acknowledgements, so it may refuse inserts longer
+//!   than necessary. An overwrite on that master ends this.
 
 /// The availability of frames on the backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,6 +15,16 @@
 //! # Invariants
 //! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
 //! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
+//!
+//! # Limits
+//! - A master that regains a range closes its clients' connections.
+//! - When a table has 1,024 tablets, only whole tablets move.
+//! - One pull is in flight below cluster version 14, and if the source answers within 0.5 ms. If
+//!   the backups are near too, 512 KiB may wait for them, even on a narrow link.
+//! - Parts in flight take up to about 16 MiB on each master, outside its memory budget.
+//! - With `--sync-every 0`, the replay mistakes a slow sync for congestion, which slows the move.
+//! - A freeze lasts several round trips.
+//! - Each move walks through the source's whole index, however small its ranges are.
 
 mod offers;
 mod pace;

@@ -1,6 +1,9 @@
 //! Flow control of a target's replay. Each replayed byte goes to all backups of the head, ahead of
 //! the writes of clients. So the time until a batch is durable sets the window.
 //!
+//! With k backups, the target's link allows a move 1/k of its rate. Its clients' writes share that
+//! link and the log. So the target spreads its batches over the round trip.
+//!
 //! # Invariants
 //! 1. The replay is ahead of the durable position by at most the window and one part.
 

@@ -8,6 +8,9 @@
 //! 1. A copyset has k domains besides the master's own, or all that there are.
 //! 2. A server with an unknown domain counts as alone in its domain.
 //! 3. A draining backup is not a member, unless fewer than k others accept writes.
+//!
+//! # Limits
+//! - Where many servers share each domain, some backups are in a third more copysets than others.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -16,6 +16,13 @@
 //!    full or unreachable backup until the leader has taken it out (SAFETY 112).
 //! 2. Nothing counts as durable, closed or synced on fewer than k backups until the coordinators have
 //!    recorded a head with so few (SAFETY 113).
+//!
+//! # Timing
+//! A master degrades 50 ms after it learns of a crash. So a front may use the leader's count of
+//! copies for 45 ms, and a busy client's `WAIT` needs no round trip.
+//!
+//! A short head can keep a power loss from being accepted, so the master closes it as soon as it
+//! has k backups again.
 
 use std::time::Duration;
 

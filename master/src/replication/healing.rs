@@ -8,6 +8,9 @@
 //!       |piece|     cooldown      |piece|     cooldown      |
 //! ```
 //!
+//! A new survivor goes to near backups at 32 KiB a millisecond. In one burst, it would take the
+//! workers of the master and of its backups for milliseconds.
+//!
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and those that were never synced, for which commits or the cleaner wait.

@@ -21,6 +21,17 @@
 //! 3. Replicas of closed segments need no grant: they cannot be the log's end.
 //!
 //! With k = 0 there is no backup; the coordinator grants the lease (SAFETY 7, `core/reports.rs`).
+//!
+//! # A backup is lost
+//! If there is no replacement, the head continues with fewer backups, for reads only. This makes
+//! one replica outdated. So the master first waits until the missing backup is declared crashed and
+//! its grant is about to end.
+//!
+//! # Without backups
+//! With k = 0, the leader grants the lease in its answers to heartbeats. It waits a full lease
+//! after it declares a crash, so a new leader need not know the last grant. If the lease ends
+//! during a write, the answer waits. The write has taken effect, so the client must not send it to
+//! another master.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,6 +11,28 @@
 //!    window keeps the queue so short that clients hardly notice it.
 //! 3. A backup's own latency at most doubles its timeout. A longer timeout requires slow replies
 //!    from another backup, which show that a replacement would be no faster.
+//!
+//! # The timeout of a backup
+//! On a fast link, the timeout is three eighths of a lease. A backup that is only behind a queue
+//! gets more time, because another copy of the head would lengthen that queue:
+//!
+//! - An answer to any earlier message on the connection restarts the timeout.
+//! - The timeout is at least twice the slowest recent answer, plus the round trips that TCP needs
+//!   for the message's bytes.
+//! - Slow answers of other backups can raise the timeout to four leases.
+//!
+//! # When a window shrinks
+//! An answer is late after one and a half round trips, but not before 30 ms. For closed segments on
+//! a path with a round trip of 0.5 ms or more, that minimum is one round trip plus 2 ms.
+//!
+//! # Limits
+//! - Only a message that reaches the end of the log has a certificate. While writes arrive faster
+//!   than the link carries them, none is acknowledged until the writers wait or the head is full.
+//! - Healing is slow if a distant backup is always late, such as one with `--sync-every 0` on a
+//!   slow disk.
+//! - On a narrow link to a near backup, copies can delay clients by tens of milliseconds.
+//! - The certificate is a large part of a single write's cost. A cheaper one would need a new
+//!   format.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

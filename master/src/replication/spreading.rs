@@ -3,6 +3,9 @@
 //! A master takes the best backup that answers, so that writes never wait for a better one. Such
 //! choices are corrected here.
 //!
+//! A master closes a head on a draining backup early, because only a closed segment frees its old
+//! replicas.
+//!
 //! # Invariants
 //! 1. The replica is abandoned like that of a slow backup. The replica stays until its replacement
 //!    is synced, so there are never fewer than k copies (SAFETY 56).

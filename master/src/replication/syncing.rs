@@ -27,6 +27,12 @@
 //!
 //! A backup without a disk never says that a replica is unsynced. With such backups alone, all that
 //! is durable is synced, and nothing here waits.
+//!
+//! # Limits
+//! - After a head loses a backup, commits wait until the replacement has synced it. If there is no
+//!   replacement, they wait for `--backup-wait`.
+//! - A master learns of a failed disk only when it writes to that backup. With `--sync-every 0` and
+//!   no spare backup, it then serves only reads until the leader takes that backup out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -8,6 +8,16 @@
 //!                           serves from them                         state/adoption/
 //!                           and copies them into its own log         store/absorber.rs
 //! ```
+//!
+//! # Limits
+//! - One thread copies, and one move at a time relieves a standby. Snapshots may therefore wait
+//!   longer than a scattered recovery of a large master takes.
+//! - A table can exceed its quota by about the size of the replayed segments until the copying
+//!   ends.
+//! - An adopted segment without an intact replica blocks its keys, the ranges that reach them,
+//!   snapshots and balancing, until an operator accepts the loss.
+//! - A new standby needs a replica of every segment. These are relocated at the pace of healing.
+//! - After a failover, the first write to each adopted key appends its old object too.
 
 mod appointing;
 mod followed;

@@ -28,6 +28,18 @@
 //! result of any other call is only in memory. That is safe after a crash: a client that retries
 //! has not seen the result, and late duplicates are lost with the master's connections. A master
 //! that regains a range closes its connections for the same reason (SAFETY 61).
+//!
+//! # Why results are kept in this way
+//! The result of a rejected write is saved too. Otherwise a delayed first copy could run after the
+//! client has seen the rejection.
+//!
+//! A master forgets a client only when the leader says that the lease has ended. Each answer to a
+//! heartbeat carries one page of ended leases. So the leader keeps no state per master, and no
+//! write waits for a master to ask about a client.
+//!
+//! A master saves at most one result per 2 KiB of its memory. At that limit, a client that has more
+//! than an equal share gets `RetryLater`. Results do not use the master's free memory, because they
+//! accumulate during a recovery, which needs that memory.
 
 use std::collections::{BTreeMap, VecDeque};
 

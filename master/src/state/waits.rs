@@ -1,6 +1,10 @@
 //! The waits for changes of keys (`docs/design/waiting.md`). They are never logged: after a crash or a
 //! move, their clients send them again.
 //!
+//! A silent master could be idle or dead. So it answers one wait of each connection every second,
+//! and every wait within 10 s. The client then sends it again. This also removes the waits that a
+//! client has cancelled.
+//!
 //! # Invariants
 //! 1. A wait is parked under the hold of the writer's lock in which its version was compared, and each
 //!    change of its key ends it (SAFETY 106).

@@ -12,6 +12,15 @@
 //! 3. No process of a drill outlives it.
 //! 4. Each round has a new cluster, so rounds are independent. The round's seed determines the
 //!    drill's random choices.
+//!
+//! # What the drills leave out
+//! - `crash` with `--during-recovery`, `--coordinator` or `--partition-size` turns standbys off,
+//!   and so does `corrupt`.
+//! - Only `machine`, `network`, `rolling`, `scale`, `upgrade` and `bank --together` leave balancing
+//!   on.
+//! - `power` and `disk` use ext4 on loop devices, which have no cache of their own to lose. The
+//!   kernel logs write errors for these devices.
+//! - `expiry` assumes that nobody sets the clock meanwhile.
 #![forbid(unsafe_code)]
 // These macros panic when their output fails. See `output` and `spool` in `ramkeep-command-runtime`.
 #![deny(clippy::print_stderr, clippy::print_stdout)]

@@ -9,6 +9,27 @@
 //! | `server` | accepts connections and serves them |
 //! | `link` | makes connections and waits for answers |
 //! | `platform` | holds what a client does otherwise on macOS and Windows |
+//!
+//! # Large values
+//! Values of 64 KiB or more go from the segment directly to an unencrypted socket. Bytes that the
+//! socket does not take are copied, so a slow reader holds no segment.
+//!
+//! # Rejected alternatives
+//! - **Holding a batch's reads until its writes are durable, or one message in flight to each
+//!   backup.** On two cores, neither gained throughput beyond the noise, and both add a part of a
+//!   round trip.
+//! - **Acknowledgements inside the replication that goes the other way.** Both are rarely ready in
+//!   the same round, so this saves at most a sixth of the TCP segments. Acknowledgements would then
+//!   depend on the order of two connections.
+//! - **Not reading writes while replication is behind.** Reads on the same connections would wait
+//!   too.
+//! - **Deriving a reply's checksum from the entry's.** One corrupt byte would close the connection
+//!   at every retry.
+//!
+//! # Limits
+//! - Other users and the coordinators get no shared memory. A stalled or busy connection keeps an
+//!   enlarged ring.
+//! - When other threads keep the cores busy, the rate of single reads varies widely.
 
 // Only servers use some of the shared code.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]

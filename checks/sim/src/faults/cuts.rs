@@ -5,6 +5,15 @@
 //!    [`LATER_STALL`].
 //! 2. No server is declared crashed before the cut. Those that are declared crashed during the cut
 //!    all ran on one machine.
+//!
+//! # The faults
+//! Each seed has one of these faults:
+//!
+//! - A firewall drops what arrives at one server's port, while its own connections work.
+//! - A server receives traffic only from the leader's machine.
+//! - The link between two machines fails, one way or both.
+//! - A machine's link goes down twice for 1.5 s, 8 s apart.
+//! - A server falsely reports that one or all of the others are silent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

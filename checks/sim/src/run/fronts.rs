@@ -1,5 +1,15 @@
 //! The fronts of a run. They are killed, paused and replaced while their clients work. At the end a new one,
 //! whose cache is empty, reads everything.
+//!
+//! # What is checked
+//! Fronts run with very small nodes, so a few elements make a deep tree. Their clients use queues,
+//! counters and a bank, whose results are checked. No collection may be damaged, and no unused part
+//! may remain.
+//!
+//! Most fronts have a wall clock that is ahead or behind by one to ten minutes, or jumps between
+//! the two. On each front, one client adds hash fields that expire, lists and watches them, and
+//! renews them in a slow script. A field must end near its deadline by the true time, must never
+//! return, and must not stay stored.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,5 +1,8 @@
 //! Runs on three or four hosts, which fail as a whole. Each is a failure domain with one or two servers,
 //! and three have a coordinator.
+//!
+//! # Limits
+//! - No backup lies or is damaged in these runs, because a single copy tolerates neither.
 
 use std::time::Duration;
 

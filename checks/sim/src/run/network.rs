@@ -1,5 +1,10 @@
 //! A run on links with bandwidth and delay. Its only fault is a partial cut or a sick machine, with a
 //! trial that judges it. Then all is repaired, because the last checks need every process.
+//!
+//! With `--network`, each machine has one link of 10 to 1,000 Mbit/s, and round trips take 0.2 to
+//! 20 ms. A connection keeps one burst of bytes in the queues of its links. So connections share a
+//! link evenly, and a short message waits behind the bursts of the others. Four to six servers run
+//! with the default timeouts. Three share their machine with a coordinator.
 
 use std::time::Duration;
 

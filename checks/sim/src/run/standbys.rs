@@ -3,6 +3,24 @@
 //!
 //! # Invariants
 //! 1. A run without standbys draws nothing here.
+//!
+//! # The faults and checks
+//! With `--standbys`, most masters are backups too, and request a standby from their first bytes
+//! on. A further client writes objects that never change, so that only adopted segments have them.
+//! In some seeds the masters differ in memory. The thread of a standby may be very slow, so
+//! followers lag and adoptions last for seconds.
+//!
+//! Masters are killed, or leave as after SIGTERM, while their standbys are ready. Further faults
+//! wait until a standby replays the tail, copies, or has just finished:
+//!
+//! - The standby, the leader or a backup crashes.
+//! - Ranges move away from the standby.
+//! - Bits flip in its adopted replicas.
+//! - With `--power`, the power fails. An orderly stop also makes each server leave.
+//!
+//! The check of durability replays both logs of a standby, each under its own name and key. The
+//! crashed master counts against the promise until its adoption ends. At the end of a run every
+//! adoption must be over. If one waits for memory that no master has, the operator adds a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

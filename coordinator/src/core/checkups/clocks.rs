@@ -3,6 +3,14 @@
 //! Answers arrive at different moments, so each reading is kept as its lead over the leader's monotonic
 //! clock. Say that three wall clocks lead it by 500.0 s, 500.1 s and 7,700 s. Then the cluster's time
 //! leads it by 500.1 s, and the third server is two hours ahead.
+//!
+//! # Without a majority
+//! Without a majority of close clocks, the masters keep the time that they have. After a cold start
+//! they have none, and a guess would expire objects early. So the servers stay on probation while
+//! their clocks differ by 2 s or more, or while only one of three or more machines with data has
+//! started (SAFETY 133). `status` says which. Otherwise they take the earliest clock. Once all of
+//! three or more machines have started, no majority is left to wait for, and they may differ by 30
+//! s. One of two machines starts by its own clock, because the other may never return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

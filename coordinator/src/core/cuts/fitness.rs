@@ -4,6 +4,21 @@
 //! 1. The report of a single server makes no other server unfit (SAFETY 87).
 //! 2. Only unfit servers are chosen, at most k of them, and only if the rest then works
 //!    (SAFETY 88).
+//!
+//! # The choice
+//! One bad link between two servers takes out one of them only if it keeps keys locked, or leaves
+//! too few backups. If several servers wait for the votes of one, that one is unfit.
+//!
+//! The leader excludes the unfit server with the most failing links, and re-evaluates the rest,
+//! until all are fit. It declares the chosen servers crashed only if all of this holds:
+//!
+//! - They are at most k, and the rest has a master with `--min-replicas` backups.
+//! - Their logs have a copy among the rest, even if each backup that has crashed recently held one.
+//! - The rest has the memory and the frames for their data.
+//! - No other server is late with its heartbeats, and the cluster is not stopping.
+//!
+//! If it cannot, and it alone fails to reach two or more servers, the leader steps down. Each
+//! coordinator does so at most once a minute.
 
 use std::collections::BTreeMap;
 

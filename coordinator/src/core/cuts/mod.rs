@@ -18,6 +18,14 @@
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
 //!    (SAFETY 88).
 //! 4. While all links and disks work and nobody is on probation, nothing here runs.
+//!
+//! # Limits
+//! - With TLS, a server that has no room for a new connection looks cut off to the peers that have
+//!   none yet.
+//! - A move between the two ends of a bad link fails, although both are fit. A drain chooses
+//!   another target.
+//! - A server that cannot reach the leader looks dead, so no link is reported. It enlists again
+//!   after the repair.
 
 mod fitness;
 mod probation;

@@ -5,6 +5,12 @@
 //! probe with each of them. That takes a healthy server a few milliseconds. One that was taken out, or
 //! fails the test, must stay fit for seconds, so that it does not flap.
 //!
+//! A server must also go by the cluster's time, and make no server unfit. If the others can write
+//! without it, its disk must also have completed a sync. Checkups come milliseconds apart
+//! meanwhile, so a healthy server passes before its first head is reported. One that was taken out
+//! or has failed must stay fit for 3 s or more. If locked keys were the reason, it must reach all
+//! servers.
+//!
 //! # Invariants
 //! 1. A server on probation stays joining, so it gets no tablets (SAFETY 89).
 //! 2. From cluster version 16 on, the state has every new server on probation, and masters do not count

@@ -7,6 +7,9 @@
 //! # Invariants
 //! 1. Such a move leaves the masters even by bytes, so no move by bytes undoes it.
 //! 2. It takes neither master across the mean load, so no range goes back.
+//!
+//! # Limits
+//! - Balancing counts operations, and ignores their size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,6 +3,15 @@
 //! # Invariants
 //! 1. Balancing by bytes neither counts nor moves these tables, so it ends, and undoes no gathering.
 //! 2. A gathering move that fails has a backoff of its own, during which other moves run.
+//!
+//! # When tables are spread
+//! These tables may take a quarter of what other tables leave free of their home, and at least 1/64
+//! of it. Beyond that, the leader removes the mark of the largest. It also spreads them if their
+//! home is the busiest master, at a million operations a second.
+//!
+//! # Limits
+//! - A master whose busiest range is in a table that is together gets no relief below a million
+//!   operations a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

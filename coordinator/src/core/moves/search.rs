@@ -2,6 +2,22 @@
 //!
 //! # Invariants
 //! 1. The next move is proposed only when every live master has answered, so none is skipped.
+//!
+//! # After a rescue
+//! Below cluster version 16, a rescue may lose the decision that ended a move, so the new leader
+//! asks both masters. The move is committed if either master was notified of the commit. If only
+//! the target answers, the move is also committed if the target has everything and received no
+//! decision.
+//!
+//! At version 15, moves need only a majority of coordinators, so a rescue may lose whole moves.
+//! Each master remembers its last 16,384. The new leader asks all live masters for the next move
+//! that it does not know, settles it as above, and repeats that. Until none is left, no log is
+//! recovered or freed.
+//!
+//! # Limits
+//! - If a rescue below version 16 loses a commit and both masters stop before they are asked, the
+//!   ranges are recovered from the source's outdated log. `coordinator rescue` warns of that.
+//!   Restore a snapshot then.
 
 use std::collections::BTreeMap;
 

@@ -16,6 +16,16 @@
 //! 2. Nothing that the failure detector needs is held, because a dead server's mirror is awaited until
 //!    that server is declared crashed.
 //! 3. Nothing is held for longer than [`MIRROR_TIMEOUT`].
+//!
+//! # What is held
+//! The leader holds server lists, orders that give, take or move tablets, and the answers to an
+//! enlistment and to a change of a head's backups. The last waits only for the mirrors among the
+//! new backups, because the old one may hang. A client hears that a table is made or dropped only
+//! after that is published, even if the table's masters are down.
+//!
+//! While all coordinators follow, nothing waits for a server's disk. Without one of them, each step
+//! of a recovery or a move takes one more sync. A mirror that takes 3 s is not awaited for the next
+//! 30 s.
 
 mod mirrors;
 

@@ -1,5 +1,8 @@
 //! Recoveries on backups that are nearly full. A log must be copied before its frames are freed.
 //!
+//! While frames are few, all masters share each log, and healing leaves the reserve to recoveries
+//! for 30 s. A replay counts as stuck after 5 s without progress.
+//!
 //! # Invariants
 //! 1. Logs whose copy fits go first. The others still get their turn, because the size of a log can be far
 //!    above that of its live data.

@@ -14,6 +14,13 @@
 //!    replayed before the last digests of all other crashed masters are read.
 //! 2. Meanwhile no such log is freed unread, even if the map gives it no tablet.
 //! 3. A log whose digest has the mark of a takeover gets the tablets of the master in doubt.
+//!
+//! # The mark of a takeover
+//! Only a rescue below cluster version 16 can lose a takeover. The standby's digests have the mark,
+//! with the master's id, from its first answer until that master's replicas are freed.
+//!
+//! A log whose end is missing holds up the others, until it returns or an operator accepts its
+//! loss.
 
 use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::standby::TakeoverMark;

@@ -13,6 +13,17 @@
 //! # Invariants
 //! 1. The limit only starts cleaning. No write is refused or told to wait because of it.
 //! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.
+//!
+//! # The limits
+//! The three limits are an eighth of the live bytes, a third of them, and half of their peak in the
+//! last minute. They are at least one segment, 32 MiB and 48 MiB. With segments below 2 MiB, the
+//! last two minimums are 16 and 24 segments. The limits do not apply during replays and snapshots,
+//! or with `--prefault`.
+//!
+//! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
+//! load falls. Writes count as paused after a second without any, or after a minute below 1/64 of a
+//! segment a second. An idle master packs five segments a second, and one with clients a segment in
+//! two seconds.
 
 use crate::log::Log;
 

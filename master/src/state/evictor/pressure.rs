@@ -1,4 +1,13 @@
 //! Counts what can be evicted, and decides whether a refused write waits for that.
+//!
+//! # What a master keeps free
+//! - It keeps 1/32 of a quota free, together with the table's other masters.
+//! - It keeps a tenth of its memory free, because a fuller log costs too much cleaning.
+//! - If the cluster can survive a crash, it keeps the room that a recovery needs instead. Among N
+//!   masters, that is about a sixth of the memory for moves, and 1/N of the rest for the crashed
+//!   master's data.
+//! - It holds that level until the crashed master's data is copied, so that clients cannot use up
+//!   the room. Old keys are therefore evicted in favour of the recovered ones.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Approximate access times of keys, at a few bytes per key.
 //!
+//! The clock of these times advances with the bytes that are added, so it has the same precision in
+//! a busy cache and in a quiet one.
+//!
 //! # Invariants
 //! 1. No result depends on an access time. Keys share cells by hash, and two readers can overwrite
 //!    each other's update.

@@ -18,6 +18,21 @@
 //!    sees the other's claim, and the allowances add up to the quota at most (SAFETY 122).
 //! 2. A write is refused only by a survey that began after the write arrived.
 //! 3. An estimate causes no refusal and no eviction, unless the last count was near the quota.
+//!
+//! # Claims
+//! A claim covers a master's bytes, the writes that wait, and one of N + 1 equal parts of the free
+//! room, if N masters serve the table. If two want the last room, the lower server id gets it.
+//! Nothing is stored: a master gives up its allowance when its tablets or the quota change.
+//!
+//! A survey does not count a range that is being replayed. It estimates a range that has left and
+//! is not swept yet by its width. For key hashes that no answer covers, it counts the last claims
+//! of the absent masters, and at least these hashes' share of the quota.
+//!
+//! # Eviction
+//! A table with a policy evicts only by a survey of the last 100 ms that found the whole table
+//! nearly full. Each master then makes room for its own writes. After the quota is lowered, each
+//! evicts the same fraction of its bytes. A master that has nothing to evict asks the fullest one
+//! that has, and its write waits up to 3 s for that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //!    those that are replayed or not yet swept. Both change under one hold of the writer's lock.
 //! 2. Their memory counts against the budget, like that of the hash index. They are evicted when
 //!    data needs the memory (`memory.rs`).
+//!
+//! # Limits
+//! - Balancing counts the memory of indexes as free, so a target may refuse a move.
+//! - A page waits while its table's locks on one master hold over 5 MiB of values.
 
 mod build;
 mod memory;

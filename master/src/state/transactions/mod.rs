@@ -4,6 +4,15 @@
 //! 1. A key stays locked from its yes vote until its decision is applied. Nothing else changes a
 //!    locked key, and nothing reads a key that is locked for a change (SAFETY 66).
 //! 2. Locks and commit records are objects in the log. [`Records`] only mirrors the index.
+//!
+//! # Limits
+//! - Masters can abort an attempt whose prepares take longer than the lock timeout that it
+//!   requested. So a transaction that needs over 8 s on its link fails at its deadline.
+//! - A master parks 6,144 reads of one connection. Further ones poll, and slow down commits.
+//! - The keys of a dead client stay reserved for twice the time of its attempt, or for up to a
+//!   second if it was parked.
+//! - A full master refuses even a shrinking transaction if its locks are too large or its sort keys
+//!   grow. A restart or a move renews the growth that a lying client can gain.
 
 mod parked;
 mod readers;

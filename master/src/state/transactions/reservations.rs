@@ -7,6 +7,12 @@
 //!    [`MAX_READER_RESERVATION`], however many tickets they use.
 //! 4. A request reads only the front of its key's queue, so its cost does not grow with the queue.
 //! 5. A read stays parked until it reaches that front, and at most until its next heartbeat.
+//!
+//! # Age
+//! The age of a transaction comes from its client's clock, because all masters must find the same
+//! order. An attempt stops waiting when it has just enough time left to run. Otherwise, in a long
+//! queue, each turn would go to a transaction that is about to time out. An overdue key takes no
+//! new locks, so transactions cannot delay its expiry forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};

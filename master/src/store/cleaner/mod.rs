@@ -28,6 +28,20 @@
 //! 5. A segment leaves unread only if it has no live object, tombstone or completion (SAFETY 65).
 //!
 //! The cleaner has no thread of its own: the shell or the simulator drives it.
+//!
+//! # Limits
+//! - The cleaner copies x / (1 - x) bytes per written byte, where x is the live part of a source.
+//!   In theory, uniform writes give utilization = (1 - x) / -ln x. The measured cost is higher.
+//! - Reads verify no checksum. A client can read corrupted memory until the master repairs it from
+//!   a replica. An object with a corrupted key seems absent. If a client then writes that key, the
+//!   repair restores the old object beside the new one.
+//! - If a survivor is corrupted after it is certified and before it is sent, its replicas are
+//!   useless. Its sources are still freed.
+//! - If all replicas of the last head are lost, the previous digest may name cleaned segments. The
+//!   operator must give them up, although their survivors exist.
+//! - The longest small object ever written reduces the capacity of each segment, by up to 1/64.
+//! - While four survivors wait for backups, the cleaner frees nothing. Under writes, a dead segment
+//!   that is newer than an open survivor stays until memory is short.
 
 mod aside;
 mod batch;

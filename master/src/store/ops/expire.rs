@@ -1,4 +1,8 @@
 //! Expire and touch: both rewrite an object with a new deadline.
+//!
+//! # Limits
+//! - A corrupt entry in the open head cannot be repaired. `expire` and `increment` copy it under a
+//!   new checksum.
 
 use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;

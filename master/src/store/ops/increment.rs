@@ -1,4 +1,7 @@
 //! The increment: adds to a counter. An absent counter counts as 0.
+//!
+//! A counter has 8 bytes and a flag. Decimal text would grow, so a full master would refuse
+//! increments.
 
 use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;

@@ -28,6 +28,12 @@
 //!
 //! Completions stay outside the log until the end, because later ack ids make most of them
 //! obsolete. The rest are appended and saved before the replay finishes.
+//!
+//! # Limits
+//! - After a recovery, a restore can repeat a version whose tombstone was already cleaned.
+//! - One thread verifies and replays. The entries of a failed attempt stay until they are cleaned.
+//! - A replay fails if its remembered tombstones exceed the memory. If the whole log fits, the next
+//!   attempt does not measure either.
 
 mod apply;
 mod calls;

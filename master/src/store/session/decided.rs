@@ -6,6 +6,14 @@
 //! 1. A change is tracked only if a crash cannot undo what a read of it shows (SAFETY 90).
 //! 2. Only the connection that sent the decision reads early, so a false decision misleads no
 //!    other.
+//!
+//! # Limits
+//! - A read right behind a decision waits for the backups if the commit has created the key,
+//!   because the next master could choose another version. So do scans, ranges, and reads on
+//!   another connection.
+//! - In a cluster that has accepted a loss or restored very high versions, a crash right after such
+//!   a read can raise the object's version. Its value stays, and a write that expects the earlier
+//!   version is rejected.
 
 use std::collections::VecDeque;
 

@@ -8,6 +8,12 @@
 //!    sends an unsynced vote, which counts only when it is confirmed (SAFETY 119).
 //! 2. It acknowledges its commit only when that is synced, because the peers then drop their commit
 //!    records.
+//!
+//! # Absent backups
+//! A commit does not wait for a slow, failed or missing disk, so its locks may be synced on one
+//! backup only. The coordinators do not learn of that, because commits must go on without them. So
+//! a power loss may tear a transaction if any backup that crashed during the master's lifetime is
+//! still absent.
 
 use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;

@@ -5,6 +5,10 @@
 //! 1. A load writes the parts before their key, so they look like garbage for a while. An entry is
 //!    therefore collected at once only if it has its table's *mark*, which it gets when the key exists.
 //!    An entry without the mark first waits for [`GRACE`].
+//!
+//! # Pace
+//! To read a long registry, masters go through their whole index. So the collector sleeps 20 times
+//! as long as each page took.
 
 use std::rc::Rc;
 use std::time::Duration;

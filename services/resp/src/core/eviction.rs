@@ -1,6 +1,12 @@
 //! A front's part in eviction (`docs/design/eviction.md`). Where most bytes are in parts, it tells the masters
 //! how many keys to evict.
 //!
+//! If most bytes are in parts, a master cannot tell how much an eviction frees. The fronts then ask
+//! all masters for their counts, and tell each how many keys to evict. No part can be removed while
+//! a tablet is down, so the room for a crash must not be used up. While a master is more than 1/32
+//! too full, a front therefore delays the replies of large writes, by up to 1 s. A write that is
+//! larger than the whole quota fails, and evicts nothing.
+//!
 //! # Invariants
 //! 1. Keys are evicted only after the garbage is removed, so the masters' counts show live data.
 //! 2. While eviction lags, large writes wait. Otherwise they would use the space for a recovery.

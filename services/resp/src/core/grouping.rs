@@ -1,5 +1,11 @@
 //! Chooses which commands of a pipeline run together, and how.
 //!
+//! A pipeline of four or more commands is a transaction. So is one such as `INCR` and `EXPIRE` of
+//! one key, which takes no lock. But in a spread database, a transaction locks and logs the keys
+//! that it only reads. So on a fast network, a pipeline that mostly reads runs each write alone,
+//! and each run of `GET`s together. Consecutive `MULTI`s share a transaction, unless they watch
+//! keys, run scripts or change the connection's state.
+//!
 //! # Invariants
 //! 1. A group is the first command and some that follow it without a gap.
 //! 2. No two operations of a group have the same key, because they take effect in any order.

@@ -12,6 +12,12 @@
 //! ```
 //!
 //! The first three fall back to the last if they meet a case that they cannot handle.
+//!
+//! # Limits
+//! - A user who may write a database can block a key's queue until the deadline.
+//! - The use of `--work-memory` is estimated, and users share it without quotas.
+//! - `EXPIRE` rewrites a string that is one object, so its cost grows with strings of up to 1 MiB.
+//! - Only Redis clients wait for garbage collection.
 
 mod attempt;
 mod batching;

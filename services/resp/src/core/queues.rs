@@ -11,6 +11,9 @@
 //!  commit 2:  [clients 2 to 50]       one read and one write of the root
 //! ```
 //!
+//! If a shared transaction is refused, its halves run separately, so each command gets its own
+//! error.
+//!
 //! # Invariants
 //! 1. Only users who may write a database wait in its queues, so no other user can hold a key.
 //! 2. A queue is ordered by deadline, and each job ends by its own. So no job waits beyond its

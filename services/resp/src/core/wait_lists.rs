@@ -11,6 +11,15 @@
 //! 1. A client joins its lists before its first attempt. After each change of the key, the first
 //!    waiter is woken to retry (SAFETY 108).
 //! 2. A woken waiter either finds nothing, or wakes the next when it leaves (SAFETY 108).
+//!
+//! # The order among fronts
+//! Each wait carries the time at which its first client blocked. The master passes these times to
+//! the other fronts with its answer. A front pauses for 2 ms for each other front that has an older
+//! client. No result depends on that order.
+//!
+//! # Limits
+//! - The order among fronts needs their clocks to agree, and their distances to the servers to
+//!   differ by less than the pause.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

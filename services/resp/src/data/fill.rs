@@ -7,6 +7,14 @@
 //! # Invariants
 //! 1. A split gives nodes that weigh at most `node_bytes`, unless they have a single entry.
 //! 2. A split gives no sparse node, except for a leaf beside a large value (SAFETY 110).
+//!
+//! # Rejected alternatives
+//! - **Shortened keys in inner nodes.** They would make nodes with long keys smaller, but fronts of
+//!   releases 0.1.1 and 0.1.2 would insert into the wrong leaf.
+//!
+//! # Limits
+//! - A removal in a full cluster merges no nodes.
+//! - A change among long members rewrites about six of them for each level of the tree.
 
 use std::ops::Range;
 

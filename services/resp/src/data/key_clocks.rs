@@ -7,6 +7,11 @@
 //! 1. No field expires by the front's clock, unless the cluster's version is below 16 (SAFETY 123).
 //! 2. An attempt whose replies can show that fields have expired writes that into the hash, even if its commands only read
 //!    (SAFETY 124).
+//!
+//! # Why reads move the horizon
+//! A commit could carry the earliest deadline that it relies on, in place of a horizon. But then a
+//! slow script would never commit on a hash whose fields keep expiring, and a recovery on a master
+//! whose clock is behind would revive fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,8 @@
 //! Chooses numbers of parts whose keys lie on the master of their root, so that a change of the collection
 //! takes one phase. No result depends on it.
+//!
+//! Databases with a quota get no such placement, because each master evicts for its own writes,
+//! which works best if the data lies evenly.
 
 use std::fmt::Debug;
 use std::rc::Rc;

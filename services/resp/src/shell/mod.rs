@@ -1,4 +1,21 @@
 //! The front's sockets, its client of the cluster, and Lua. All of it runs on one thread, in a `LocalSet`.
+//!
+//! # Clients that close early
+//! Every command that the front has received whole runs, even if its client has closed or reset the
+//! connection. A client that has closed only its sending side still gets the replies. These are the
+//! exceptions:
+//!
+//! - A blocking command ends with its client, and the commands behind it do not run. As in Redis, a
+//!   half-closed client gets an element that is already there. Its first pop takes 200 ms longer,
+//!   while the front checks that it still reads.
+//! - A script is stopped once it has used 500 ms of CPU time. It changes nothing, and neither does
+//!   its `MULTI`. Repetitions of that call are refused, and the other commands run. A script or
+//!   `MULTI` also stops if it has taken 500 ms and has walked through all keys over 100 times, as
+//!   `KEYS` and `DBSIZE` do.
+//! - **A local client without TLS can close too early to be identified.** Recent Linux kernels name
+//!   the user of a closed socket for up to about 40 ms, and older ones not at all. No kernel does
+//!   so after a reset. If the front accepts the connection later, it runs nothing and logs a
+//!   warning. To be safe, read one reply before you close, such as that of a first `PING`.
 
 mod clients;
 mod config;

@@ -2,6 +2,9 @@
 //!
 //! A bad link to a follower goes unnoticed until that one leads. It then declares this server crashed, just
 //! when the cluster has lost the former leader's machine. A handshake shows that packets pass both ways.
+//!
+//! # Limits
+//! - Connections that a follower would open as a leader are not tested.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,6 +2,16 @@
 //!
 //! # Invariants
 //! 1. A whole slice follows each pause, so the work advances under any load.
+//!
+//! # What a pause does
+//! During the pause of a scan, the connection's other requests run. The page ends early, so that
+//! sending it is short too. In a move or a snapshot, the next request waits, which also paces the
+//! receiver. The threads of the cleaner and the standby sleep, unless the standby has been several
+//! segments behind for a second.
+//!
+//! # Limits
+//! - Only a server's own clients make it pause. The writes that it stores for other masters do not.
+//! - A long batch of one client, or a page of a range, runs until its budget of work is spent.
 
 use std::time::Duration;
 

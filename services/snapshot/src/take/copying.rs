@@ -15,6 +15,13 @@
 //! 1. A segment leaves here only if all its entries match their checksums (SAFETY 54).
 //! 2. Segments that are being fetched or stored fit the buffer, or there is only one. Masters get
 //!    buffer space in the order in which they began to wait.
+//!
+//! # The order
+//! Each master names the segment that it needs back first. On a long link the driver does not wait
+//! for that name, and fetches the oldest segment meanwhile.
+//!
+//! # Limits
+//! - Below cluster version 14, parts have 128 KiB on every link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! Waking a thread is the largest cost of a small request. But polling through a long gap costs
 //! more. So a thread polls only while the wakes that it saves outweigh its waits.
+//!
+//! The Redis front weighs this for the requests of its clients. It polls for the answers of servers
+//! only if requests follow each other closely, or if a client sends each request as soon as it has
+//! the last reply.
 
 mod density;
 #[cfg(target_os = "linux")]

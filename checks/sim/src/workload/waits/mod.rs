@@ -1,5 +1,10 @@
 //! Clients that wait for changes. They run in the processes of fronts, and die with them. For some time all
 //! of them do the same kind of work, so that they meet.
+//!
+//! With `--waits`, further clients watch a key, contend for a lock, block for jobs and subscribe.
+//! Tokens must rise, no job may be lost or taken twice, and all subscribers must see one order.
+//! While a client waits, it also reads its key. If twelve reads in a row show a change and nothing
+//! was retried, a wake-up was missed.
 
 mod channel;
 mod group;

@@ -20,6 +20,16 @@
 //!    backups, the size of that set counts instead of k (SAFETY 113).
 //! 4. Adopted segments were synced, and have other backups. So no power failure explains that one is
 //!    missing, and an earlier head would lack the adopted tablets altogether (SAFETY 98).
+//!
+//! # Limits
+//! - An old copy of a directory with final checkpoints is mistaken for the current one, unless
+//!   recovery sees a longer replica.
+//! - The reported time of a loss comes from a backup's clock. It is unknown if the master has
+//!   changed its backups since their last sync.
+//! - A server that loses power between its first enlistment and its first sync counts as absent
+//!   forever. With k such servers, a loss must be accepted by name.
+//! - A restore that raises the safe version by 2^40 or more can be lost together with versions that
+//!   were issued above it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -25,6 +25,10 @@
 //! 3. Only backups that are known to refuse the dead master are asked.
 //! 4. The size of an inventory is bounded.
 //! 5. While a backup is skipped, no data is reported missing: that backup may have it.
+//!
+//! # New backups
+//! A backup that enlisted after the crash need not confirm the fence. The crashed master can learn
+//! of that backup only from a server list that also shows its own crash.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

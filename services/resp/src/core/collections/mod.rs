@@ -1,4 +1,10 @@
 //! Operations on entire collections while fronts run, for `export`, `load` and `resp check`.
+//!
+//! # Limits
+//! - A check holds a whole collection in memory.
+//! - A collection can be damaged if a server's clock jumps ahead by nine minutes during its load.
+//!   It can also be damaged if the load stalls that long just before it writes the key, and then
+//!   fails.
 
 mod checking;
 mod loading;
