@@ -1,5 +1,4 @@
-//! The client inside a program that does other things too. These tests count events; `benches/guest`
-//! has the times.
+//! The client inside a program that does other things too. These tests count events, not times.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -59,8 +59,8 @@ pub const MAX_PARTITIONS: usize = 64;
 pub const PARTITION_BYTES: u64 = 256 << 20;
 /// The number of objects in a partition of the default size.
 pub const PARTITION_OBJECTS: u64 = 1 << 20;
-/// The cores that one replay keeps busy, with its worker and its backups. More recovery masters
-/// than that on a machine are slower, because handing extracts on is work too.
+/// The cores that one replay keeps busy, with its worker and its backups. Further recovery masters
+/// on a machine would only compete for its cores.
 pub const CORES_PER_REPLAY: usize = 4;
 /// Accepted losses that are remembered beyond their recoveries.
 pub const LOSSES_KEPT: usize = 64;
@@ -248,7 +248,7 @@ const _: () = assert!(MAX_RENAMED * (MAX_TABLE_NAME + 7) + COMMAND_BYTES <= MAX_
 // A plan in which every partition has one tablet.
 const _: () = assert!(MAX_PLANNED_TABLETS * (25 + 13) + COMMAND_BYTES <= MAX_COMMAND);
 const _: () = assert!(MAX_PARTITIONS <= MAX_PLANNED_TABLETS);
-// An order to recover names its own tablets and those of its team.
+// An order to recover names tablets of one plan, so it fits a payload with room to spare.
 const _: () = assert!(2 * MAX_COMMAND < MAX_PAYLOAD / 2);
 // A loss: ids as varints.
 const _: () = assert!((MAX_GIVEN_UP + MAX_ASSERTED_DEAD) * 10 + COMMAND_BYTES <= MAX_COMMAND);

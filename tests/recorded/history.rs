@@ -35,7 +35,7 @@ pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
     let mut testbed = Testbed::within(Path::new("/dev/shm"), binary, &addresses.join(","));
     let relay = testbed.listen_in();
     let peers = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}"));
-    // Small partitions make a team of recovery masters.
+    // Small partitions spread a log over several recovery masters.
     let coordinator = format!(
         "--new-cluster --peers {} --segment-size {SEGMENT_SIZE} --lease {LEASE_US}us \
          --suspect-after 20s --backup-wait 30s --election-timeout 1s --partition-size 1KiB",
@@ -170,7 +170,7 @@ fn administer(testbed: &Testbed, name: &str) {
 }
 
 /// Overwrites large values until two masters have moved live objects. Zeros take no room in git.
-/// Returns the server with the longest log, which may keep a team of recovery masters busy.
+/// Returns the server with the longest log, which may keep several recovery masters busy.
 fn cause_cleaning(testbed: &Testbed) -> &'static str {
     let keys: Vec<_> = (0..8).map(|number| format!("filler-{number}")).collect();
     loop {

@@ -88,7 +88,7 @@ kinds! {
     BackupRequest = 22 by CLUSTER,
     /// Its answer.
     BackupResponse = 23 by SERVERS,
-    /// From one recovery master to another: [`crate::extract::ExtractPart`].
+    /// Only from a recovery master of an older release: [`crate::extract::ExtractPart`].
     Extract = 24 by SERVERS,
     /// Its answer: [`crate::extract::ExtractReply`].
     ExtractReply = 25 by SERVERS,

@@ -4,7 +4,7 @@
 //! # Invariants
 //! 1. The entries of a [`VerifiedSegment`] are as the master wrote them.
 //! 2. Only [`UnverifiedSegment::verify`] makes one, or a [`OwnedSegment`] that passed it. An
-//!    [extract](crate::extract) counts as verified by the recovery master that sent it.
+//!    [extract](crate::extract) counts as verified by the source of the move that sent it.
 //! 3. An entry that is too new, under a valid certificate, is never reported as damage.
 
 use crate::certificate::{Certificate, CertificateKey, Claim, verify};
@@ -238,8 +238,8 @@ impl OwnedSegment {
         Ok(Self { claim, gap: 0, contents })
     }
 
-    /// Takes an extract from the recovery master that verified the segment. Checks each entry's
-    /// checksum: a replay copies entries as they are, and a bad one would corrupt its new segment.
+    /// Takes an extract from the source of a move. Checks each entry's checksum: a replay copies
+    /// entries as they are, and a bad one would corrupt its new segment.
     pub fn from_extract(claim: Claim, contents: Vec<u8>) -> Result<Self, SegmentError> {
         let gap = ORIGIN_LEN;
         let mut offset = 0;

@@ -14,7 +14,7 @@
 //! 1. Segments, index and the state of replays together stay within the budget.
 //! 2. Live data and the reservations of replays never fill the log. So the cleaner can always gain
 //!    space, and waiting writers always make progress.
-//! 3. [`CLEANER_RESERVE`] segments are reserved for the cleaner.
+//! 3. `CLEANER_RESERVE` segments are reserved for the cleaner.
 //! 4. After cleaning, a removal never uses more memory than it frees.
 
 use ramkeep_wire::coordinator::CleaningStats;

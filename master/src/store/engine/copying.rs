@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Nothing can be appended to an adopted segment, and none is cleaned. So a key whose adopted object
-//!    dies gets a tombstone that names [`SegmentId::ADOPTED`], which stays until the adoption ends
+//!    dies gets a tombstone that names `SegmentId::ADOPTED`, which stays until the adoption ends
 //!    (SAFETY 95).
 //! 2. An operation that meets a damaged entry waits until another replica has been fetched.
 
