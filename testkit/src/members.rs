@@ -108,7 +108,9 @@ impl Members {
     /// Adds a server, then crashes the oldest one without notifying the cluster.
     pub(crate) async fn crash_server(&mut self, client: &Client) -> Result<(), Error> {
         self.add_server().await?;
+        // With a fourth server ready, each master still has two backups after the crash.
         self.wait_until_healthy(&client.with_deadline(READY_TIMEOUT)).await?;
+        // Dropping the server is its crash.
         let oldest = self.servers.pop_front().expect("one was just added");
         self.crashed = Some(oldest.id);
         Ok(())
@@ -219,6 +221,7 @@ impl EmbeddedServer {
         let serving = pool.serve(&any_port(), &identity, shell.router());
         let serving = pool.offer_transports(serving.map_err(failed("a server's port"))?);
         let running = shell.clone().run(vec![serving.address().to_string()]);
+        // Built before the wait, so that its `Drop` ends the threads if the wait fails.
         let mut server = Self { id: ServerId::default(), shell, pool: Some(pool) };
         // The workers keep the server running when this future is dropped.
         server.id = tokio::select! {

@@ -70,6 +70,7 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
+        // The channel must close first, or the join would wait for ever.
         self.crashes = None;
         // A panic of the thread is already printed.
         drop(self.thread.take().map(JoinHandle::join));

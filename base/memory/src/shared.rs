@@ -1,6 +1,16 @@
 //! A file in tmpfs or on disk, mapped and shared, so that what is written outlives a killed
 //! process.
 //!
+//! Several threads use one mapping, and Rust must know that none writes what another reads. So the
+//! file is divided into *regions* with one owner each. An owner can *lend* bytes to readers without
+//! a copy, and still change the bytes before them:
+//!
+//! ```text
+//!  0            4,096                   65,536
+//!  | writable   | loan: read only       | read only too    | the next region
+//!  |<-------------------- one region --------------------->|
+//! ```
+//!
 //! # Invariants
 //! 1. The process that maps the file holds its exclusive lock, from before mapping to after
 //!    unmapping. Meanwhile the file is never shorter than the mapping.
@@ -126,12 +136,14 @@ impl SharedFile {
             .mode(PRIVATE)
             .custom_flags(libc::O_NOFOLLOW)
             .open(path)?;
+        // The mode above applies only to a new file.
         file.set_permissions(Permissions::from_mode(PRIVATE))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(SharedFileError::InUse),
             Err(TryLockError::Error(error)) => return Err(error.into()),
         }
+        // Only under the lock is the length stable.
         let found = file.metadata()?.len();
         let wanted = len as u64;
         if found > wanted {
@@ -210,6 +222,7 @@ impl SharedFile {
     /// # Errors
     /// An IO error. Touching those bytes would end the process.
     pub fn load(&self, range: Range<usize>) -> io::Result<()> {
+        // A system call reports a bad block as an error. Through the mapping, it would be a signal.
         let mut buffer = vec![0; LOAD_STEP.min(range.len())];
         for start in range.clone().step_by(LOAD_STEP) {
             let part = &mut buffer[..LOAD_STEP.min(range.end - start)];
@@ -271,6 +284,7 @@ fn file_system(file: &File) -> io::Result<u32> {
 /// Maps `len` bytes of `file` at a multiple of [`HUGE_PAGE`]. Returns a larger mapping, and where
 /// the file lies in it.
 fn map_aligned(file: &File, len: usize) -> io::Result<(MmapRaw, Range<usize>)> {
+    // The kernel chooses the address, so one spare huge page leaves room to align it.
     let map = MmapOptions::new().len(len + HUGE_PAGE).map_raw(file)?;
     let skipped = map.as_ptr().addr().wrapping_neg() % HUGE_PAGE;
     let at = map.as_mut_ptr().wrapping_add(skipped);

@@ -8,8 +8,8 @@
 //!
 //! - `resp-compatibility` runs with `--specific-version 7.0.0`.
 //! - Of `redis-py`, run the tests of commands, pipelines, scripts and locks.
-//! - All tests of RQ must pass. One of `BullMQ` expects the length that Redis leaves with `MAXLEN
-//!   ~`, two need an idle machine, and those of `child-pool` fail with Redis too.
+//! - All tests of RQ must pass. One of `BullMQ` expects the length that Redis leaves with
+//!   `MAXLEN ~`, two need an idle machine, and those of `child-pool` fail with Redis too.
 //!
 //! Valkey 7.2.7's suites for lists, pub/sub and streams run in this way:
 //!

@@ -88,6 +88,7 @@ pub(crate) async fn find_leader<T, F: Future<Output = Result<T, String>>>(
         Ok(found) => return Ok(found),
         Err(reason) => reason,
     };
+    // The first attempt is short, so that a wrong address or key fails before the deadline.
     let diagnosis = Diagnosis::make(addresses, identity, &reason).await;
     let remaining = deadline.saturating_sub(begin.elapsed());
     if remaining.is_zero() || !diagnosis.may_be_transient() {

@@ -1,5 +1,9 @@
 //! Diagnoses why no leader answers, by probing each coordinator once. The probe that gets furthest
 //! determines the exit code and the advice.
+//!
+//! Say that two of three coordinators refuse the connection, and the third knows no leader. The
+//! first two suggest that no cluster runs. The third proves that one does, so the error reports a
+//! missing quorum.
 
 use std::io::ErrorKind;
 
@@ -111,7 +115,7 @@ pub(crate) struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Asks the coordinators for at most [`COORDINATOR_TIMEOUT`], and as long again a leader that one names.
+    /// Probes each coordinator, and then the leader that it names, for [`COORDINATOR_TIMEOUT`] each.
     /// `reason` is what the failed request itself reported.
     pub(crate) async fn make(addresses: &[Address], identity: &Identity, reason: &str) -> Self {
         let mut probes = JoinSet::new();
@@ -174,6 +178,7 @@ async fn probe(address: &Address, identity: &Identity) -> (Obstacle, String) {
         Ok(_) => return (Obstacle::NotReady, String::new()),
         Err(outcome) => outcome,
     };
+    // One coordinator has answered, so the cluster exists even if its leader is unreachable.
     (obstacle.max(Obstacle::NoLeader), format!("the last leader is at {leader}: {detail}"))
 }
 

@@ -76,8 +76,8 @@ impl Printer {
         self.json
     }
 
-    /// Writes one result, as `json` or as `text`, and flushes it. A process that serves only queues
-    /// it, which cannot fail.
+    /// Writes one result, as `json` or as `text`, and flushes it. In a long-running process, the
+    /// line is only queued, which cannot fail.
     pub fn line(self, text: impl Display, json: &Value) -> io::Result<()> {
         self.write_line(&text, json)
     }

@@ -73,8 +73,10 @@ impl PartialFile {
 
 /// Like [`fs::write`], but a failure keeps a plain file that was there.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // A rename would replace a symbolic link, and not the file behind it.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let mode = match target.symlink_metadata() {
+        // A device or a pipe must not be replaced by a file.
         Ok(found) if !found.is_file() => return fs::write(path, bytes),
         Ok(found) => found.permissions().mode(),
         Err(_) => 0o666,

@@ -42,6 +42,7 @@ impl SignalProbe {
             .stderr(Stdio::null())
             .spawn()?;
         let probe = Self { pid: Pid::from_child(&child), socket };
+        // The probe answers only after it has installed its handlers.
         probe.has_received(Signal::INT);
         Ok(probe)
     }

@@ -1,6 +1,9 @@
 //! Non-blocking output for long-running processes. Standard error and standard output each have a
 //! queue and a writer thread. Other commands write directly.
 //!
+//! A write to a pipe that nobody reads blocks. If a server logged directly, a stalled log collector
+//! could stop its workers, and it would be declared crashed. Losing lines is the smaller harm.
+//!
 //! # Invariants
 //! 1. After [`start`], no other thread waits for output or fails with it. Only [`flush`] waits, and
 //!    for a bounded time.
@@ -244,6 +247,7 @@ impl Spool {
     }
 
     fn wait_until_written(&self, until: Instant) {
+        // A line leaves the queue before it is written.
         let is_busy = |queue: &mut LineQueue| queue.is_writing || !queue.lines.is_empty();
         self.written.wait_while_until(&mut self.queue.lock(), is_busy, until);
     }
@@ -295,6 +299,7 @@ impl<F: AsFd> LineSink<F> {
 
     /// Returns whether all of the line was written.
     fn write(&mut self, line: &[u8]) -> bool {
+        // Ends the partial line, so that it does not spoil this one too.
         if self.is_torn && write_until_error(self.file.as_fd(), b"\n") == 0 {
             return false;
         }

@@ -183,6 +183,7 @@ async fn survey_of(
     identity: &Identity,
     time_limit: Duration,
 ) -> Vec<Process> {
+    // Otherwise a server would refuse the first connection (see `link_to_server`).
     identity.join(cluster);
     let query = |(party, address)| query(party, address, identity.clone(), time_limit);
     let asked: JoinSet<Process> = listeners.into_iter().map(query).collect();

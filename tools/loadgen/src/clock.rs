@@ -1,4 +1,4 @@
-//! The clock of the benchmark, and a timer that is as precise.
+//! The clock of the benchmark, and a timer for waits below a millisecond.
 
 use std::io;
 use std::time::Duration;

@@ -33,6 +33,7 @@ impl Inserts {
     /// The key of the next insert.
     pub(crate) fn begin(&self) -> u64 {
         let mut unacknowledged = self.unacknowledged.lock();
+        // Counted under the lock, or `acknowledge` could take this key for readable.
         let key = self.key(self.begun.fetch_add(1, Relaxed));
         unacknowledged.insert(key);
         key

@@ -181,6 +181,7 @@ impl BenchArgs {
         let run = BenchRun::start(plan, self.pace.warm_up, duration).await?;
         let time = run.measured();
         tokio::time::sleep(time.start.saturating_sub(clock::now())).await;
+        // Discards the misses of the warm-up.
         load.take_misses();
         let (cores, ()) = tokio::join!(processes.busy_cores(&time), show_live(&run, &spinner));
         Ok(BenchReport {

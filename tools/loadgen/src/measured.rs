@@ -99,6 +99,7 @@ impl LatencyRecorder {
     pub(crate) fn paced(&mut self, due: Duration, idle_since: Duration, started: Duration) {
         match due {
             _ if due < self.time.start => {}
+            // The task was still busy, so this delay is not the pacer's.
             _ if due < idle_since => self.measured.queued += 1,
             _ => self.measured.pacer_lateness.record(started - due, 1),
         }
@@ -110,6 +111,7 @@ impl LatencyRecorder {
         let is_measured = span.start >= self.time.start;
         self.measured.operations += u64::from(is_measured || error.is_some());
         match error {
+            // Throughput is divided by the measured time, so a later end must not count.
             None => self.measured.done += u64::from(is_measured && span.end <= self.time.end),
             Some(error) => self.measured.count_error(error.to_string(), 1),
         }

@@ -1,5 +1,14 @@
 //! When the operations of an open loop are due. Times count from the machine's boot.
 //!
+//! A client that waits for each answer sends nothing during a stall, and so measures it only once.
+//! Say that one task sends 1,000 operations a second, and the store stalls for the first 3 ms:
+//!
+//! ```text
+//!  due at              0   1   2   3 ms
+//!  sent at             0   3   3   3 ms
+//!  recorded latency    3   2   1   0 ms
+//! ```
+//!
 //! # Invariants
 //! 1. Each operation has a due time, and its latency counts from that time. So a stall is charged to
 //!    every operation that it delayed (no coordinated omission).

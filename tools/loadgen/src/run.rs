@@ -45,7 +45,7 @@ pub struct BenchRun {
     recorders: Recorders,
     stop: Arc<AtomicBool>,
     threads: Vec<oneshot::Receiver<Result<Measured, Failure>>>,
-    /// Never sends again. Threads keep their connections until it is dropped.
+    /// Announces the times once. Threads keep their connections until it is dropped.
     times: watch::Sender<RunTimes>,
 }
 
@@ -78,6 +78,7 @@ impl BenchRun {
             run.threads.push(end);
         }
         drop(connecting);
+        // The channel closes when every thread has connected and dropped its sender.
         if let Some(failure) = connect_failures.recv().await {
             return Err(failure);
         }
@@ -251,6 +252,7 @@ impl ThreadLoad {
         let Some(due) = pacer.schedule.claim(now()).filter(|_| !self.stop.load(Relaxed)) else {
             return Ok(None);
         };
+        // The lock is held during the sleep, because the thread's tasks share one timer.
         let started = pacer.timer.sleep_until(due).await?;
         self.recorder.lock().paced(due, idle_since, started);
         Ok(Some(due))

@@ -53,6 +53,7 @@ pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult
     let count = args.last_count()?;
     let mut set = Collection::open(keyspace, key, KeyType::Set)?;
     let mut taken = sample(keyspace, &mut set, count.unwrap_or(1) as i64)?;
+    // Dropping the whole tree is cheaper than removing each member.
     if taken.len() as u64 == set.len() {
         set.clear();
     }
@@ -70,11 +71,13 @@ pub(super) fn smove(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResul
     let to = args.word()?;
     let member = args.rest;
     let mut source = Collection::open(keyspace, from, KeyType::Set)?;
+    // As in Redis, an absent source gives 0 even if the target has the wrong type.
     if source.len() == 0 {
         return Ok(false.into());
     }
     let mut target = Collection::open(keyspace, to, KeyType::Set)?;
     let is_there = source.get(keyspace, &member[0])?.is_some();
+    // With one key, the two handles would overwrite each other's change.
     if is_there && from != to {
         add_all(keyspace, &mut target, member.iter())?;
         source.remove_all(keyspace, member)?;

@@ -44,6 +44,7 @@ impl<'r> SortPattern<'r> {
                 _ => Self::Nothing,
             };
         };
+        // An arrow at the very end names no field, so it is a part of the key.
         let arrow =
             (star..pattern.len().saturating_sub(2)).find(|at| pattern[*at..].starts_with(b"->"));
         Self::Key {
@@ -109,6 +110,7 @@ fn sorted(
             .filter(|text| !is_text && !text.is_empty())
             .map_or(Some(0.0), |text| float(text));
         let number = number.ok_or("One or more scores can't be converted into double")?;
+        // Adding 0 turns -0 into 0, which `total_cmp` would tell apart.
         Ok((number + 0.0, (weight.filter(|_| is_text), element)))
     })?;
     all.sort_by(|left, right| left.0.total_cmp(&right.0).then_with(|| left.1.cmp(&right.1)));
@@ -120,6 +122,7 @@ pub(super) fn store_target(mut options: &[Bytes]) -> &[Bytes] {
     let mut target = &[][..];
     while let [option, rest @ ..] = options {
         let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        // Values are skipped, because a pattern may itself be the word `store`.
         let count = if is("limit") { 2 } else { usize::from(is("by") || is("get") || is("store")) };
         let Some((values, rest)) = rest.split_at_checked(count) else { break };
         if is("store") {
@@ -158,6 +161,7 @@ pub(super) fn sort(
         }
     }
     let mut all = elements(keyspace, key)?;
+    // A `BY` pattern without `*`, such as `nosort`, asks for no sorting.
     if by.is_none_or(|by| matches!(by, SortPattern::Key { .. })) {
         all = sorted(keyspace, all, by.unwrap_or(SortPattern::Element), is_text)?;
     }
@@ -167,6 +171,7 @@ pub(super) fn sort(
     if gets.is_empty() {
         gets.push(SortPattern::Element);
     }
+    // A negative count becomes huge, and takes all.
     let chosen = all.iter().skip(offset as usize).take(count as usize);
     keyspace.meter.take(chosen.len(), gets.len() * FOUND_BYTES)?;
     let wanted = chosen.flat_map(|element| gets.iter().map(move |pattern| (pattern, element)));

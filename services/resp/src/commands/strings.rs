@@ -16,7 +16,7 @@ pub struct SetOptions {
     pub needs_key: Option<bool>,
     /// The new deadline, in milliseconds since 1970.
     pub expires: Option<i64>,
-    /// Whether that is a time on the clock of the key's master, as `EXAT` and `PXAT` give it.
+    /// Whether `expires` is on the clock of the key's master, as `EXAT` and `PXAT` give it.
     pub is_absolute: bool,
     /// Whether the reply is the old value.
     pub gets: bool,
@@ -74,6 +74,7 @@ impl SetOptions {
                 (_, Some(unit))
                     if !options.has_no_time && time.is_none_or(|(known, _)| known == unit) =>
                 {
+                    // The time is parsed last, because Redis reports a syntax error first.
                     time = Some((unit, args));
                     args.word()?;
                 }
@@ -181,6 +182,7 @@ pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResu
     let key = args.word()?;
     let len = keyspace.string_len(key)?;
     let more = args.word()?;
+    // Appending nothing still creates an absent key.
     if more.is_empty() {
         let object = keyspace.get(key)?.unwrap_or_default();
         keyspace.set(key, Some(object))?;
@@ -202,6 +204,7 @@ pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
     let position = |at: i64| if at < 0 { (at + len).max(0) } else { at };
     let first = position(start);
     let last = position(stop).min(len - 1);
+    // Two negative positions may both be clamped to 0, which would hide that they are reversed.
     Ok(match first > last || (start < 0 && stop < start) {
         true => "".into(),
         false => keyspace.substring(key, first as usize..last as usize + 1)?.into(),
@@ -253,6 +256,7 @@ pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Comman
     let (old, expires) = keyspace.string(key)?;
     let old = old.unwrap_or_else(|| "0".into());
     let amount = args.word()?;
+    // A malformed number has another error than a sum that is not finite.
     float(&old).and(float(amount)).ok_or(NOT_A_FLOAT)?;
     let new = finite_sum(&old, amount)?;
     keyspace.set_string(key, &new, expires)?;

@@ -1,4 +1,11 @@
 //! The command table. The table in `docs/redis.md` is generated from it.
+//!
+//! A row reads as follows. As in Redis, the arity counts the name too, and -3 means at least 3.
+//!
+//! ```text
+//!  name  arity  effect    keys     runner          optional field
+//!  set   -3     Replaces  ONE   => strings::set(), native: Write;
+//! ```
 
 use super::bitfields::FieldAccess;
 use super::blocking::BlockingForm::{LeftPop, ListMove, ManyPops, RightPop, ScorePop, StreamWait};

@@ -13,6 +13,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
 #[must_use]
 pub fn float(text: &[u8]) -> Option<f64> {
     let number = str::from_utf8(text).ok()?.parse::<f64>().ok()?;
+    // Rust parses both `inf` and `1e999` as infinity. Only the overflow has digits.
     let is_out_of_range = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
     (!number.is_nan() && !is_out_of_range).then_some(number)
 }
@@ -40,6 +41,7 @@ pub fn rounded_text(number: f64, digits: usize) -> String {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text.to_owned(),
     };
+    // The form depends on the exponent after rounding, which may be one higher.
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse::<i32>() {
@@ -60,6 +62,7 @@ fn with_exponent(text: &str) -> String {
 /// their point add up exactly, as short ones do in the `long double` of Redis.
 #[must_use]
 pub fn float_sum(left: &[u8], right: &[u8]) -> Option<String> {
+    // Fixed-point integers make 0.1 + 0.2 give 0.3. As `f64`, it is 0.30000000000000004.
     let scaled = |text: &[u8]| {
         let text = match str::from_utf8(text).ok()? {
             text if text.contains(['e', 'E']) => float(text.as_bytes())?.to_string(),

@@ -64,6 +64,7 @@ impl StagedFiles {
     /// Renames the files to their final paths, in the order in which they were written.
     pub fn commit(self) -> Result<(), Failure> {
         for (file, path) in self.files {
+            // If the directory was empty, a file that is there now belongs to another process.
             let renamed = match self.replaces {
                 true => file.persist(&path),
                 false => file.persist_noclobber(&path),

@@ -31,6 +31,7 @@ pub(super) fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
 
 /// Finds distinct free ports. Coordinators must know each other's ports before they start.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
+    // All listeners stay open together, so that no port is chosen twice.
     let held: std::io::Result<Vec<TcpListener>> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
     let ports = held.and_then(|held| held.iter().map(reserve).collect());

@@ -172,6 +172,8 @@ impl Testbed {
         if !self.down.is_empty() {
             return Err(Failure::new("tablets are down since an earlier fault"));
         }
+        // A master that has not heard of the crash reports no missing copy. So only reports with a
+        // newer server list than this will count.
         let known = newest_list(&self.cluster.leader().await?.status);
         self.timeline.begin_picture();
         let mut watch = RecoveryWatch {
@@ -318,6 +320,8 @@ impl RecoveryWatch<'_> {
                 continue;
             }
             let down = Down::of(&led.status, &self.testbed.cluster.gone);
+            // A backup has no tablets, so served tablets alone do not show that its crash was
+            // noticed.
             let all_detected = self.crashes.iter().all(|crash| crash.steps.detected().is_some());
             if all_detected && (down.is_empty() || self.gives_up(&down, may_stay_down)) {
                 self.record_served(&led, &down);
@@ -403,6 +407,7 @@ impl RecoveryWatch<'_> {
                 self.testbed.timeline.record(led.at, what);
                 return Ok(led.at);
             }
+            // Healing takes longer with more data, so only a standstill times out.
             if lacking < progress.0 {
                 progress = (lacking, led.at);
             } else if progress.1.elapsed() > WAIT_TIMEOUT {

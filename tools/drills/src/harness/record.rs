@@ -1,5 +1,13 @@
 //! Tracks the writes of one object, and checks reads against them.
 //!
+//! A read that overlaps a write may return either value, so it is checked against a range. Say that
+//! write 5 was acknowledged when a read began, and write 7 had begun when it ended:
+//!
+//! ```text
+//!  the read shows write   1 to 4   5 to 7   9
+//!  verdict                Stale    Fine     Wrong
+//! ```
+//!
 //! # Invariants
 //! 1. One task alone writes an object, one write at a time, with growing sequence numbers.
 //! 2. A read returns at least what was acknowledged, or returned by another read, before it began,
@@ -97,12 +105,15 @@ impl TrackedObject {
         if sequence > self.attempted() {
             return ReadVerdict::Wrong;
         }
+        // Once a read has shown a write, later reads must too, even if it is never acknowledged.
         self.seen.fetch_max(sequence, SeqCst);
         if sequence < floor { ReadVerdict::Stale } else { ReadVerdict::Fine }
     }
 
     /// The first attempted removal at or after `floor`, or else the last removal before `floor`.
     fn removal(&self, floor: u64) -> u64 {
+        // Absence does not say which removal it shows. The earliest raises the floor least, so no
+        // later read is wrongly called stale.
         let next = floor.next_multiple_of(REMOVAL_PERIOD);
         if next <= self.attempted() { next } else { floor / REMOVAL_PERIOD * REMOVAL_PERIOD }
     }

@@ -54,6 +54,7 @@ impl NativeClient {
             }
             BenchRequest::Range { key, objects } => {
                 let found = Box::pin(self.range(key, objects)).await?;
+                // A range near the last key has fewer objects.
                 let expected = objects.min(workload.keys.saturating_sub(key));
                 workload.verify_count(found, expected).map_err(Failure::new)?;
             }

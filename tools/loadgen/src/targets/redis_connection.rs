@@ -113,6 +113,7 @@ async fn keep_connected(
     while let Err(error) = served {
         // Callers run on this thread, so none has noticed the failure yet.
         *last_error.lock() = error.to_string();
+        // Dropping a call fails its caller with that error.
         while queue.try_recv().is_ok() {}
         sleep(RECONNECT_DELAY).await;
         if queue.is_closed() {
@@ -144,6 +145,7 @@ async fn serve(
             bytes.clear();
             batch.iter().for_each(|call| bytes.extend_from_slice(&call.commands.bytes));
             bytes.extend_from_slice(&wait);
+            // Handed over first, so that replies are read while a long write blocks.
             drop(sent.send(std::mem::take(&mut batch)));
             output.write_all(&bytes).await?;
             output.flush().await?;

@@ -31,6 +31,7 @@ pub(in crate::commands) fn zintercard(
 }
 
 fn or_zero(score: f64) -> f64 {
+    // Redis counts infinity times 0, and the sum of opposite infinities, as 0.
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 

@@ -1,5 +1,15 @@
 //! Sorted sets: single members.
 //!
+//! `ZSCORE` looks up by name, and `ZRANGE` by score. One tree serves both. After `ZADD k 7 ann 3
+//! bob`, the member with rank r is the tree's entry 2 + r:
+//!
+//! ```text
+//!  rank in the tree   key                value
+//!  0 and 1            from ann, or bob   7, or 3
+//!  2                  BY_SCORE, 3, bob
+//!  3                  BY_SCORE, 7, ann
+//! ```
+//!
 //! # Invariants
 //! 1. Each member has two entries in one tree: as in a hash, with its score as the value, and under
 //!    [`BY_SCORE`], its score and itself. So the second half of the ranks is the order by score.
@@ -47,7 +57,8 @@ impl Destination {
 
 /// Maps a score to an integer with the same ordering.
 fn sortable(score: f64) -> u64 {
-    // Adding 0 turns -0 into 0.
+    // Adding 0 turns -0 into 0. The bits of a negative float grow as it falls, so all are flipped.
+    // The others get the top bit, which puts them above.
     (score + 0.0).to_bits() ^ if score < 0.0 { u64::MAX } else { 1 << 63 }
 }
 
@@ -235,6 +246,7 @@ fn add(
 ) -> CommandResult {
     let pairs = each(0..args.rest.len() / 2, |_| Ok((args.float()?, args.word()?)))?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
+    // An increment's new score depends on the old one, so its place is not known yet.
     let new_scores =
         pairs.iter().map(|(score, member)| (*member, (!options.increments).then_some(*score)));
     prepare(keyspace, &mut set, new_scores)?;

@@ -1,4 +1,7 @@
 //! Sorted sets: ranges by rank, by score and by name.
+//!
+//! Every range is first turned into ranks. With the scores 1, 3, 3 and 7, the bounds `(1 3` become
+//! the ranks `1..3`. So a count or an offset need not read the members in between.
 
 use std::ops::Range;
 
@@ -33,6 +36,8 @@ impl RangeBy {
         let score = |text: &[u8], is_max: bool| {
             let open = text.strip_prefix(b"(");
             let score = float(open.unwrap_or(text)).ok_or("min or max is not a float");
+            // The range is half-open, so an excluded minimum and an included maximum both become
+            // the next higher score.
             score.map(|score| sortable(score) + u64::from(open.is_some() != is_max))
         };
         let name = |text: &[u8], is_max: bool| match text {
@@ -41,6 +46,7 @@ impl RangeBy {
             [edge @ (b'(' | b'['), name @ ..] if (*edge == b'(') == is_max => {
                 Ok(Some(name.to_vec()))
             }
+            // Appending a zero byte gives the next higher name.
             [b'(' | b'[', name @ ..] => Ok(Some([name, &[0]].concat())),
             _ => Err("min or max not valid string range item"),
         };
@@ -57,6 +63,7 @@ fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> C
     let mut open = 0..set.len();
     let ends =
         each([0, open.end.saturating_sub(1)], |rank| between(keyspace, set, rank..rank + 1))?;
+    // If all scores are equal, one lookup in the tree replaces the binary search.
     if let [(_, lowest), (_, highest)] = ends.concat()[..]
         && lowest == highest
     {
@@ -117,6 +124,7 @@ pub(in crate::commands) fn zremrange(
     let (mut set, ranks) = named(keyspace, args, by)?;
     let len = set.len();
     let count = ranks.end - ranks.start;
+    // Rebuilding from the smaller rest is less work, but needs room for new nodes.
     if count == len || (count > len / 2 && !keyspace.is_cluster_full) {
         let kept =
             each([0..ranks.start, ranks.end..len], |ranks| between(keyspace, &mut set, ranks))?;
@@ -207,6 +215,7 @@ pub(in crate::commands) fn zrange(
     let mirrored = |ranks: Range<u64>| {
         if is_reversed { len - ranks.end..len - ranks.start } else { ranks }
     };
+    // `LIMIT` counts in the order of the reply. A request's ranks are in that order already.
     if by != RangeBy::Rank {
         all = mirrored(all);
     }

@@ -70,6 +70,7 @@ impl<'r> EntryClaim<'r> {
                 self.deleted.extend(stream.remove_pending(keyspace, group, id)?.then_some(id));
                 continue;
             };
+            // Read again, because a request may name an id twice.
             let before = match stream.pending(keyspace, group, id)? {
                 Some(old) if old.idle(keyspace.stream_time) >= self.min_idle => old.deliveries,
                 None if self.forces => 1,
@@ -115,6 +116,7 @@ pub(in crate::commands) fn xclaim(keyspace: &mut Keyspace, mut args: Args<'_>) -
             _ => return Err(format!("Unrecognized XCLAIM option '{}'", excerpt(option)).into()),
         }
     }
+    // As in Redis, this is no error: the client may have computed the time by its own clock.
     if !(0..=keyspace.stream_time).contains(&claim.time) {
         claim.time = keyspace.stream_time;
     }
@@ -143,6 +145,7 @@ pub(in crate::commands) fn xautoclaim(
     let max_scanned = count.checked_mul(SCAN_FACTOR).ok_or(BAD_COUNT)?;
     let (mut stream, group) = open_group(keyspace, key, name, "")?;
     let ranks = stream.pending_ranks(keyspace, &group, None, &(start..=StreamId::MAX))?;
+    // The one further entry becomes the cursor.
     let pending = stream.pending_at(keyspace, &group, first_ranks(ranks, max_scanned + 1))?;
     let ids = Vec::from_iter(pending.iter().map(|entry| entry.id));
     let candidates = &ids[..ids.len().min(max_scanned as usize)];

@@ -1,4 +1,8 @@
 //! `XGROUP`, `XACK`, and the lag of a consumer group.
+//!
+//! The *lag* is the number of entries ever added, less those that the group has read. After 5 were
+//! added and 2 read, it is 3. If `XDEL` then removes the fourth, that difference is wrong. As in
+//! Redis, the lag is unknown until the group has passed this *hole*.
 
 use bytes::Bytes;
 
@@ -49,6 +53,7 @@ impl GroupProgress {
 
     /// Records the delivery of the next entry to a group.
     pub(super) fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
+        // The group skips deleted entries, so counting is right only beyond the last hole.
         let counted = group.entries_read.filter(|_| self.hole < Some(id));
         group.entries_read = counted.map(|count| count + 1).or_else(|| self.added_until(id));
         group.delivered = id;
@@ -107,6 +112,7 @@ pub(in crate::commands) fn xgroup(keyspace: &mut Keyspace, mut args: Args<'_>) -
         }
     };
     let mut stream = OpenStream::open(keyspace, key)?.ok_or(NO_STREAM)?;
+    // The error is kept for later, because `DESTROY` answers 0 for a missing group.
     let group = stream.group(keyspace, name)?.ok_or_else(|| no_group(key, name));
     let reply = match consumer {
         None => stream.remove_group(keyspace, name)?.into(),

@@ -48,6 +48,7 @@ pub(super) fn interval(start: &[u8], end: &[u8]) -> CommandResult<RangeInclusive
 }
 
 pub(super) fn ids_after(id: StreamId) -> RangeInclusive<StreamId> {
+    // No id follows the highest, and a reversed range is empty.
     id.next().map_or(StreamId::MAX..=StreamId::MIN, |next| next..=StreamId::MAX)
 }
 

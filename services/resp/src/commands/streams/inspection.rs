@@ -52,6 +52,7 @@ pub(in crate::commands) fn xpending(keyspace: &mut Keyspace, mut args: Args<'_>)
     while rows.len() < count && !ranks.is_empty() {
         let some = first_ranks(ranks.clone(), step);
         ranks.start = some.end;
+        // `IDLE` may reject most entries. Growing steps keep the rounds of fetches few.
         step = step.saturating_mul(4);
         for entry in stream.pending_at(keyspace, &group, some)? {
             let idle = entry.idle(keyspace.stream_time);

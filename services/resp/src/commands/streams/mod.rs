@@ -42,6 +42,7 @@ impl WantedId {
             .next()
             .ok_or("The stream has exhausted the last possible ID, unable to add more items")?;
         match self {
+            // Ids must rise even if the clock has gone back.
             Self::Any => Ok(next.max(StreamId::new(now as u64, 0))),
             Self::InMillisecond(millis) if millis >= next.millis() => {
                 Ok(next.max(StreamId::new(millis, 0)))
@@ -145,6 +146,7 @@ pub(super) fn xdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult
         return Ok(Reply::Integer(0));
     };
     let ids = each(args.rest, |word| exact_id(word))?;
+    // Fetches the nodes of all ids together. The loop would stop at each missing one.
     each(&ids, |id| stream.entry(keyspace, *id).map(drop))?;
     let mut removed = 0_u64;
     for id in ids {

@@ -88,6 +88,7 @@ pub(in crate::commands) fn xread(keyspace: &mut Keyspace, args: Args<'_>) -> Com
     read.answer(|key, id| {
 let stream = open_awaited(keyspace, key)?;
         let seen = match &id[..] {
+            // Nothing is newer than the last entry. A read that blocks uses `resolve_ids`.
             b"$" => StreamId::MAX,
             b">" => return Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
             id => exact_id(id)?,

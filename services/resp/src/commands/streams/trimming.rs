@@ -76,6 +76,7 @@ impl TrimOptions {
             None => 0,
         };
         if self.is_approximate && excess > 0 {
+            // The newest entry stands for the size of all, so that the others need not be read.
             let newest = stream.entries(keyspace, stream.len - 1..stream.len)?;
             let batch =
                 (BATCH_BYTES / newest[0].fields.len().max(1) as u64).clamp(1, BATCH_ENTRIES);

@@ -177,6 +177,7 @@ async fn change(table: &Table, history: &mut KeyHistory, len: Option<usize>) -> 
     let number = history.number;
     let at = history.changes.len();
     let value = len.map(|len| value(table.id(), number, at as u64, len));
+    // Recorded before it is sent: a change may take effect although its answer never comes.
     history.changes.push(KeyChange {
         is_removal: value.is_none(),
         sent: SystemTime::now(),
@@ -231,6 +232,7 @@ impl Ledger {
             let keys: Vec<String> = some.iter().map(|history| key(history.number)).collect();
             let found = table.multi_read(&keys).await?;
             let items: Vec<_> = keys.iter().map(|key| (key, b"again")).collect();
+            // The new versions show whether the cluster issues a lost version again.
             let written = table.multi_write(&items).await;
             for ((history, found), next) in some.iter().zip(found).zip(written) {
                 let found = observed_value(&table, history, found.as_ref());

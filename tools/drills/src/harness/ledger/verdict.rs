@@ -1,5 +1,15 @@
 //! Compares what the keys hold after a fault with the changes that were acknowledged before it.
 //!
+//! A power cut may take the end of a log, but nothing from its middle. Say that the last second may
+//! be lost, and one master has acknowledged these writes, one after another:
+//!
+//! ```text
+//!  before the cut   1.5 s       0.8 s    0.5 s   0.2 s
+//!  afterwards       lost        lost     found   lost
+//!  verdict          too old,    a hole           allowed
+//!                   and a hole
+//! ```
+//!
 //! # Invariants
 //! 1. The check is conservative, so it has no false positives. An absent key is attributed to its
 //!    last removal, and a write counts as surviving only if its value is found.
@@ -126,6 +136,7 @@ impl PowerVerdict {
         }
         let mut is_revived = false;
         for change in lost {
+            // Nothing was promised for a change without an answer.
             let Some(acknowledged) = change.acknowledged else {
                 continue;
             };

@@ -31,6 +31,7 @@ impl Spread {
         let mut makers = JoinSet::new();
         let mut maker = client.clone();
         for first in 0..CREATE_TASKS.min(tables) {
+            // One client sends only so many changes at a time.
             if (first as usize).is_multiple_of(MAX_MUTATIONS_SENT) {
                 maker = access.connect().await?.with_deadline(LOAD_DEADLINE);
             }

@@ -59,6 +59,8 @@ pub(super) async fn run(
                     tasks.spawn(writer.write(own))
                 }
             };
+            // The reader uses the other client, so the order of one connection cannot hide a stale
+            // read.
             tasks.spawn(task(&tables[CLIENTS - 1 - at], TASKS_PER_SERVER + part).read());
         }
     }
@@ -160,6 +162,7 @@ impl WorkloadTask {
         let mut own: Vec<u64> = self.own().collect();
         while !self.stop.is_set() && !own.is_empty() {
             let some = (0..BATCH).map(|_| *pick(&mut self.random, &own));
+            // No key may occur twice, because an object has one write at a time.
             let some: Vec<u64> = some.collect::<BTreeSet<u64>>().into_iter().collect();
             if self.random.draw().is_multiple_of(VERIFY_ONE_IN) {
                 let began = Instant::now();
@@ -365,6 +368,7 @@ impl WorkloadTask {
         name: &str,
         seen: impl Fn(Option<&Object>) -> ReadValue,
     ) -> Result<(), Error> {
+        // Taken first: the read need not show a write that is acknowledged while it runs.
         let floor = record.floor();
         let found = table.read(name).await?;
         let found = seen(found.as_ref());
