@@ -33,6 +33,7 @@ impl Axis {
         let power = 10f64.powf(rough.log10().floor());
         let mut round = [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power);
         let step = round.find(|step| *step >= rough).unwrap_or(rough);
+        // The small addend keeps a rounding error from dropping the last tick.
         let numbers = (from / step).ceil() as i64..=(to / step + 1e-9).floor() as i64;
         let ticks = numbers.map(|number| number as f64 * step).map(|value| (value, label(value)));
         Self { from, to, is_logarithmic: false, ticks: ticks.collect() }
@@ -124,6 +125,7 @@ impl Chart {
 
     /// Names the series, in as many rows as they need.
     pub fn legend(&mut self, all: &[ChartSeries]) {
+        // Starting at the edge makes the first series open a row.
         let mut x = RIGHT;
         for series in all {
             let width = 2.0 * SWATCH_WIDTH + text_width(&series.name);

@@ -58,6 +58,7 @@ pub async fn query_all(
             requests.spawn(async move {
                 let answer = timeout(time_limit, ask(&address, &identity, table, time_limit));
                 let own = answer.await.ok()?.ok()?;
+                // A restarted server answers at the same address, but with a new id.
                 (own.server == server).then_some((at, own))
             });
         }

@@ -51,7 +51,7 @@ fn values(sizes: &Value) -> Option<String> {
     })
 }
 
-/// The copies that a write has when it is answered. A front does not tell them.
+/// The copies that a write has when it is answered. Unknown for a front.
 fn copies(store: &Value) -> Option<String> {
     let replicas = match store["protocol"].as_str()? {
         "redis" if store["ramkeep_version"].is_null() => store["wait"].as_u64().unwrap_or(0),

@@ -176,7 +176,8 @@ fn check_process_counts(args: &UpArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A process with its directory, and with the flags that all roles share. An operator is a front.
+/// A process with its directory, and with the flags that all roles share. `Role::Operator` plans
+/// a front, which runs with that role.
 fn planned(
     args: &UpArgs,
     global: &Global,

@@ -1,6 +1,13 @@
 //! An emulated network for drills and benchmarks: one namespace per host, joined by a router
 //! namespace (the middle). Its links can be delayed, rate-limited and cut.
 //!
+//! With a round trip of 10 ms, a packet takes this path:
+//!
+//! ```text
+//!  host 0         |                the middle                 | host 1
+//!  rate limit ----+-> cuts -> delay line, 5 ms -> rate limit -+->
+//! ```
+//!
 //! # Invariants
 //! 1. The middle forwards packets between hosts and has no link to the outside.
 //! 2. No namespace has a name, so the network disappears with the process that made it.
@@ -112,10 +119,12 @@ impl NamespaceNetwork {
 
     /// Applies this shape to all links. Packets in flight may be lost.
     pub fn shape(&mut self, shape: LinkShape) -> Result<(), Failure> {
+        // The old line must go first, because the new one uses the same device name.
         self.delay = None;
         if !shape.round_trip.is_zero() {
             self.delay = Some(DelayLine::start(&self.middle, shape.round_trip / 2)?);
         }
+        // Deleting a queue that was never added would fail.
         if shape.mbit.is_none() && !self.is_rate_limited {
             return Ok(());
         }
@@ -127,6 +136,7 @@ impl NamespaceNetwork {
             None => format!("qdisc del dev {device} root"),
         };
         tc(&self.middle, (0..self.hosts()).map(|host| limit(&device(host))))?;
+        // A queue limits only what leaves its device, so each end of a link needs one.
         for host in &self.hosts {
             tc(host, [limit("middle")])?;
         }
