@@ -390,7 +390,9 @@ impl Master {
         writer.update_write_rate(now);
         writer.moves_mut().handle_tick(now, heartbeat * SHED_HEARTBEATS);
         let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
-        self.priority.set_writes_light(writer.are_writes_light());
+        // The cluster is not whole until a standby has moved away what it cannot hold.
+        let is_adopting = self.store.tablets().is_adopting();
+        self.priority.allow_long_pauses(writer.are_writes_light() && !is_adopting);
         drop(writer);
         self.priority.set_maintenance_urgent(is_urgent || control.replication.map.is_recovering());
         control.replication.pace.set_slices_survivors(self.priority.defers_maintenance(now));

@@ -120,6 +120,12 @@ impl Master {
         }
     }
 
+    /// Whether clients wait for the end of a move from this master.
+    #[must_use]
+    pub fn has_frozen_ranges(&self) -> bool {
+        matches!(&self.mover.lock().current, Some((_, Side::Source(source))) if source.is_frozen())
+    }
+
     /// Whether this master takes part in a move.
     #[must_use]
     pub fn moves(&self) -> bool {

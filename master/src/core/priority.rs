@@ -31,7 +31,7 @@ pub struct ClientPriority {
     /// Zero until the first request.
     last_request: AtomicU64,
     is_maintenance_urgent: AtomicBool,
-    are_writes_light: AtomicBool,
+    allows_long_pauses: AtomicBool,
 }
 
 impl ClientPriority {
@@ -68,7 +68,7 @@ impl ClientPriority {
     pub fn maintenance_pause(&self, now: Micros) -> Pause {
         if !self.defers_maintenance(now) {
             Pause::None
-        } else if self.are_writes_light.load(Relaxed) {
+        } else if self.allows_long_pauses.load(Relaxed) {
             Pause::Long
         } else {
             Pause::Short
@@ -79,8 +79,8 @@ impl ClientPriority {
         self.is_maintenance_urgent.store(is_urgent, Relaxed);
     }
 
-    pub(super) fn set_writes_light(&self, are_light: bool) {
-        self.are_writes_light.store(are_light, Relaxed);
+    pub(super) fn allow_long_pauses(&self, allows: bool) {
+        self.allows_long_pauses.store(allows, Relaxed);
     }
 }
 
@@ -92,7 +92,7 @@ fn bulk_work_gives_way_after_a_request_and_maintenance_only_as_far_as_the_writes
     assert_eq!(at(Micros(0)), (Pause::None, Pause::None));
     priority.record_request(Micros(5));
     assert_eq!(at(Micros(6)), (Pause::Short, Pause::Short));
-    priority.set_writes_light(true);
+    priority.allow_long_pauses(true);
     assert_eq!(at(Micros(5) + SCANS_PAUSE_FOR), (Pause::None, Pause::Long));
     assert_eq!(at(Micros(5) + MAINTENANCE_PAUSES_FOR), (Pause::None, Pause::None));
     priority.set_maintenance_urgent(true);

@@ -113,6 +113,10 @@ impl Source {
         self.kept.payload(pull.part)
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.frozen.is_some()
+    }
+
     /// Whether more parts would not shorten the freeze.
     fn is_caught_up(&self) -> bool {
         let is_caught_up =
