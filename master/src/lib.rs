@@ -20,7 +20,7 @@
 //!  lease.rs       the right to answer reads
 //! ```
 //!
-//! Read `log/`, `index/`, `store/engine/objects.rs` and `store/cleaner/` first.
+//! `CONTRIBUTING.md` has a reading order.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]

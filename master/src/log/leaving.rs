@@ -19,7 +19,7 @@
 //!
 //! # Invariants
 //! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
-//!    stays on its side of every takeover (SAFETY 31, 32).
+//!    stays on its side of each position at which this master took a tablet (SAFETY 31, 32).
 //! 2. Sources leave in the order in which their cleaning began. Each leaves with the first digest
 //!    after all survivors with its entries are closed on all their backups.
 //! 3. A digest that omits a segment takes effect when it is durable. Until then the segment keeps

@@ -13,7 +13,7 @@
 //!
 //! 1. [`Log::roll`] seals segment 1 and opens head 65. The ids between are for the cleaner. The write
 //!    goes into 65 at once, and only its reply waits.
-//! 2. Replication opens 65 on its backups, and then closes 1 on its own. In that order, some head is
+//! 2. Replication opens 65 on backups, and only then closes the replicas of 1. In that order, some head is
 //!    open on backups at every moment. So a recovery that finds none knows that the end is missing.
 //! 3. [`Log::predecessor_closed`] appends the active mark. When backups have that, the reply leaves.
 //!

@@ -3,7 +3,7 @@
 //! A write may be acknowledged once every backup of the head has it in memory. Then any one replica
 //! suffices for a recovery. The hard part is that backups come and go: one that was replaced may return
 //! with a short replica, and a recovery must not take that for the end of the log. So each set of backups
-//! has an *epoch*, and the coordinators record it before the master relies on it.
+//! has an *epoch*, and the coordinators record each but the first before the master relies on it.
 //!
 //! Say that the head has 1,000 bytes, and its backups are B and C:
 //!
@@ -27,7 +27,8 @@
 //!    is durable in the next one before its active mark is, which is appended only once the
 //!    previous head is closed on all its backups (SAFETY 11).
 //! 4. A replica that replaces another counts only when it is complete (SAFETY 3).
-//! 5. A segment that is neither active nor lacking is closed on k backups, so far as they live.
+//! 5. A segment in neither `ReplicaMap::active` nor `ReplicaMap::lacking` is closed on k backups,
+//!    so far as they live.
 //! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.
 //! 7. Copies of closed segments do not make clients wait: `healing.rs`, `paths.rs`.
 //! 8. What a pump does is bounded by what is open or being copied, not by the log's size.

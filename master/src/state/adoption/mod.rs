@@ -15,7 +15,8 @@
 //! ```
 //!
 //! Clients wait only for the first line. If the standby crashes during the second, its own digest names
-//! the 998 segments, so its recovery replays both logs as one.
+//! the 998 segments, so its recovery replays both logs as one. The copying first gives the crashed server
+//! `RESTART_GRACE` to return.
 //!
 //! # Invariants
 //! 1. A key of an adopted tablet has the object of the master's own index, or else that of the

@@ -22,7 +22,7 @@ const DURABLE_WAIT: Duration = Duration::from_millis(2);
 const STEPS_PER_EXPIRY: u32 = 6;
 /// The cleaner packs at most one segment in this time, so that the network hardly notices.
 const PACK_INTERVAL: Duration = Duration::from_millis(200);
-/// The same while clients send requests. A segment takes about 100 ms in slices, and delays some of them.
+/// The same while clients send requests, because packing delays some of them.
 const SLOW_PACK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
