@@ -126,7 +126,8 @@ fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
             assert!(!was_watched || replies == "+OK; +QUEUED; nil", "{replies}");
         }
         redis.ask("HSETEX h PX 1 FIELDS 1 a 1");
-        std::thread::sleep(Duration::from_millis(5));
+        // A front sees its master's clock late, by up to a round trip on a busy machine.
+        std::thread::sleep(Duration::from_millis(50));
         assert_eq!(redis.ask("WATCH h; HGET h a"), "+OK; nil");
         assert_eq!(redis.ask("MULTI; DEL h; EXEC"), "+OK; +QUEUED; [:1]");
     }
