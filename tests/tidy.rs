@@ -38,11 +38,12 @@ const IMPURE: [&str; 12] = [
     "std::collections::HashSet",
 ];
 /// The top folders with crates, from the lowest layer to the highest.
-const LAYERS: [&[&str]; 5] = [
+const LAYERS: [&[&str]; 6] = [
     &["base"],
     &["master", "backup", "coordinator", "client"],
     &["services"],
-    &["testkit", "tools"],
+    &["testkit"],
+    &["tools"],
     &["benches", "checks"],
 ];
 /// The modules of the master, from the lowest layer to the highest. `master/src/lib.rs` explains them.
