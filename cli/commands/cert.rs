@@ -133,7 +133,7 @@ impl MakeArgs {
         let staged: Vec<_> = staged.collect::<Result<_, _>>()?;
         let renewed: Vec<_> = staged.iter().map(StagedFiles::replaces).collect();
         staged.into_iter().try_for_each(StagedFiles::commit)?;
-        let role = format!("{role:?}").to_lowercase();
+        let role = role.to_string();
         for (name, renewed) in names.into_iter().zip(renewed) {
             let directory = directory(name);
             let text = format!(

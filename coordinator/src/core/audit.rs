@@ -40,7 +40,7 @@ impl Audit {
             let who = match who {
                 PeerPrincipal::Trusted => "the servers' own user".to_owned(),
                 PeerPrincipal::Certified { role, name } => {
-                    format!("{} {name}", format!("{role:?}").to_lowercase())
+                    format!("{role} {name}")
                 }
             };
             self.pending.insert(token, AuditEntry { who, what });

@@ -41,7 +41,7 @@ impl Coordinator {
         if request == Request::Counters {
             self.reply_decided(token, Answer::Counters(self.counters()));
         } else if !request.may_come_from(role) {
-            self.refuse(token, Refused::Role(format!("{role:?}").to_lowercase()));
+            self.refuse(token, Refused::Role(role.to_string()));
         } else if !self.leads() {
             self.redirect(token);
         } else if let Err(why) = check_sender(&self.state, from, proved, &request) {

@@ -122,7 +122,7 @@ impl Issuer {
         let refuse =
             |why: &str| Err(at(directory)(why).because("give another --out, or remove it"));
         if !is_certificate_of(read(CERTIFICATE_FILE)?.as_bytes(), self.role, name) {
-            let role = format!("{:?}", self.role).to_lowercase();
+            let role = self.role;
             return refuse(&format!(
                 "the directory exists, and holds no certificate of {role} {name} to renew"
             ));
