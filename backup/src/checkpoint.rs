@@ -64,7 +64,8 @@ pub(crate) fn replica_in(
         let boot = own.boot;
         return Some(CertificateSlot { boot, ..state });
     }
-    // A replica without a stamp never got checkpoints, so its slot is all that there is.
+    // Without a checkpoint, a stamped replica was never fully synced. The writer of an unstamped
+    // one made no checkpoints, so its slot is all that there is.
     own.or((!is_stamped(&page[slot * CERTIFICATE_SLOT..], &state)).then_some(state))
 }
 

@@ -1,8 +1,8 @@
 //! The backup: replicas of other masters' segments, and the leases that go with them. Pure.
 //!
-//! A master waits for this code on every write, so an acknowledgement means only that the bytes are
-//! in the backup's memory. That memory is a mapped file, which outlives the process. For a message
-//! with the bytes 100..160 of a segment:
+//! A master waits for this code on every write, so by default an acknowledgement means only that
+//! the bytes are in the backup's memory. That memory is a mapped file, which outlives the process.
+//! For a message with the bytes 100..160 of a segment:
 //!
 //! ```text
 //! masters    is the sender listed, and not fenced?
@@ -163,7 +163,7 @@ impl<S: FrameStore> Backup<S> {
                 None => master < highest,
             };
             if is_over {
-                // Without the fence, a zombie could open its replicas again.
+                // This backup may have missed the lists that showed the master as crashed.
                 self.fence(master);
                 self.free_master(master);
             }

@@ -551,7 +551,7 @@ impl<S: FrameStore> Frames<S> {
 
     fn free_at(&mut self, frame: FrameId, position: FreePosition) {
         self.clear(frame.0);
-        // The borrower reads only the contents, so the slots could be cleared already.
+        // A borrower reads only the contents. So the slots are cleared at once, but reuse waits.
         if self.store.is_lent(frame.0) && !mutants::REUSE_LENT_FRAME.is_planted() {
             return self.pinned.push(frame.0);
         }

@@ -86,7 +86,7 @@ impl StoredReplica {
         if message.offset > self.held {
             return WriteVerdict::Gap;
         }
-        // Overwriting them would break the certificate that the frame has.
+        // Bytes that the replica holds are never overwritten, because a certificate may cover them.
         if !self.same_bytes(message, contents) {
             return WriteVerdict::Refuse(Refused);
         }

@@ -138,7 +138,6 @@ impl<S: FrameStore> Backup<S> {
     fn secure_end(
         &mut self,
         now: Micros,
-
         master: ServerId,
         end: &LogEnd,
         part: Option<(u32, Vec<u8>)>,

@@ -19,8 +19,7 @@
 //! because a killed process unmaps its memory before it closes its sockets.
 //!
 //! # Limits
-//! - Huge pages are used only where normal pages have 4 KiB. Elsewhere, one huge page may exceed a
-//!   master's budget.
+//! - Huge pages are used only where normal pages have 4 KiB.
 //! - While a recovery waits for an operator, its backups prepare no extra frames.
 
 use std::time::Duration;

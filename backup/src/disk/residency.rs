@@ -160,6 +160,8 @@ impl Residency {
         let resident = self.locations.iter().filter(|at| matches!(at, FrameLocation::Memory(_)));
         assert_eq!(self.count, resident.count(), "resident frames are counted");
         assert_eq!(self.evictable.len(), self.queue_positions.len(), "a frame is queued once");
-        assert!(self.evictable.values().all(|frame| self.is_resident(*frame)), "evicted once");
+        for frame in self.evictable.values() {
+            assert!(self.is_resident(*frame), "only a resident frame waits for eviction");
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::message::Body;
 use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Time};
 
-/// A lease granted to a leader: until then no other ballot is promised.
+/// A lease granted to a leader: while it runs, another peer's `Prepare` gets no new promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Grant {
     /// The leader; `None` after a restart, when it is unknown.

@@ -173,7 +173,7 @@ impl SlotLog {
         snapshot: Snapshot,
         install: bool,
     ) {
-        // Deferred steps count on the pending records to get the next sequence number.
+        // The pending records must get the next sequence number: deferred steps wait for it.
         self.flush(cx);
         self.saving = self.saving.max(snapshot.slot);
         let from = if install {

@@ -175,7 +175,8 @@ impl Node {
             formation.handle_timeout(cx, election, log.decided());
             election.handle_timeout(cx, acceptor, log.decided(), formation.is_removed());
             if election.leading_mut().is_some_and(|leader| !leader.handle_timeout(cx, log)) {
-                // No quorum answers. If the others still hear this leader, they elect no new one.
+                // No quorum answers. Step down, because heartbeats that still arrive would keep
+                // the others from electing a new leader.
                 election.become_follower(cx, None);
             }
             let has_ballot = election.leading().is_some();

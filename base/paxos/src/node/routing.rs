@@ -266,7 +266,8 @@ impl Node {
 
     /// Applies the commit index of the leader of `ballot`: all slots up to `commit` are decided.
     fn learn_commit(&mut self, from: PeerId, ballot: Ballot, commit: Slot) {
-        // The index names no entries. One from another ballot may not be the one that was decided.
+        // The index says which slots are decided, but not with which entries. An entry that was
+        // accepted under another ballot may differ from the decided one, so its slot is fetched.
         while self.log.decided() < commit
             && let Some((accepted, _)) = self.log.get(self.log.decided().next())
             && (*accepted == ballot || mutants::COMMIT_ANY_BALLOT.is_planted())
