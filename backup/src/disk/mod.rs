@@ -189,7 +189,7 @@ impl Disk {
     }
 
     /// Whether the sync that has just begun is a check, which may have nothing to write.
-    #[cfg(feature = "shell")]
+    #[cfg_attr(not(feature = "shell"), allow(dead_code, reason = "only the sync thread asks"))]
     pub(crate) fn take_check(&mut self) -> bool {
         std::mem::take(&mut self.is_check_due)
     }
