@@ -268,12 +268,14 @@ fn every_dependency_in_the_master_points_down() {
 fn the_features_of_the_master_form_no_circle() {
     for folder in ["state", "store"] {
         let mut pairs = dependencies_in_master(&[folder]);
+        assert!(!pairs.is_empty(), "the dependencies in {folder} were not found");
         for (user, used) in &pairs {
             let path = Path::new("master/src").join(folder).join(used);
             let is_module = path.is_dir() || path.with_extension("rs").exists();
             assert!(is_module, "{folder}::{user} must name the module of {used}, not a re-export");
         }
-        // The store keeps the progress of these two tasks, each behind a lock of its own.
+        // The store keeps the progress of these two tasks, each behind a lock of its own. Their
+        // fields and methods are private, so the engine can only hold them.
         pairs
             .retain(|(user, used)| user != "engine" || !["cleaner", "absorber"].contains(&&**used));
         // A module that depends on nothing is in no circle. Without it, others depend on nothing.

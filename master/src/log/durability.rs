@@ -106,7 +106,7 @@ pub struct Durability {
 const NO_DISKS: u64 = u64::MAX;
 
 impl Durability {
-    pub(crate) fn new(slots: usize) -> Self {
+    pub(super) fn new(slots: usize) -> Self {
         Self {
             slots: (0..slots).map(|_| CachePadded::default()).collect(),
             position: CachePadded::new(AtomicU64::new(0)),
@@ -216,20 +216,20 @@ impl Durability {
     }
 
     /// Assigns `slot` to `segment`, with a durable length of zero.
-    pub(crate) fn opened(&self, slot: Slot, segment: SegmentId) {
+    pub(super) fn opened(&self, slot: Slot, segment: SegmentId) {
         let state = &self.slots[slot.0 as usize];
         state.length.store(0, Ordering::Release);
         state.segment.store(segment.0, Ordering::Release);
     }
 
     /// Makes the first `length` bytes of a survivor visible. They are copies of durable entries.
-    pub(crate) fn relocated(&self, slot: Slot, length: u32) {
+    pub(super) fn relocated(&self, slot: Slot, length: u32) {
         let state = &self.slots[slot.0 as usize];
         state.length.store(length, Ordering::Release);
     }
 
     /// Marks the log as durable up to byte `length` of the head in `slot`.
-    pub(crate) fn set_head_durable(&self, slot: Slot, length: u32) {
+    pub(super) fn set_head_durable(&self, slot: Slot, length: u32) {
         let state = &self.slots[slot.0 as usize];
         let position = LogPosition::new(SegmentId(state.segment.load(Ordering::Relaxed)), length);
         // The writer alone stores, so no update can be lost between load and store.

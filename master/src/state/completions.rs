@@ -217,7 +217,7 @@ impl ClientCalls {
         }
     }
 
-    pub(crate) fn forget(&mut self, ack: RpcId, kept: &mut ResultCounts) {
+    fn forget(&mut self, ack: RpcId, kept: &mut ResultCounts) {
         while let Some(saved) = self.saved.pop_front_if(|saved| saved.rpc <= ack) {
             kept.remove(&saved);
         }

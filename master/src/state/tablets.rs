@@ -396,7 +396,7 @@ mod tests {
         TabletGrant { table: TableId(table), first: KeyHash(first), last: KeyHash(last) }
     }
 
-    pub(crate) fn at(offset: u32) -> LogPosition {
+    fn at(offset: u32) -> LogPosition {
         LogPosition::new(SegmentId(1), offset)
     }
 

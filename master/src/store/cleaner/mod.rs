@@ -83,11 +83,11 @@ pub enum Cleaned {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CleanerGoal {
+struct CleanerGoal {
     /// Number of segments to keep free for clients. `None` derives it from the log.
-    pub(crate) free: Option<usize>,
+    free: Option<usize>,
     /// Whether to remove dead and sparse segments too.
-    pub(crate) shrinks: bool,
+    shrinks: bool,
 }
 
 /// The cleaner's next action between two sources.
@@ -123,7 +123,7 @@ pub(crate) struct Cleaner {
 
 impl Cleaner {
     /// Cleans about `assist_bytes` on behalf of a writer.
-    pub(crate) fn assist(&mut self, store: &Store, assist_bytes: u64) -> Cleaned {
+    fn assist(&mut self, store: &Store, assist_bytes: u64) -> Cleaned {
         // Check for work only rarely, because the check takes the writer's lock.
         if let Some(deferred_assist_bytes) = &mut self.deferred_assist_bytes {
             *deferred_assist_bytes += assist_bytes;
@@ -147,7 +147,7 @@ impl Cleaner {
         }
     }
 
-    pub(crate) fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
+    fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         let cleaned = match self.source {
             // A source that a snapshot needs keeps all later ones in the log, so its copy comes
             // first.
