@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  the source   sends                                            its clients
-//!  walks        all objects, in parts of at most 64 KiB          are served
+//!  walks        all objects, in parts of about 64 KiB            are served
 //!  catches up   the keys that have changed meanwhile             are served
 //!  is frozen    the last changes, saved results, safe version    retry
 //!  has released nothing: the coordinators have committed         go to the target

@@ -8,7 +8,7 @@
 //!     60       48 (6 segments)    28.5                 about 883
 //! ```
 //!
-//! *Room* is the part of the capacity that is still free.
+//! The other 4 MiB make no whole segment. *Room* is the part of the capacity that is still free.
 //!
 //! # Invariants
 //! 1. Segments, index and the state of replays together stay within the budget.

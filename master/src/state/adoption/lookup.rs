@@ -12,7 +12,8 @@ use crate::state::answer::RefusedOp;
 use crate::state::quotas::Quotas;
 use crate::state::tablets::Owned;
 
-/// The refusal that ends a failover. The damaged segment may be freed, and impossible to refetch.
+/// The refusal that makes a failover fail. Waiting for a repair could take for ever, because the
+/// other backups may have freed the damaged segment.
 pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
 
 /// A verified object in an adopted segment.

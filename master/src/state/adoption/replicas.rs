@@ -144,6 +144,7 @@ impl ReplicaSlots {
         self.at(reference.slot())?.replica.contents.get(reference.offset()..)
     }
 
+    /// Corrupts a replica for tests. There it is a copy, which damage to its frame does not reach.
     pub(crate) fn flip(&mut self, segment: SegmentId, offset: usize) -> Option<()> {
         let (slot, _) = self.iter().find(|(_, indexed)| indexed.id == segment)?;
         let contents = &mut self.at_mut(slot)?.replica.contents;

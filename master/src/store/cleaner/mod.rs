@@ -111,7 +111,7 @@ pub(crate) struct Cleaner {
     /// The next entries to relocate.
     batch: RelocationBatch,
     aside: SnapshotCopy,
-    /// The cleaning debt of writers since the last step. `None` unless the cleaner is idle.
+    /// The help that writers have offered since the last step. `None` unless the cleaner is idle.
     deferred_assist_bytes: Option<u64>,
     /// The log's state when a search last found nothing to shrink.
     searched: Option<LogFingerprint>,

@@ -135,10 +135,10 @@ impl Writer {
         self.pace.write_rate.is_light()
     }
 
-    /// Bytes that the caller should clean for the writes since the last call. The debt grows from
+    /// Bytes that the caller should clean for the writes since the last call. They grow from
     /// zero as free segments fall below half of the target. So writers slow down before they stall,
-    /// but not while the cleaner's thread keeps up. A writer that stalled owes the maximum. With
-    /// elastic memory, a log that is far longer than its live data also causes debt.
+    /// but not while the cleaner's thread keeps up. A writer that stalled cleans the maximum. With
+    /// elastic memory, writers also help while the log is far longer than its live data.
     pub fn assist_bytes(&mut self) -> u64 {
         self.pace.take_assist_bytes(&self.log, &self.account, self.client_segment_limit())
     }

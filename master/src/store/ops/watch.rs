@@ -19,6 +19,8 @@ pub(crate) fn watch<'g>(
     wall: WallClock<'_>,
 ) -> Result<(WatchedKey<'g>, Visibility), MutationAnswer> {
     writer.transactions.admit_watch(owned, watch, may_write, wall)?;
+    // The lookup below sees only the log. `expire_for_reader` copies an adopted object there, whether
+    // or not it is overdue.
     if uncopied(writer, guard, owned)?.is_some() {
         expiry::expire_for_reader(writer, store, guard, owned, wall)?;
     }

@@ -1,14 +1,11 @@
 //! The write, and how every mutation writes the next version of a key.
 //!
-//! Clients need the secret of the key hash for routing, so they can choose keys that collide. Moves
-//! and scans bring honest keys in the order of the index, so a chain counts as flooded only if it
-//! is denser than a full master could make it.
-//!
 //! # Invariants
 //! 1. A version of a key is never used twice: an overwrite takes the next, and a new key takes the
 //!    safe version. A restore brings its own version, which `restore.rs` checks.
 //! 2. Clients cannot add a key to an index chain that is crowded with collisions. Overwrites,
-//!    removals, relocation and replay still work there.
+//!    removals, relocation and replay still work there. The key hash's secret is no protection
+//!    against chosen collisions, because clients need it for routing.
 
 use ramkeep_wire::Version;
 use ramkeep_wire::data::Status;

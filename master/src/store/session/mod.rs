@@ -1,8 +1,5 @@
 //! What one connection keeps between its batches: the replies that wait, its scans and its waits.
 //! `batch.rs` runs the operations, and [`DataSession::release`] sends what has become ready since.
-//!
-//! A large value is checksummed once: its entry's checksum is derived from that of the verified
-//! envelope.
 
 mod adopted;
 mod batch;
