@@ -14,6 +14,10 @@
 //! # Invariants
 //! 1. The writer is locked only while messages are derived. Appended bytes never change, so the
 //!    pump hashes and sends them while other workers append.
+//!
+//! # Limits
+//! - The certificate is a large part of a single write's cost. A cheaper one would need a new
+//!   format.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::{Guard, Slot};

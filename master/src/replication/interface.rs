@@ -54,7 +54,7 @@ pub(crate) struct ReplicationConfig {
     pub(crate) slow_copy_us: u64,
     /// Interval between lease renewals of an idle master, microseconds.
     pub(crate) renew_us: u64,
-    /// Backoff after a backup's connection broke or it had no free frame, in microseconds.
+    /// How long a backup is not chosen after it timed out or refused a message, in microseconds.
     pub(crate) retry_us: u64,
     /// A slow backup is replaced only if the coordinator answered a request sent within this time,
     /// because the coordinator must record the change.

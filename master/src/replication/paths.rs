@@ -31,8 +31,6 @@
 //! - Healing is slow if a distant backup is always late, such as one with `--sync-every 0` on a
 //!   slow disk.
 //! - On a narrow link to a near backup, copies can delay clients by tens of milliseconds.
-//! - The certificate is a large part of a single write's cost. A cheaper one would need a new
-//!   format.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -10,10 +10,10 @@ use ramkeep_wire::limits::{MAX_REPLICATE_BYTES, MAX_REPLICATES_IN_FLIGHT, MAX_UN
 use ramkeep_wire::replicate::{ReplicateAck, flags};
 use ramkeep_wire::{Micros, ReplicationEpoch, ServerId};
 
-/// Concurrent copies of closed segments that no backup holds any more (SAFETY 10).
+/// Concurrent copies of closed segments that no backup holds, or that were never synced (SAFETY 10).
 pub(super) const MAX_COPIES: usize = 3;
 
-/// Concurrent copies of segments that still have a replica. These copies take turns anyway.
+/// Concurrent copies of all other closed segments. These copies take turns anyway.
 pub(super) const MAX_PACED: usize = 2;
 
 /// Maximum bytes per piece of a segment, so that it does not delay the head's messages. With its

@@ -208,7 +208,7 @@ impl ReplicatedSegment {
         if self.change.is_none_or(|change| change.epoch != epoch) {
             return;
         }
-        // An earlier request may have been recorded although its answer was lost.
+        // If only the answer was lost, the same epoch will do: the coordinators accept a repeat.
         if too_low {
             self.new_attempt();
         } else if let Some(change) = &mut self.change {

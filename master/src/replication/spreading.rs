@@ -3,8 +3,8 @@
 //! A master takes the best backup that answers, so that writes never wait for a better one. Such
 //! choices are corrected here.
 //!
-//! A master closes a head on a draining backup early, because only a closed segment frees its old
-//! replicas.
+//! Once a head has left a draining backup, the master closes it early, because an abandoned replica
+//! is freed only when its segment is closed.
 //!
 //! # Invariants
 //! 1. The replica is abandoned like that of a slow backup. The replica stays until its replacement

@@ -215,7 +215,7 @@ impl ReplicatedSegment {
         for replica in &mut self.replicas {
             let to = replica.backup;
             let is_over_budget = rules.backups.disk(to) == DiskState::AtBudget;
-            // Readers wait for a change of backups, and too few open replicas refuse writes.
+            // Slow disks hold back no change of backups, because readers may wait for its end.
             let is_held =
                 (is_over_budget || (rules.is_late && wanted.lease)) && self.change.is_none();
             let limits =
@@ -224,6 +224,7 @@ impl ReplicatedSegment {
                 continue;
             }
             while let Some(step) = replica.next_step(&wanted, &limits) {
+                // The opening message always goes: with too few open replicas, writes would fail.
                 if is_held && replica.sent.opened {
                     break;
                 }
@@ -240,8 +241,7 @@ impl ReplicatedSegment {
                 if wanted.lease {
                     leases.requested(now, to);
                     let whole = step.flags & flags::COMPLETE != 0;
-                    // Not only when it answers: it may have the replica although its answer is
-                    // lost.
+                    // From the send on, because the answer may get lost while the replica exists.
                     if whole && !self.grantors.contains(&to) {
                         self.grantors.push(to);
                     }

@@ -99,6 +99,7 @@ impl Replication {
             // A single active segment is the head, which the fast path examines itself.
             Task::AddHeads | Task::RecordShortHeads | Task::Replicate => self.map.active.len() > 1,
             Task::DetectLocalPause => was_paused(now, &self.map),
+            // The fast path notices a silent backup, and `PollDisks` recurs while a disk lags.
             Task::ReplaceSlow => self.slow.is_due(),
             Task::FreeDamaged => self.damaged.is_due(),
             Task::Reattach => self.reattaching.is_offering(),

@@ -125,7 +125,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         let _ = take_has_parked();
         let result = act(self);
         let report = std::mem::take(&mut self.session.turn);
-        // A malformed request ends a turn before replication, so the next turn makes up for it.
+        // Still set only if a malformed request has ended `handle` early. `release` then pumps.
         self.session.turn.needs_replication = report.needs_replication;
         (result, TurnReport { has_parked: take_has_parked(), ..report })
     }

@@ -300,7 +300,7 @@ impl Resolver {
                         *vote = Some(Vote::Gone);
                     }
                     Some(Some(tablet)) => all.entry(tablet.owner).or_default().push(query),
-                    // An older map may lack the table only because the table is new (invariant 2).
+                    // A map from before the record could predate the table too (invariant 2).
                     None if self.map.as_of > record.found => *vote = Some(Vote::Gone),
                     Some(None) | None => self.map.is_wanted = true,
                 }
