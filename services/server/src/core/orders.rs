@@ -137,10 +137,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             Kind::QuotaSurvey => {
                 (Kind::QuotaSurveyReply, encode(&self.handle_quota_survey(envelope)?))
             }
-            other => {
-                let why = format!("message kind {} is not a control request", other as u8);
-                return Err(Refusal::Malformed(why));
-            }
+            other => return Err(Refusal::Malformed(format!("{other} is not a control request"))),
         })
     }
 
