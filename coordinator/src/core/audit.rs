@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
-use ramkeep_wire::coordinator::{AcceptedLoss, Answer, MAX_RENAMED, Refused, Request};
+use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, MAX_RENAMED, Refused, Request};
 use ramkeep_wire::indexes::{SortedBy, dotted};
 
 use crate::state::State;
@@ -86,7 +86,9 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::ReplaceTables(names) => {
             renames(names, state) + ", and drop the tables that have those names"
         }
-        Request::AcceptLoss(accepted) => accepted_loss(accepted),
+        Request::AcceptLoss(AcceptedLoss { master, loss }) => {
+            format!("accept what is lost of server {master}'s log: {}", describe_loss(loss))
+        }
         Request::ReplaceCoordinator { lost, by } => {
             format!("put coordinator {by} in the place of {lost}")
         }
@@ -141,13 +143,11 @@ fn access(change: &AccessChange, state: &State) -> String {
     format!("{verb} {} {to} {who} on {tables}", change.rights)
 }
 
-fn accepted_loss(accepted: &AcceptedLoss) -> String {
-    let AcceptedLoss { master, loss } = accepted;
+pub(super) fn describe_loss(loss: &Loss) -> String {
     let segments = loss.segments.iter().map(|segment| format!("segment {segment}"));
     let tail = loss.tail.map(|at| format!("all after {}+{}", at.segment(), at.offset()));
     let dead = loss.dead.iter().map(|server| format!("server {server} is dead"));
-    let what = Vec::from_iter(segments.chain(tail).chain(dead)).join(", ");
-    format!("accept what is lost of server {master}'s log: {what}")
+    Vec::from_iter(segments.chain(tail).chain(dead)).join(", ")
 }
 
 fn renames(names: &[(TableId, String)], state: &State) -> String {

@@ -90,7 +90,7 @@ impl DirectoryClaims {
         let refusal = |claim: DirectoryClaim| {
             let address = state.servers().by_id(server).and_then(|found| found.addresses.first());
             let claimant = claim.claimant.request.addresses.first();
-            tracing::warn!(%server, ?address, ?claimant,
+            tracing::warn!(%server, address, claimant,
                 "a copy of the directory of a server that runs was started: it is refused");
             let address = address.cloned().unwrap_or_default();
             (claim.claimant.token, Refused::Claimed { server, address })

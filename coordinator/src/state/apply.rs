@@ -11,7 +11,7 @@
 //!
 //! Every release replays old journals, and must reach the same bytes. The versions of list and map
 //! are among those bytes, so even the number and order of their raises are frozen. So are the texts
-//! of the refusals that are stored for retries.
+//! that the state stores: the refusals of commands that pass `run_once`, and why a move was aborted.
 
 use std::collections::BTreeSet;
 
@@ -604,7 +604,7 @@ impl State {
         );
         let is_freed = self.servers.by_id(by).is_none_or(|standby| standby.recovered);
         if tablets.is_empty() || is_freed || by == master {
-            return Err(Refused::Invalid(format!("{master:?} or {by:?} is recovered")));
+            return Err(Refused::Invalid(format!("server {master} or server {by} is recovered")));
         }
         self.give_up_plan(master);
         self.give_up_plan(by);

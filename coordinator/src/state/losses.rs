@@ -48,12 +48,12 @@ impl Losses {
         }
         let is_waited_for = |master: ServerId| tables.lost().any(|tablet| tablet.owner == master);
         if !is_waited_for(*master) && !may_hide_takeover {
-            let what = format!("no tablet waits for the log of {master:?}");
+            let what = format!("no tablet waits for the log of server {master}");
             return Err(Refused::Invalid(what));
         }
         let away = servers.away();
         if let Some(there) = loss.dead.iter().find(|server| !away.contains(server)) {
-            let what = format!("{there:?} is not dead, or its frames are there");
+            let what = format!("server {there} is not dead, or its frames are there");
             return Err(Refused::Invalid(what));
         }
         self.0.insert(*master, loss.clone());

@@ -233,7 +233,7 @@ impl PlannedRecoveries {
         let late = record.filter(|_| mutants::TAKE_LATE_RECOVERED.is_planted());
         let part = part.or_else(|| late.and_then(|record| record.partitions.first()));
         let Some(part) = part else {
-            return Err(invalid(format!("attempt {attempt} is not {by:?}'s, or over")));
+            return Err(invalid(format!("attempt {attempt} is not server {by}'s, or over")));
         };
         let given = part.tablets.iter().map(|lost| &lost.range);
         let placed = taken.iter().all(|(_, at)| *at != LogPosition::ZERO);
@@ -381,7 +381,7 @@ fn split_lost(
     for (table, mut pieces) in by_table {
         let old = match tables.by_id(table) {
             Some(record) if record.dropping.is_none() => &record.table.tablets,
-            _ => return Err(invalid(format!("{table:?} is gone"))),
+            _ => return Err(invalid(format!("table {table} is gone"))),
         };
         pieces.sort_unstable();
         let new = tile(master, old, &pieces)?;
@@ -402,7 +402,7 @@ fn check_recovery_master(by: ServerId, servers: &Servers) -> Result<(), Refused>
     if servers.live_server(by)?.is_ready_master() {
         Ok(())
     } else {
-        Err(invalid(format!("{by:?} is no master that is ready")))
+        Err(invalid(format!("server {by} is no master that is ready")))
     }
 }
 

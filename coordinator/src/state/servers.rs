@@ -106,7 +106,7 @@ impl Server {
         if is_within_max_jump(floor.0, segment.0) && epoch.0 <= MAX_EPOCH {
             return Ok(());
         }
-        let why = format!("no log has reached {segment:?} in {epoch:?}");
+        let why = format!("no log has reached segment {segment} in epoch {epoch}");
         Err(Refused::Invalid(why))
     }
 
@@ -247,7 +247,7 @@ impl Servers {
     pub(super) fn check_crashed(&self, master: ServerId) -> Result<(), Refused> {
         match self.by_id(master) {
             Some(found) if found.is_crashed() => Ok(()),
-            Some(_) => Err(invalid(format!("{master:?} is not crashed"))),
+            Some(_) => Err(invalid(format!("server {master} is not crashed"))),
             None => Err(Refused::Unknown),
         }
     }
@@ -270,7 +270,7 @@ impl Servers {
             && !self.was_issued(old)
         {
             return Err(Refused::Invalid(format!(
-                "its directory names {old:?}, which this cluster never issued"
+                "its directory names server {old}, which this cluster never issued"
             )));
         }
         let forgettable = self.forgettable(owners);
@@ -351,7 +351,7 @@ impl Servers {
     ) -> Result<bool, Refused> {
         let found = self.live_server(master)?;
         if !found.roles.master {
-            return Err(Refused::Invalid(format!("{master:?} is no master")));
+            return Err(Refused::Invalid(format!("server {master} is no master")));
         }
         found.check_reach(segment, epoch)?;
         if let Some(recorded) = found.epochs.get(&segment) {
@@ -389,12 +389,12 @@ impl Servers {
         }
         for (position, backup) in backups.iter().enumerate() {
             if *backup == master || backups[..position].contains(backup) {
-                return refuse(format!("{backup:?} is the master itself, or named twice"));
+                return refuse(format!("server {backup} is the master itself, or named twice"));
             }
             match self.live_server(*backup) {
                 Ok(found) if found.roles.backup => {}
-                Ok(_) => return refuse(format!("{backup:?} is no backup")),
-                Err(why) => return refuse(format!("backup {backup:?}: {why}")),
+                Ok(_) => return refuse(format!("server {backup} is no backup")),
+                Err(why) => return refuse(format!("backup {backup}: {why}")),
             }
         }
         Ok(())

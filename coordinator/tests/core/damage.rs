@@ -44,7 +44,7 @@ fn damage_that_a_recovery_master_finds_is_named_and_can_be_given_up() {
     let report = world.reports().remove(0);
     assert!(report.stuck, "{report:?}");
     assert!(
-        report.phase.contains("segment-5 of") && report.phase.contains("only damaged copies"),
+        report.phase.contains("segment 5 of") && report.phase.contains("only damaged copies"),
         "{report:?}"
     );
     let holders = world.status().damaged.into_iter().map(|replica| replica.backup);

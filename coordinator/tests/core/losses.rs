@@ -30,7 +30,7 @@ fn a_missing_segment_keeps_tablets_down_until_its_backup_comes_back() {
         }
     }
     let stuck = stuck.expect("it says that it can't go on");
-    assert!(stuck.phase.contains("segment-5") && stuck.phase.contains("server-2"), "{stuck:?}");
+    assert!(stuck.phase.contains("segment 5") && stuck.phase.contains("server 2"), "{stuck:?}");
     world.run(2_000);
     assert!(is_lost(&world, table) && !world.ends.contains_key(&m));
     // B's frames are in memory still, and its process is started again.
@@ -77,7 +77,7 @@ fn an_operator_who_names_just_what_is_missing_brings_back_what_is_left() {
     for wrong in wrong {
         let answer = accept(&mut world, m, wrong);
         assert!(
-            matches!(&answer, Answer::Refused(Refused::Invalid(why)) if why.contains("segment-5")),
+            matches!(&answer, Answer::Refused(Refused::Invalid(why)) if why.contains("segment 5")),
             "{answer:?}"
         );
     }

@@ -251,7 +251,7 @@ fn a_damaged_head_is_set_aside_and_shown_and_the_next_copy_is_read() {
     world.run(1_500);
     let report = world.reports().remove(0);
     assert!(report.stuck, "{report:?}");
-    assert!(report.phase.contains("damaged replicas: segment-6"), "{report:?}");
+    assert!(report.phase.contains("damaged replicas: segment 6"), "{report:?}");
     let damaged = world.status().damaged;
     let liars: Vec<_> = damaged.iter().map(|found| found.backup).collect();
     assert_eq!(liars.len(), 2, "{damaged:?}");

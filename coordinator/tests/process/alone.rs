@@ -106,7 +106,7 @@ fn the_backups_are_asked_what_they_hold_of_a_crashed_master() {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        assert!(report.phase.contains("segment-1 at server-2"), "{report:?}");
+        assert!(report.phase.contains("segment 1 at server 2"), "{report:?}");
         assert_eq!(report.tablets, 1);
     });
 }

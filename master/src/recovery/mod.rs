@@ -207,7 +207,7 @@ impl RecoveryMaster {
             return Err("a later attempt is under way".into());
         }
         if is_over(list, order.master) {
-            return Err(format!("{:?} is recovered already", order.master));
+            return Err(format!("server {} is recovered already", order.master));
         }
         let others = self.active.iter().filter(|active| !same(active));
         if others.filter(|active| active.is_running()).count() >= MAX_RECOVERIES {

@@ -364,7 +364,7 @@ impl Replayer {
     fn report_digest(&mut self, store: &Store, end: OwnedSegment) -> ReplayerStep {
         let Some(mut items) = digest_of(&end.segment()) else {
             let segment = end.segment().claim().segment;
-            return self.fail(format!("the log's end, {segment:?}, has no digest"));
+            return self.fail(format!("the log's end, segment {segment}, has no digest"));
         };
         // The digest may name segments of an adoption that is undecided or has ended (SAFETY 96).
         items.retain(|item| self.keys.has(item.segment));

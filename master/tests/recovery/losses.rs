@@ -35,7 +35,7 @@ fn a_segment_that_was_given_up_is_left_out_unless_it_is_there_after_all() {
     // Another one is not left out for it.
     let mut rig = Rig::recovering([(2, Backup::with(&rest[1..]))]);
     let reason = rig.fail(&order);
-    assert!(reason.contains(&format!("{:?} ", rest[0].0.segment)), "{reason}");
+    assert!(reason.contains(&format!("segment {} ", rest[0].0.segment)), "{reason}");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_closed_segment_is_the_end_once_what_came_after_it_was_given_up() {
     let mut damaged = left.to_vec();
     damaged.last_mut().unwrap().1[500] ^= 4;
     let mut rig = Rig::recovering([(2, Backup::with(&damaged))]);
-    assert!(rig.fail(&order).contains("damaged on server-2"));
+    assert!(rig.fail(&order).contains("damaged on server 2"));
 }
 
 #[test]

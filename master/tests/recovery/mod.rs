@@ -56,8 +56,8 @@ fn a_damaged_copy_is_set_aside_reported_and_replaced_by_another() {
         assert!(bad.iter().all(|(backup, id)| *id == segment && *backup != ServerId(4)), "{bad:?}");
         let mut only = Rig::recovering([(2, Backup::with(&damaged))]);
         let reason = only.fail(&order);
-        assert!(reason.contains(&format!("{segment:?} ")), "{reason}");
-        assert!(reason.contains("damaged on server-2"), "{reason}");
+        assert!(reason.contains(&format!("segment {segment} ")), "{reason}");
+        assert!(reason.contains("damaged on server 2"), "{reason}");
         assert_eq!(only.bad().into_iter().collect::<Vec<_>>(), [(ServerId(2), segment)]);
     }
 }
@@ -69,7 +69,8 @@ fn a_missing_segment_is_named_and_another_try_finds_it() {
     let missing = rest.remove(1);
     let mut rig = Rig::recovering([(2, Backup::with(&rest)), (3, Backup::with(&rest))]);
     let reason = rig.fail(&order);
-    let named = format!("no backup has an intact copy of {:?} of server-1", missing.0.segment);
+    let named =
+        format!("no backup has an intact copy of segment {} of server 1", missing.0.segment);
     assert!(reason.starts_with(&named), "{reason}");
     rig.settle();
     rig.sweep();
@@ -251,7 +252,7 @@ fn an_open_replica_of_a_closed_segment_does_not_count() {
     open[1].1.truncate(length);
     let mut rig = Rig::recovering([(2, Backup::with(&open))]);
     let reason = rig.fail(&order);
-    assert!(reason.contains("a different copy on server-2") && reason.contains("open"), "{reason}");
+    assert!(reason.contains("a different copy on server 2") && reason.contains("open"), "{reason}");
     assert!(rig.bad().is_empty(), "it is not damaged");
     rig.backups.insert(ServerId(3), Backup::with(&copies[1..2]));
     order.attempt += 1;
@@ -267,7 +268,7 @@ fn the_end_is_taken_from_a_replica_that_is_long_enough() {
     short.1.truncate(short.0.length as usize);
     let mut rig = Rig::recovering([(2, Backup::with(closed.iter().chain([&short])))]);
     let reason = rig.fail(&order);
-    assert!(reason.contains(&format!("{:?}", head.0.segment)), "{reason}");
+    assert!(reason.contains(&format!("segment {}", head.0.segment)), "{reason}");
     // Just as long, or longer, or closed by now.
     let mut exact = head.clone();
     exact.0.length = order.end.length;
@@ -298,7 +299,7 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
         rig.succeed(&order);
         assert!(rig.bad().is_subset(&[(ServerId(2), segment)].into()), "{:?}", rig.bad());
         let mut alone = Rig::recovering([(2, Backup::with(&lies))]);
-        assert!(alone.fail(&order).contains(&format!("{segment:?}")));
+        assert!(alone.fail(&order).contains(&format!("segment {segment}")));
         assert_eq!(alone.bad(), [(ServerId(2), segment)].into());
     }
 }

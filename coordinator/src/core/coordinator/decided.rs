@@ -8,6 +8,7 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
 use super::{Coordinator, LeaderState};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::consensus::{self, Unreadable, time};
+use crate::core::audit::describe_loss;
 use crate::core::effects::Origin;
 use crate::core::leases::LeaseTimers;
 use crate::core::publishing::Publication;
@@ -247,7 +248,8 @@ impl Coordinator {
             (Ok(Applied::Move(id)), _) => self.reply_decided(token, Answer::MoveBegun(id)),
             (Ok(Applied::Table(table)), _) => self.wait(token, WaitCondition::Gone(table)),
             (Ok(Applied::Done), Command::AcceptLoss(AcceptedLoss { master, loss })) => {
-                tracing::warn!(%master, ?loss, "an operator has given up a part of a log");
+                let loss = describe_loss(loss);
+                tracing::warn!(%master, loss, "an operator has given up a part of a log");
                 self.reply_decided(token, Answer::Noted);
             }
             (Ok(Applied::Done), Command::ChangeAccess { change, .. }) => {

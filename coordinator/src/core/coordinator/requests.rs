@@ -378,7 +378,7 @@ impl Coordinator {
         if let Err(why) = check_enlist(&server.request) {
             return self.refuse(server.token, why);
         }
-        tracing::error!(addresses = ?server.request.addresses, %published,
+        tracing::error!(addresses = server.request.addresses.join(","), %published,
             "a server has followed decisions that the rescue has lost, and is refused. Its data may be \
              newer than the cluster's: stop the coordinators, start all servers, and rescue again");
         self.record_diverged(

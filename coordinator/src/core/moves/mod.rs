@@ -64,7 +64,12 @@ struct MoveWatch {
 impl MoveWatch {
     fn new(now: Micros, open_move: &Move, announces: Option<Slot>) -> Self {
         let Move { id, from, to, stage, .. } = *open_move;
-        tracing::info!(%id, %from, %to, ?stage, ranges = open_move.ranges.len(), "move");
+        let name = match stage {
+            MoveStage::Copying => "copying",
+            MoveStage::Committed(_) => "committed",
+            MoveStage::Aborted => "aborted",
+        };
+        tracing::info!(%id, %from, %to, stage = %name, ranges = open_move.ranges.len(), "move");
         Self {
             stage,
             announces: announces.map(|slot| (slot, now + MOVE_ANNOUNCE_TIMEOUT)),

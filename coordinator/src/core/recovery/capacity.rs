@@ -162,14 +162,14 @@ impl RecoveryView<'_> {
         let there = others.len() as u64;
         let (kind, text) = if there < copies {
             let text = format!(
-                "{by:?} needs {copies} other servers with backups for its log, and there are {there}: \
+                "server {by} needs {copies} other servers with backups for its log, and there are {there}: \
                  start {} more",
                 copies - there
             );
             (ShortageKind::Backups, text)
         } else if with_frames < copies {
             let text = format!(
-                "{by:?} needs free frames on {copies} other servers, and {with_frames} have some \
+                "server {by} needs free frames on {copies} other servers, and {with_frames} have some \
                  (frames reserved for recoveries do not count): start another server, or restart \
                  one with more --frames or with more free space in its --data directory"
             );

@@ -51,7 +51,7 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
     if domains.len() == 1 || mutants::FORECAST_IGNORES_DOMAINS.is_planted() {
         domains.clear();
     }
-    let servers = Vec::from_iter(masters.iter().map(|id| (format!("{id:?}"), vec![*id])));
+    let servers = Vec::from_iter(masters.iter().map(|id| (format!("server {id}"), vec![*id])));
     let domains =
         Vec::from_iter(domains.into_iter().map(|(name, gone)| (format!("domain {name}"), gone)));
     for kind in [ShortageKind::Memory, ShortageKind::Backups, ShortageKind::Frames] {
@@ -261,7 +261,7 @@ impl<'a> AfterLoss<'a> {
         } else if !self.could_copy(segments * segment) {
             "the servers with memory for it find too few on their backups".to_owned()
         } else if let Some(backup) = self.outgrown_disk(segments) {
-            format!("the disk of {backup:?} is too small for the logs of all others")
+            format!("the disk of server {backup} is too small for the logs of all others")
         } else if self.copies_at_restart > view.copies
             && placeable(&free, self.copies_at_restart.into())
                 < segments + segments / RESTART_MARGIN_DIVISOR

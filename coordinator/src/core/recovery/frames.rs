@@ -70,7 +70,7 @@ impl RecoveryProgress {
         if let Some(first) = budget.first {
             self.yields_since = None;
             return Some(format!(
-                "waiting for the recovery of {first:?}, which needs {taken} of the {free} free frames; \
+                "waiting for the recovery of server {first}, which needs {taken} of the {free} free frames; \
                  this recovery needs {frames}"
             ));
         }

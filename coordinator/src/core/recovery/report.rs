@@ -10,7 +10,7 @@ use ramkeep_wire::{Micros, ServerId};
 use super::budget::Budget;
 use super::progress::{AttemptStatus, Moments, Obstacle, RecoveryProgress, SearchPhase};
 use super::securing::EndSecuring;
-use super::text::{MAX_NAMED, and_more, first_few, listed, size};
+use super::text::{MAX_NAMED, and_more, first_few, named, size};
 use super::view::RecoveryView;
 use super::{EndedRecovery, Recoveries};
 use crate::core::view::LeaderView;
@@ -110,12 +110,12 @@ impl Recoveries {
         let AcceptedLoss { master, loss } = accepted;
         let progress = self.active.get(master);
         let why = match progress.map(|progress| progress.missing.as_ref()) {
-            None => format!("no tablet waits for the log of {master:?}"),
-            Some(None) => format!("nothing of the log of {master:?} is known to be missing"),
+            None => format!("no tablet waits for the log of server {master}"),
+            Some(None) => format!("nothing of the log of server {master} is known to be missing"),
             // Only an exact match counts: more may have been lost since the operator looked.
             Some(Some(missing)) if missing == loss => return Ok(()),
             Some(Some(missing)) => format!(
-                "this is not what is missing of the log of {master:?}: {}",
+                "this is not what is missing of the log of server {master}: {}",
                 describe(missing)
             ),
         };
@@ -154,12 +154,16 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
 fn describe(loss: &Loss) -> String {
     let mut parts = Vec::new();
     if let Some(after) = loss.tail {
-        parts.push(format!("the tail after {after:?}"));
+        parts.push(format!(
+            "the tail after byte {} of segment {}",
+            after.offset(),
+            after.segment()
+        ));
     }
     if !loss.segments.is_empty() {
-        parts.push(first_few(&loss.segments));
+        parts.push(first_few("segment", &loss.segments));
     }
-    format!("{}, with {} dead", parts.join(" and "), listed(&loss.dead))
+    format!("{}, with {} dead", parts.join(" and "), named("server", &loss.dead))
 }
 
 /// Describes the damaged replicas that the search found.
@@ -169,7 +173,7 @@ fn describe_damage(progress: &RecoveryProgress) -> String {
         None => String::new(),
         Some((by, segment)) => {
             let more = and_more(", ", quarantined.count());
-            format!("; damaged replicas: {segment:?} at {by:?}{more}")
+            format!("; damaged replicas: segment {segment} at server {by}{more}")
         }
     }
 }
@@ -182,7 +186,7 @@ fn replays(
     let mut stuck = false;
     let mut texts = Vec::new();
     if let Some(backup) = progress.securing.as_ref().and_then(EndSecuring::awaited) {
-        texts.push(format!("{backup:?} copies and syncs the end of the log"));
+        texts.push(format!("server {backup} copies and syncs the end of the log"));
     }
     for part in &record.partitions {
         let by = part.by;
@@ -191,34 +195,36 @@ fn replays(
             let others = view.candidates(&Budget::default(), &BTreeMap::new());
             stuck |= others.is_empty();
             texts.push(if others.is_empty() {
-                format!("{by:?} crashed during the replay, and no other master is ready")
+                format!("server {by} crashed during the replay, and no other master is ready")
             } else {
-                format!("{by:?} crashed during the replay; another master takes over")
+                format!("server {by} crashed during the replay; another master takes over")
             });
             continue;
         }
         if let Some(lacks) = view.lacks_backups(by) {
             stuck = true;
-            texts.push(format!("{by:?} cannot replay yet: {}", lacks.text));
+            texts.push(format!("server {by} cannot replay yet: {}", lacks.text));
             continue;
         }
         texts.push(match replay.map(|replay| &replay.status) {
             Some(AttemptStatus::Failed(why)) => {
                 stuck = true;
-                format!("{by:?} cannot replay the log: {why}")
+                format!("server {by} cannot replay the log: {why}")
             }
             Some(AttemptStatus::NoRoom { needs }) => {
                 let takes = size(*needs);
-                format!("{by:?} lacks memory: its part of the log needs {takes}")
+                format!("server {by} lacks memory: its part of the log needs {takes}")
             }
             Some(AttemptStatus::Replaying { done, of }) if *of > 0 => {
-                format!("{by:?} replays: {done} of {of} segments")
+                format!("server {by} replays: {done} of {of} segments")
             }
-            Some(AttemptStatus::Replaying { .. }) => format!("{by:?} replays the log"),
+            Some(AttemptStatus::Replaying { .. }) => format!("server {by} replays the log"),
             Some(AttemptStatus::NotReady) => {
-                format!("{by:?} waits for its own backups, or for an obsolete replay to end")
+                format!("server {by} waits for its own backups, or for an obsolete replay to end")
             }
-            Some(AttemptStatus::Nothing) | None => format!("{by:?} is about to replay the log"),
+            Some(AttemptStatus::Nothing) | None => {
+                format!("server {by} is about to replay the log")
+            }
         });
     }
     let more = texts.len().saturating_sub(MAX_NAMED);

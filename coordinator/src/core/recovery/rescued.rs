@@ -124,16 +124,16 @@ impl RescueDoubt {
     pub(super) fn text(self) -> String {
         match self {
             Self::Unreported(other) => {
-                format!("after a rescue, waiting to hear whether {other:?} is its standby")
+                format!("after a rescue, waiting to hear whether server {other} is its standby")
             }
             Self::Unread(other) => {
                 format!(
-                    "after a rescue, waiting for the log of {other:?}, which may have taken over; \
+                    "after a rescue, waiting for the log of server {other}, which may have taken over; \
                      if that is stuck, bring its backups back or accept its loss"
                 )
             }
             Self::TookOver(TakeoverMark { master, .. }) => {
-                format!("after a rescue, the log also gets the tablets of {master:?}")
+                format!("after a rescue, the log also gets the tablets of server {master}")
             }
         }
     }

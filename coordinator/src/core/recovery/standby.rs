@@ -66,7 +66,7 @@ impl RecoveryProgress {
             && view.now < self.since + JOIN_TIMEOUT
             && view.standbys.of(view.now, master).is_none();
         let unreported = view.unreported_master().filter(|_| may_have_standby)?;
-        Some(format!("waiting to hear whether {unreported:?} is its standby"))
+        Some(format!("waiting to hear whether server {unreported} is its standby"))
     }
 
     /// The standby that should take over all tablets, whose data takes `bytes` of memory. A leader that was

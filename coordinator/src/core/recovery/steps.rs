@@ -21,6 +21,7 @@ use super::end::{CrashedLog, FoundEnd, UnknownEnd};
 use super::progress::{RecoveryProgress, SearchPhase};
 use super::queries::RecoveryRound;
 use super::search::{EndSearch, SearchOutcome};
+use super::text::{describe_end, named};
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::limits::{
@@ -168,7 +169,8 @@ impl RecoveryProgress {
                 self.missing = None;
                 let end = dead.decided.filter(|end| *end != found.end);
                 if let Some(end) = end {
-                    tracing::warn!(%master, ?end, new = ?found.end, "the end of a log is lost: another is decided");
+                    tracing::warn!(%master, end = describe_end(&end), new = describe_end(&found.end),
+                        "the end of a log is lost: another is decided");
                     return Some(Command::GiveUpPlan { master, end });
                 }
                 // The log is complete, so the replay failed for another reason.
@@ -178,7 +180,8 @@ impl RecoveryProgress {
                 self.next_step = view.now + RECOVERY_BACKOFF.min;
             }
             SearchOutcome::Found(found) => {
-                tracing::info!(%master, end = ?found.end, bytes = found.bytes, "end of a log");
+                tracing::info!(%master, end = describe_end(&found.end), bytes = found.bytes,
+                    "end of a log");
                 self.moments.end = Some(view.now);
                 self.phase = SearchPhase::Idle;
                 self.obstacle = None;
@@ -200,10 +203,10 @@ impl RecoveryProgress {
         }
         let loss = self.missing.clone()?;
         let kept_until_us = cut.kept_until.map(|time| time.0);
-        tracing::warn!(target: "audit", %master, ?kept_until_us,
+        tracing::warn!(target: "audit", %master, kept_until_us,
             "--accept-power-loss gives up the latest writes of a log");
         if !loss.dead.is_empty() {
-            tracing::warn!(target: "audit", %master, absent = ?loss.dead,
+            tracing::warn!(target: "audit", %master, absent = named("server", &loss.dead),
                 "a transaction may be torn: an absent server may have the only synced copy of a part");
         }
         Some(Command::AcceptLoss(AcceptedLoss { master, loss }))

@@ -1,6 +1,8 @@
-//! Sizes and lists in the texts that operators read.
+//! Sizes, ends of logs and lists in the texts that operators read.
 
-use std::fmt::Debug;
+use std::fmt::Display;
+
+use ramkeep_wire::order::LogEnd;
 
 /// Maximum number of backups, partitions or segments that a shortened list names.
 pub(super) const MAX_NAMED: usize = 4;
@@ -14,18 +16,27 @@ pub(super) fn size(bytes: u64) -> String {
     }
 }
 
-/// Lists ids or numbers: "server-2, server-5". The `Debug` form of an id is its name.
-pub(super) fn listed(items: &[impl Debug]) -> String {
+pub(super) fn describe_end(end: &LogEnd) -> String {
+    format!("byte {} of segment {} in epoch {}", end.length, end.segment, end.epoch)
+}
+
+/// Joins items with commas, or says "none".
+pub(super) fn listed(items: &[impl Display]) -> String {
     if items.is_empty() {
         return "none".to_owned();
     }
-    Vec::from_iter(items.iter().map(|item| format!("{item:?}"))).join(", ")
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
+}
+
+/// Lists ids, each after its `noun`: "server 2, server 5".
+pub(super) fn named(noun: &str, ids: &[impl Display]) -> String {
+    listed(&Vec::from_iter(ids.iter().map(|id| format!("{noun} {id}"))))
 }
 
 /// Lists the first ids, and counts the others.
-pub(super) fn first_few(ids: &[impl Debug]) -> String {
-    let (named, others) = ids.split_at(ids.len().min(MAX_NAMED));
-    listed(named) + &and_more(", ", others.len())
+pub(super) fn first_few(noun: &str, ids: &[impl Display]) -> String {
+    let (first, others) = ids.split_at(ids.len().min(MAX_NAMED));
+    named(noun, first) + &and_more(", ", others.len())
 }
 
 /// The end of a shortened list: "and 3 more" after `separator`, or nothing if `more` is 0.

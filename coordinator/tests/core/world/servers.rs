@@ -207,7 +207,7 @@ impl World {
             {
                 OrderReply::CannotProve {
                     segments: vec![*segment],
-                    why: format!("no backup has {segment:?} whole"),
+                    why: format!("no backup has segment {segment} whole"),
                 }
             }
             Behaviour::CannotFor(master) if *master == recovery.master => {

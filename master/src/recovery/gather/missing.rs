@@ -94,16 +94,17 @@ impl Gather {
 
     fn describe_missing(&self, segment: SegmentId) -> String {
         let master = self.master;
-        let mut text = format!("no backup has an intact copy of {segment:?} of {master:?}");
+        let mut text =
+            format!("no backup has an intact copy of segment {segment} of server {master}");
         for server in self.inventory.excluded_backups(segment) {
-            text += &format!("; damaged on {server:?}");
+            text += &format!("; damaged on server {server}");
         }
         for (server, info) in self.inventory.copies(segment) {
             let state = if info.closed { "closed" } else { "open" };
             text += &if self.inventory.is_lost(server) {
-                format!("; no answer from its backup {server:?}")
+                format!("; no answer from its backup on server {server}")
             } else {
-                format!("; a different copy on {server:?} ({} bytes, {state})", info.length)
+                format!("; a different copy on server {server} ({} bytes, {state})", info.length)
             };
         }
         text

@@ -407,7 +407,7 @@ impl Gather {
             }
             if item.length as usize > SEGMENT_SIZE {
                 return Err(format!(
-                    "the digest names {} bytes of {:?}",
+                    "the digest names {} bytes of segment {}",
                     item.length, item.segment
                 ));
             }

@@ -19,7 +19,7 @@ impl EndFinder {
         };
         let is_damaged = self.quarantined().any(|(_, segment)| segment == first.segment);
         let what = if is_damaged { "has only damaged copies" } else { "is missing" };
-        let mut why = format!("{:?} of {} bytes {what}", first.segment, first.length);
+        let mut why = format!("segment {} of {} bytes {what}", first.segment, first.length);
         if missing.len() > 1 {
             why += &format!(" (and {} more segments)", missing.len() - 1);
         }
@@ -30,10 +30,10 @@ impl EndFinder {
         if let Some(held) = other {
             let state = if held.replica.closed { "closed" } else { "open" };
             let length = held.replica.length;
-            why += &format!("; {:?} has a different copy ({state}, {length} bytes)", held.by);
+            why += &format!("; server {} has a different copy ({state}, {length} bytes)", held.by);
         }
         if let Some(by) = gone.held.get(&first.segment) {
-            why += &format!("; {by:?}, which crashed, held it");
+            why += &format!("; server {by}, which crashed, held it");
         } else if !gone.backups.is_empty() {
             why += &format!("; {}", describe_holders(gone));
         }
@@ -53,12 +53,12 @@ impl EndFinder {
             } else {
                 "was outdated by a change of backups"
             };
-            why += &format!("; the copy of {segment:?} at {by:?} {what}");
+            why += &format!("; the copy of segment {segment} at server {by} {what}");
         }
         why
     }
 }
 
 pub(super) fn describe_holders(gone: &CrashedBackups) -> String {
-    format!("these crashed backups may have a copy: {}", first_few(&gone.backups))
+    format!("these crashed backups may have a copy: {}", first_few("server", &gone.backups))
 }

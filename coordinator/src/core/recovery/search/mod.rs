@@ -268,7 +268,7 @@ impl EndSearch {
         } else {
             "has not listed its replicas yet"
         };
-        format!("{}; {server:?} {what}", stuck.why).as_str().into()
+        format!("{}; server {server} {what}", stuck.why).as_str().into()
     }
 
     fn inventory(&self) -> Vec<HeldReplica> {
@@ -355,7 +355,7 @@ impl EndSearch {
             let segment = reading.held.replica.segment;
             let by = reading.held.by;
             let what = if reading.verify_only { "" } else { "the head " };
-            return format!("the leader reads {what}{segment:?} from {by:?}");
+            return format!("the leader reads {what}segment {segment} from server {by}");
         }
         let mut open = self.listings.iter().filter(|(_, listing)| listing.is_awaited());
         match open.next() {
@@ -363,7 +363,7 @@ impl EndSearch {
             Some((first, _)) => {
                 let more = and_more(" ", open.count());
                 format!(
-                    "waiting for the list of replicas from {first:?}{more} ({} backups in all)",
+                    "waiting for the list of replicas from server {first}{more} ({} backups in all)",
                     self.listings.len()
                 )
             }

@@ -189,7 +189,7 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
         panic!("it waits for ever");
     };
     assert!(bench.search.is_listed());
-    assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
+    assert!(stuck.why.contains("server 3 has not listed"), "{stuck:?}");
     assert_eq!(stuck.missing, None, "it may have what is missing");
     // A new search waits for that backup again.
     bench.search = EndSearch::new(bench.now, LEASE);
@@ -225,7 +225,7 @@ fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_maste
     let SearchOutcome::Stuck(stuck) = bench.poll() else {
         panic!("it waits for ever");
     };
-    assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
+    assert!(stuck.why.contains("server 3 has not listed"), "{stuck:?}");
     assert_eq!(stuck.missing, None, "it may have what is missing");
 }
 
@@ -260,7 +260,7 @@ fn a_backup_that_invents_heads_is_skipped_after_a_few() {
     let SearchOutcome::Stuck(UnknownEnd { why, missing: None, .. }) = bench.poll() else {
         panic!("it reads on, or reports a loss");
     };
-    assert!(why.contains("server-2 does not send"), "{why}");
+    assert!(why.contains("server 2 does not send"), "{why}");
 }
 
 #[test]

@@ -286,8 +286,8 @@ fn a_segment_of_the_digest_must_be_there_closed_as_named() {
     for wrong in [open_at(&s1, A, 1, 0), closed_at(&shorter, A), closed_at(&other, A)] {
         let stored = [head.clone(), wrong, closed_at(&s0, A)];
         let why = end(&dead(), &stored).unwrap_err();
-        assert!(why.contains("segment-6") && why.contains("missing"), "{why}");
-        assert!(why.contains("server-2 has a different copy"), "{why}");
+        assert!(why.contains("segment 6") && why.contains("missing"), "{why}");
+        assert!(why.contains("server 2 has a different copy"), "{why}");
     }
     let stored = [head.clone(), closed_at(&s1, D), closed_at(&s0, A)];
     assert_eq!(end(&dead(), &stored), is(&head));
@@ -305,13 +305,13 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
     else {
         panic!("found");
     };
-    assert!(why.contains("segment-5") && why.ends_with("a copy: server-5"), "{why}");
+    assert!(why.contains("segment 5") && why.ends_with("a copy: server 5"), "{why}");
     gone.held.insert(SegmentId(S0), C);
     let FinderStep::Stuck(UnknownEnd { why, .. }) = finder.step(&dead(), &[head.held], &gone)
     else {
         panic!("found");
     };
-    assert!(why.contains("server-4, which crashed, held it"), "{why}");
+    assert!(why.contains("server 4, which crashed, held it"), "{why}");
 }
 
 #[test]
