@@ -126,6 +126,7 @@ impl RunArgs {
         let mut ids: Vec<u32> = self.peers.iter().map(|(id, _)| id.0).collect();
         ids.sort_unstable();
         ids.dedup();
+        // A coordinator that joins may name any number of members.
         let founds = self.peers.is_empty() || ids.contains(&self.id);
         let size = ids.len().max(1);
         if ids.len() != self.peers.len() || (founds && !GROUP_SIZES.contains(&size)) {
@@ -136,7 +137,6 @@ impl RunArgs {
         Ok(self.peers.clone())
     }
 
-    /// The address that this coordinator advertises.
     fn advertised(&self, credentials: &CredentialArgs) -> Result<Address, Failure> {
         let (listen, _) = self.listen_and_data()?;
         let listed = self.peers.iter().find(|(id, _)| id.0 == self.id);

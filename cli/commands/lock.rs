@@ -120,6 +120,7 @@ async fn show_waiting(at: &OpenedKey<'_>, output: Printer) -> Infallible {
     let waiting = format!("waiting for the lock {}", escaped(at.key));
     spinner.set_message(waiting.clone());
     spinner.enable_steady_tick(SPINNER_INTERVAL);
+    // Without a terminal, nobody sees the holder, so it is not read.
     while !spinner.is_hidden() {
         sleep(HOLDER_INTERVAL).await;
         spinner.set_message(format!("{waiting}; {}", describe_holder(at).await));
@@ -165,7 +166,7 @@ impl LockArgs {
             released = guard.release() => released,
             signal = signals.next() => return give_up(&at, signal, output).await,
         };
-        // Only now, so that a command that could not start still releases the lock.
+        // After the release, so that a command that could not start leaves no lock behind.
         let end = ended?;
         match released {
             Ok(true) => {}
@@ -179,6 +180,7 @@ impl LockArgs {
 
     /// Waits for the lock for as long as the flags allow.
     async fn acquire(&self, at: &OpenedKey<'_>, output: Printer) -> Result<LockGuard, Failure> {
+        // A timer of zero would end the wait before the cluster could grant even a free lock.
         let taken = if self.no_wait || self.timeout == Some(Duration::ZERO) {
             at.table.try_lock(at.key, self.ttl).await
         } else {
@@ -191,6 +193,7 @@ impl LockArgs {
         };
         match taken {
             Ok(Some(guard)) => return Ok(guard),
+            // The cluster may still grant the lock, which would then block others until it expires.
             Err(Error::Timeout { maybe_applied: true }) if self.timeout.is_none() => {
                 clean_up(at, self.connect.deadline.max(CLEANUP_TIMEOUT), output).await;
             }
@@ -221,6 +224,7 @@ impl LockArgs {
         loop {
             let signal = tokio::select! {
                 biased;
+                // First, so that neither signals nor the end of the command can hide a loss.
                 () = guard.lost() => break,
                 signal = signals.next() => signal,
                 code = tree.wait(is_signalled) => match signals.pending().await {

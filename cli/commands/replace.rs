@@ -23,7 +23,6 @@ pub(super) struct ReplaceArgs {
 
 /// Timeout for the new coordinator to catch up.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl ReplaceArgs {
@@ -36,6 +35,7 @@ impl ReplaceArgs {
             format!("coordinator {by} is in the place of coordinator {lost}"),
             &json!({ "lost": lost, "by": by }),
         )?;
+        // The replacement is done, so a failure here costs only the advice.
         let members =
             coordinators.status().await.into_iter().flat_map(|status| status.coordinators);
         let addresses = Vec::from_iter(members.filter(|it| it.member).map(|it| it.address));

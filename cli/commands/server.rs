@@ -121,7 +121,6 @@ impl ServerArgs {
                 "{data} keeps its {stored} frames, not {requested}: frames are never removed"
             );
         }
-        // The file never shrinks, because any of its frames may hold a replica.
         Geometry::new(self.wanted_frames(segment_size).max(stored), segment_size)
     }
 
@@ -158,8 +157,7 @@ impl ServerArgs {
         connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
 
-    /// Reports what this server needs. Warns if it would not fit when it is full, or has no disk. A
-    /// parent warns for all its children.
+    /// Reports what this server needs. Warns if it would not fit when it is full, or has no disk.
     fn check_machine(&self) {
         let memory = if self.no_master { Size(0) } else { self.resources.memory };
         let found = geometry(&self.data).filter(|_| !self.no_backup);
@@ -258,7 +256,6 @@ enum ServerExit {
     Crashed(ServerEnd),
 }
 
-/// The progress of a server's startup.
 #[derive(Default)]
 struct StartProgress {
     listening: Vec<Serving>,

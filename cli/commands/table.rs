@@ -88,6 +88,7 @@ async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> 
         true => create_ordered(connect, &client, name, found.as_ref(), output).await?,
         false => explained(connect, name, client.create_table(name).await).await?,
     };
+    // Another id means that the table was dropped and made again meanwhile.
     let created = found.is_none_or(|found| found.id() != table.id());
     let text = match (created, args.ordered) {
         (true, _) => format!("table {name} is created"),

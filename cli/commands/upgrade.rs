@@ -56,7 +56,8 @@ async fn finish(
     output: Printer,
 ) -> Result<(), Failure> {
     if versions.cluster < TARGET {
-        // An older leader could not read the request. And no leader counts a server that has stopped.
+        // The leader's own check is not enough: an older leader could not read the request, and no
+        // leader counts a server that has stopped.
         let obstacles = versions.obstacles();
         if !obstacles.is_empty() {
             return Err(not_upgraded(&Refused::NotUpgraded(obstacles.join(", "))));
@@ -99,7 +100,6 @@ fn unrecovered(status: &ClusterStatus) -> Vec<ServerId> {
     waiting.map(|entry| entry.server).collect()
 }
 
-/// The versions of a cluster.
 struct Versions {
     cluster: ProtocolVersion,
     processes: Vec<Process>,

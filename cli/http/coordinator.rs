@@ -64,6 +64,7 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
 
     async fn self_readiness(&self) -> Result<(), String> {
         own_readiness()?;
+        // Only the start needs a leader. Otherwise an election would fail every coordinator.
         if !self.has_started.get() {
             self.caught_up_view().await?;
             self.has_started.set(true);
@@ -81,10 +82,12 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
             _ => return dashboard_file(path),
         }
         let group = (self.group)();
+        // Only the leader reports the cluster's metrics, so that a sum counts them once.
         let view = match group.leads {
             true => self.leader.view().await.ok(),
             false => None,
         };
+        // Another coordinator may have become the leader meanwhile.
         let view = view.as_deref().filter(|view| view.status.leader == self.id);
         let process = own_process("coordinator", self.id.0.into(), &self.identity);
         Some(metrics_page(scrape::coordinator(&process, &group, view)))

@@ -41,6 +41,7 @@ impl Dashboard {
     }
 
     pub(super) async fn page(&self, leader: &Leader) -> Page {
+        // The lock is held during a survey, so that concurrent requests share its result.
         let mut last = self.last.lock().await;
         let figures = match last.take().filter(|last| last.at.elapsed() < last.ttl) {
             Some(figures) => figures,

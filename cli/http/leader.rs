@@ -57,15 +57,17 @@ impl Leader {
     }
 
     pub(super) async fn view(&self) -> Result<Rc<ClusterView>, String> {
+        // The lock is held during the request, so that concurrent callers share its result.
         let mut cached = self.view.lock().await;
         if let Some((_, view)) = cached.as_ref().filter(|(at, _)| at.elapsed() < VIEW_TTL) {
             return view.clone();
         }
         let view = self.ask(view).await.map(Rc::new);
+        // A failure is cached too, or each waiting caller would sit out a timeout of its own.
         cached.insert((Instant::now(), view)).1.clone()
     }
 
-    /// The view for a probe that must succeed in time without a leader too.
+    /// The view, if it comes quickly. A probe that uses it still answers in time without a leader.
     pub(super) async fn prompt_view(&self) -> Option<Rc<ClusterView>> {
         timeout(LEADER_TIMEOUT / 2, self.view()).await.ok()?.ok()
     }

@@ -1,4 +1,14 @@
 //! The HTTP endpoints of a process, and their flags.
+//!
+//! Two probes answer different questions. Say that server 2 of three has crashed:
+//!
+//! ```text
+//!  on server 1     question                          answer
+//!  /readyz         may the next process be stopped?  503, until the cluster is whole
+//!  /readyz/self    does this process work?           200
+//! ```
+//!
+//! An orchestrator uses the second, or one crash would take all servers out of service.
 
 mod coordinator;
 mod dashboard;

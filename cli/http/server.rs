@@ -31,7 +31,9 @@ impl Site for ServerSite {
         if listed.is_none_or(|server| server.entry.state != ServerState::Up) {
             return Err("this server is not up".to_owned());
         }
-        // Its own list has the crash of its predecessor, whose replicas the masters must replace.
+        // After a restart, this server's list shows the crash of its previous process. A master
+        // with an older list still counts the replicas that were there, so its report proves
+        // nothing.
         let expected = Expectations { list: own.list, ..Expectations::default() };
         evaluate(&Evidence { expected, ..Evidence::of_view(&view, &[]) }).readiness()
     }
@@ -39,11 +41,12 @@ impl Site for ServerSite {
     async fn self_readiness(&self) -> Result<(), String> {
         own_readiness()?;
         let own = self.shell.status().ok_or("this server has not joined its cluster")?;
+        // Checked only until it succeeds, so that a later fault elsewhere does not fail the probe.
         if self.started_as.get() != Some(own.server) {
             has_started(&*self.leader.view().await?, own.server, own.list)?;
             self.started_as.set(Some(own.server));
         }
-        // A disruption budget must count a sick machine as one that is gone.
+        // A fault of this machine fails the probe, so that an orchestrator stops no second one.
         let Some(view) = self.leader.prompt_view().await else { return Ok(()) };
         let health = evaluate(&Evidence::of_view(&view, &[]));
         health.sickness_of(own.server).map_or(Ok(()), |finding| Err(finding.text.clone()))

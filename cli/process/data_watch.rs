@@ -129,6 +129,7 @@ impl WatchedFile {
             }
             (Err(_), ExpectedFile::Nothing) => None,
             (Err(error), _) => {
+                // Another error, such as a denied permission, does not show that the file is gone.
                 let is_gone = [ErrorKind::NotFound, ErrorKind::NotADirectory];
                 is_gone.contains(&error.kind()).then_some("removed")
             }

@@ -35,6 +35,7 @@ pub(crate) fn keep(directory: &Path, given: Vec<Address>, shell: Weak<ServerShel
         while let Some(members) = shell.upgrade().map(|shell| shell.coordinators()) {
             let all = members.iter().filter_map(|address| address.parse().ok());
             let further = Vec::from_iter(all.filter(|address| !given.contains(address)));
+            // An empty list says nothing about the group, and must not erase the file.
             if !members.is_empty() && further != saved {
                 match write(&directory, &(line(&given) + &line(&further))) {
                     Ok(()) => saved = further,
@@ -58,7 +59,7 @@ fn line(addresses: &[Address]) -> String {
 }
 
 fn write(directory: &Path, text: &str) -> io::Result<()> {
-    // A kill may have left one. Creating it anew also follows no link that is in its place.
+    // A killed process may have left this file. It is made anew, so that no link is followed.
     let new = directory.join(NEW_FILE);
     let _ = fs::remove_file(&new);
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;

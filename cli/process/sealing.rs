@@ -14,11 +14,10 @@ use ramkeep_wire::stop::{StopResponse, Storage};
 
 use super::stopping::StopCause;
 
-/// After SIGPWR, a server that has sealed keeps its port open until the leader holds crashes, but
-/// no longer than this after the signal. The coordinators may have stopped already.
+/// After SIGPWR, a server that has sealed keeps its port open until the leader has agreed to
+/// declare no crash, but no longer than this after the signal. The coordinators may have stopped.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Seals a server's replicas.
 pub(crate) struct Sealer {
     pub(crate) backup: Option<BackupService>,
     pub(crate) storage: Storage,

@@ -108,6 +108,7 @@ async fn until_built(
             has_reported = true;
         }
         match probe().limit(1).next().await {
+            // A range waits for the build, which may take longer than any one deadline.
             Some(Err(Error::Timeout { .. })) => {}
             Some(Err(error)) => return Err(error),
             Some(Ok(_)) | None => return Ok(()),
@@ -161,6 +162,7 @@ impl CreateIndexArgs {
         let began = Instant::now();
         let field = self.field.as_ref().unwrap_or(name);
         let of = table.name();
+        // A failed build may drop only an index that this command has made.
         let before = connect.explain(of, table.indexes().await).await?;
         let is_new = before.iter().all(|index| index.name != *name);
         let made = match self.numeric {

@@ -54,6 +54,7 @@ pub(super) async fn probe_all(connect: &ConnectArgs, indexes: &[[&str; 2]]) -> V
     if !indexes.is_empty()
         && let Ok(client) = &connect.client().await
     {
+        // A probe must end before the deadline, or a waiting index would show as unknown.
         let timeout = PROBE_TIMEOUT.min(connect.deadline / 2);
         let probing = stream::iter(indexes.iter().zip(&mut states)).for_each_concurrent(
             MAX_PROBES,

@@ -25,6 +25,7 @@ pub(crate) struct HotArgs {
 impl HotArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let mut servers = Servers::connect(&self.inspect.connect, output).await?;
+        // The first answers only mark where the interval begins.
         let marks = since(&mut servers, &BTreeMap::new(), output).await?;
         let began = Instant::now();
         tokio::time::sleep(self.interval).await;

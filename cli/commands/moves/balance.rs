@@ -61,6 +61,7 @@ async fn until_even(coordinators: &CoordinatorClient, output: Printer) -> Result
     loop {
         let report = coordinators.moves().await?;
         match report.balancing {
+            // `Once` is not done until the leader has switched it off again.
             Balancing::On | Balancing::Off if report.is_even => return Ok(()),
             Balancing::Off => {
                 let why =

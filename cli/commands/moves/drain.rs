@@ -40,6 +40,7 @@ async fn warn_of_domains(
         let domains = Domains::of(&status, each.as_deref().unwrap_or_default(), draining, &[]);
         domains.promise.possible.domains
     };
+    // The drain has begun, so this list includes `server`.
     let mut draining = coordinators.moves().await?.draining;
     let after = survived(&draining);
     draining.retain(|id| *id != server);
@@ -57,6 +58,7 @@ impl DrainArgs {
         let server = ServerId(self.server.id);
         let drains = true;
         let coordinators = connect(&self.server.connect).await?;
+        // Read first, because the request lets the leader forget a crashed server.
         let known = coordinators.status().await?.servers;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
         if known.iter().any(|it| it.entry.server == server && it.entry.recovered) {

@@ -56,6 +56,7 @@ impl WaitReporter {
 /// Connects to the coordinators. Fails if the cluster version does not support moves.
 async fn connect(args: &ConnectArgs) -> Result<CoordinatorClient, Failure> {
     let coordinators = CoordinatorClient::of(args)?;
+    // The client learns the cluster version from an answer.
     coordinators.status().await?;
     if coordinators.cluster_version() < Request::Moves.since() {
         let why = "data moves only in a cluster of version 13 or later; see `ramkeep upgrade`";

@@ -43,7 +43,8 @@ pub(super) fn remains(
     }
 }
 
-/// A line for each move whose end is unknown, each drain, each open move, and what holds the next up.
+/// A line for each move with an unknown outcome, each drain and each open move. The last line says
+/// why no further move can begin, if that is so.
 pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     let drains = report.draining.iter().map(|server| match remains(*server, status, report) {
         Some(left) => format!("Draining: server {server} ({left})\n"),

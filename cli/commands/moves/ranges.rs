@@ -69,6 +69,7 @@ impl MoveArgs {
         }
         let mut made = Vec::new();
         loop {
+            // Read for each move, because the balancer or a recovery may change the owners too.
             let tables = coordinators.tables().await?;
             let found = tables.iter().find(|mapped| mapped.table == table);
             let found =
@@ -79,6 +80,7 @@ impl MoveArgs {
             };
             let own = left.iter().filter(|(owner, _)| *owner == from);
             let ranges = Vec::from_iter(own.map(|(_, range)| *range).take(MAX_MOVED_RANGES));
+            // This command begins each move, so nobody would begin the others after it returns.
             if self.no_wait && ranges.len() < left.len() {
                 let why = "the range takes several moves, one after the other: leave out --no-wait";
                 return Err(Failure::usage(why));

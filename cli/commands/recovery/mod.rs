@@ -125,6 +125,7 @@ impl AcceptLoss {
         loss.dead.sort_unstable();
         loss.segments.sort_unstable();
         let accepted = AcceptedLoss { master: ServerId(self.server), loss };
+        // Read before the request, because an accepted loss is no longer listed.
         let mut power_losses = coordinators.power_losses(&status).await?;
         power_losses.retain(|loss| loss.accept == accepted);
         let request = Request::AcceptLoss(accepted.clone());

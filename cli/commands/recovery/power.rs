@@ -82,6 +82,7 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
             bar.suspend(|| output.progress("absent_servers", &text));
         }
         for loss in &listed {
+            // The wait for absent servers does not count against --deadline.
             if wait.delays(loss) {
                 last_progress = Instant::now();
             } else if !accepted.contains(loss) && accept(&coordinators, loss).await? {

@@ -41,6 +41,7 @@ pub(super) async fn ask_all(
     let mut asked = BTreeSet::from_iter(skipped.iter().map(Address::to_string));
     let mut refusals = Vec::new();
     loop {
+        // A mirror may name servers that the survivor never knew, so each round can add addresses.
         let known = survey.addresses().into_iter().chain(further.iter().cloned());
         let new = Vec::from_iter(known.filter(|address| asked.insert(address.clone())));
         if new.is_empty() {
@@ -58,12 +59,15 @@ pub(super) async fn ask_all(
                         "--ask {address}: {why}. Nothing was changed"
                     )));
                 }
+                // The report names the silent servers, and the operator decides.
                 Err(NoReport::Silent(_)) => {}
                 Err(NoReport::Refused(why)) => refusals.push((address, why)),
             }
         }
     }
-    // A refusal at an old address may come from a stranger. Without any answer, no address is known to be old.
+    // A server that refuses may hold the latest decisions, so the rescue must not go on without it.
+    // But another program may listen where a server once was, and its refusal does not count.
+    // Without any answer, the survivor alone cannot tell which addresses are out of date.
     refusals.retain(|(address, _)| survey.answers() == 0 || survey.expects_server_at(address));
     match refusals.iter().min() {
         None => Ok(()),
@@ -87,6 +91,7 @@ async fn ask(identity: &Identity, address: &str) -> Result<MirrorReport, NoRepor
         }
     })?;
     let caller = Caller::new(link);
+    // An older server keeps no mirror, but it still counts as one that has answered.
     if caller.link().version() < Kind::MirrorRequest.since() {
         let status = postcards::decode(&call(&caller, Kind::StatusRequest, &[]).await?);
         let ServerStatus { server, list, .. } = status.map_err(silent)?;

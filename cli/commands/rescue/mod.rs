@@ -1,5 +1,9 @@
 //! `ramkeep coordinator rescue`: rebuilds the group from one coordinator's directory and the
 //! servers' mirrors, when the majority is permanently lost.
+//!
+//! A rescue can lose decisions, so the operator runs it twice. The first run asks the servers, prints
+//! what would be lost, and fails. The second, with `--confirm`, asks again and writes the new group's
+//! directories. `ramkeep_coordinator::rescue` explains how the state is chosen.
 
 mod asking;
 mod report;
@@ -62,6 +66,7 @@ impl RescueArgs {
         // A server talks only to a peer that names its cluster.
         let identity = self.credentials.identity()?.with_cluster(cluster);
         asking::ask_all(&mut survivor.survey, &identity, &self.ask, &self.skip).await?;
+        // After the servers, because their mirrors may name newer members of the group.
         self.check_lost(&survivor).await?;
         let prepared = survivor.prepare(listen, &self.with).map_err(Failure::new)?;
         let confirmed = self.confirm.as_deref() == Some(&cluster.to_string());

@@ -7,7 +7,6 @@ use ramkeep_coordinator::state::State;
 use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::json;
 
-/// Describes a rescue as text.
 pub(super) fn text(prepared: &Prepared, done: bool) -> String {
     let rescue = &prepared.rescue;
     let members = rescue.snapshot.group.members.iter();
@@ -138,7 +137,6 @@ fn losses_without_mirrors(rescue: &Rescue, state: &State) -> Vec<String> {
     lines
 }
 
-/// Describes a rescue as JSON.
 pub(super) fn json(prepared: &Prepared, done: bool) -> serde_json::Value {
     let rescue = &prepared.rescue;
     let lost = lost(&rescue.was, prepared.survivor);

@@ -48,9 +48,11 @@ impl CheckArgs {
         let mut totals = CheckTotals::default();
         for name in &names {
             let collections = match open_collections(&client, name).await {
+                // A database that was never used has no table.
                 Err(Error::TableNotFound) if self.table.is_empty() => continue,
                 opened => self.connect.explain(name, opened).await?,
             };
+            // The callback cannot fail, so an error of the output waits until the table is checked.
             let mut printed = Ok(());
             let mut on_event = |finding: CollectionFinding| {
                 totals.count(&finding.state);
@@ -136,7 +138,7 @@ impl CheckTotals {
 }
 
 fn print(output: Printer, table: &str, finding: &CollectionFinding) -> io::Result<()> {
-    // Scripts take each line before the summary for a fault, and a string in pieces is none.
+    // Scripts treat each line before the summary as a fault, but a string in pieces is intact.
     if output.is_json()
         && matches!(finding.state, CollectionState::InPieces | CollectionState::Joined)
     {

@@ -12,6 +12,7 @@ use ramkeep_wire::redis_keys::{MARK, is_part};
 /// a scan may find millions.
 pub(crate) fn warn_of_front_format(output: Printer, key: &[u8], object: &Object) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    // The bytes of a counter may begin with the mark by chance.
     let is_formatted = is_part(key) || (!object.is_counter && object.value.starts_with(MARK));
     if !is_formatted || HAS_WARNED.swap(true, Ordering::Relaxed) {
         return;

@@ -177,6 +177,7 @@ async fn until_replaced(coordinators: Rc<CoordinatorClient>) -> Failure {
 /// Keeps the front informed of the copies that writes have.
 async fn follow_copies(coordinators: Rc<CoordinatorClient>, replicas: u8, front: Rc<Front>) {
     loop {
+        // The answer's lease counts from the request, so that a slow answer cannot extend it.
         let asked = Instant::now();
         let answer = timeout(REDUNDANCY_TIMEOUT, coordinators.redundancy(replicas)).await;
         front.copies.record(asked, answer.ok().and_then(Result::ok));
@@ -188,6 +189,7 @@ async fn follow_passwords(file: PathBuf, front: Rc<Front>) {
     let mut last_reported = None;
     loop {
         sleep(REFRESH_INTERVAL).await;
+        // The file is read on another thread, because this one serves all clients.
         let path = file.clone();
         let read =
             spawn_blocking(move || password::read(&path).map_err(|why| why.to_string())).await;
@@ -209,6 +211,7 @@ impl FrontArgs {
             |error| Failure::new(format_args!("cannot listen on --listen {host}:{port}: {error}"));
         let bind = || TcpListener::bind((host.trim_matches(['[', ']']), *port));
         let listener = machine::retry_until_released(bind, machine::is_taken).map_err(failed)?;
+        // `bind` takes no backlog. A second `listen` changes it.
         rustix::net::listen(&listener, BACKLOG).map_err(|error| failed(error.into()))?;
         listener.set_nonblocking(true).map_err(failed)?;
         if identity.is_insecure() {
@@ -279,6 +282,7 @@ impl FrontArgs {
             unready_reason: unready_reason.clone(),
         };
         let listener = self.bind(&identity)?;
+        // Before the wait for the cluster, so that `/readyz` can say why the front waits.
         let port = self.http.bind(&identity)?;
         let served = site.clone();
         let http = port.map(|port| port.serve(|| served)).transpose()?;
@@ -293,6 +297,7 @@ impl FrontArgs {
             () = signals.recv() => return Ok(()),
         };
         let front = Front::new(client, self.settings(replicas, connect.deadline, &site));
+        // Rights and passwords are in place before the first client is accepted.
         front.set_rights(rights);
         if let Some((file, passwords)) = self.passwords.clone().zip(passwords) {
             front.follow_passwords(passwords);
@@ -313,6 +318,7 @@ impl FrontArgs {
             failure = replaced => return Err(failure),
             () = signals.recv() => {}
         }
+        // The watcher must stop too, or it would report the front as ready again.
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
         *unready_reason.lock() = Some("the front stops".to_owned());
         if timeout(connect.deadline, front.drain()).await.is_err() {
@@ -320,6 +326,7 @@ impl FrontArgs {
                 "commands have not ended in time; they may still take effect. The front waits for pops under way"
             );
             tokio::select! {
+                // A blocking pop may have removed an element, which only its reply can deliver.
                 () = front.await_pops() => {}
                 () = signals.recv() => {}
             }

@@ -67,7 +67,7 @@ fn read_password(input: impl BufRead) -> Result<Vec<u8>, Failure> {
     input.read_until(b'\n', &mut bytes)?;
     let is_utf16 = text::is_utf16(&bytes);
     if is_utf16 {
-        // That byte may be half of another character.
+        // In UTF-16, the byte of a line feed may be half of another character.
         input.read_to_end(&mut bytes)?;
         bytes = text::decode(&bytes).as_bytes().to_vec();
     }
@@ -97,13 +97,16 @@ impl PasswordArgs {
     pub(super) fn run(&self, output: Printer) -> Result<(), Failure> {
         let name = &self.name;
         let failed = |why: io::Error| unusable(&self.passwords, why);
+        // Read before the lock is taken, so that a stalled pipe holds up no other command.
         let password = (!self.remove).then(|| typed_password(output)).transpose()?;
+        // The final rename must replace the file behind a link, and not the link.
         let file = self
             .passwords
             .canonicalize()
             .or_else(|_| std::path::absolute(&self.passwords))
             .map_err(failed)?;
-        // The lock keeps concurrent commands from overwriting each other's changes.
+        // The lock keeps concurrent commands from overwriting each other's changes. It is on the
+        // directory, because each change replaces the file.
         let directory = File::open(file.parent().unwrap_or(&file)).map_err(failed)?;
         directory.lock().map_err(failed)?;
         let old = file.metadata().ok();
@@ -122,6 +125,7 @@ impl PasswordArgs {
             }
         };
         let new = PartialFile::create_with_signals(&file, 0o600).map_err(failed)?;
+        // The front must still be able to read the file after root has changed it.
         if let Some(old) = old {
             fchown(new.file(), Some(old.uid()), Some(old.gid())).map_err(failed)?;
             new.file().set_permissions(old.permissions()).map_err(failed)?;

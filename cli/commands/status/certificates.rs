@@ -53,10 +53,12 @@ impl Certificates {
     /// Adds the certificates that processes report. An authority is named with the first process
     /// that has it.
     pub(crate) fn and_reported(mut self, processes: &[Process]) -> Self {
+        // A second set, because a renamed authority would not match the next report of it.
         let mut known = self.0.clone();
         for process in processes {
             let reported = process.report.iter().flat_map(|report| &report.certificates);
             for (holder, end) in reported {
+                // The number comes from a peer, and a later date could not be added or formatted.
                 let at = SystemTime::UNIX_EPOCH + Duration::from_secs(MAX_EXPIRY.min(*end));
                 let holder = printable(holder).to_string();
                 let mut expiry = CertificateExpiry { holder, at };
@@ -76,7 +78,6 @@ impl Certificates {
         self.0.iter().filter_map(|expiry| expiry.warning(SystemTime::now())).collect()
     }
 
-    /// Formats the certificates as JSON.
     pub(super) fn json(&self) -> Value {
         let now = SystemTime::now();
         let object = |expiry: &CertificateExpiry| {

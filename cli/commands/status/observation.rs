@@ -10,7 +10,6 @@ use ramkeep_wire::order::ServerStatus;
 
 use super::certificates::Certificates;
 
-/// The source of the servers' statistics.
 #[derive(Clone, Copy)]
 pub(super) enum StatsSource {
     /// From their last heartbeats, as the leader's own metrics have them.
@@ -36,6 +35,7 @@ impl ClusterObservation {
         source: StatsSource,
     ) -> Result<Self, Failure> {
         let mut view = view(coordinators).await?;
+        // After the view, so that the list is at least as new as the crashes in it.
         let list = coordinators.list_version(newest_list(&view.status)).await?;
         let identity = credentials.identity()?;
         let listed = view.status.clone();
@@ -59,7 +59,6 @@ impl ClusterObservation {
         Ok(Self { view, processes, certificates, answers, list })
     }
 
-    /// All of it, as the input of a health evaluation.
     pub(super) fn evidence<'a>(&'a self, expected: Expectations<'a>) -> Evidence<'a> {
         Evidence {
             answers: Some(&self.answers),

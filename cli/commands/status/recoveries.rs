@@ -7,7 +7,6 @@ use ramkeep_monitor::recoveries::{ACCEPT_POWER_LOSS, accept_command, power_loss_
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, PowerLoss, RecoveryReport};
 
-/// The recoveries under way.
 pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
     let mut columns = Columns::new([">master", ">tablets", ">for", "", "phase"]);
     for report in &status.recoveries {
@@ -22,7 +21,6 @@ pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
     columns
 }
 
-/// Describes a loss as text.
 pub(crate) fn describe(loss: &Loss) -> String {
     let mut parts = Vec::new();
     match loss.segments.len() {
@@ -90,6 +88,7 @@ fn accepted_note(losses: &[AcceptedLoss], recoveries: &[RecoveryReport], all: bo
 /// The losses that an operator can accept or has accepted. `cut` are those of a power failure. `all`
 /// also lists the losses of masters that are recovered.
 pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> String {
+    // The losses of a power failure share one command, so they get no line of their own here.
     let others = status.recoveries.iter();
     let others = others.filter(|report| cut.iter().all(|loss| loss.accept.master != report.master));
     let missing = others.filter_map(|report| {

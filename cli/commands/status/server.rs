@@ -5,7 +5,6 @@ use ramkeep_wire::order::ServerStatus;
 
 use super::text::overhead;
 
-/// Formats a server's status as text.
 pub(super) fn text(status: &ServerStatus) -> String {
     let mut text = format!("server {}, {} tablets", status.server, status.tablets);
     if let Some(stats) = &status.master {

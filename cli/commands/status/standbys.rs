@@ -18,7 +18,7 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
         text += &format!("Standbys\n{}", table(&failovers));
     }
     for adoption in Adoption::of_view(view, processes) {
-        // The warning below has the reason of an adoption that is stuck.
+        // If the adoption is stuck, the warning below gives the reason already.
         let is_told =
             |why: &String| health.about(Concern::StuckAdoption).any(|it| it.text.ends_with(why));
         let wait = adoption

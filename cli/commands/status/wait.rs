@@ -1,10 +1,21 @@
 //! `status --wait-whole`: waits until it is safe to stop the next process.
 //!
+//! A script stops server 2, and asks 50 ms later whether it may stop server 3. The leader still lists
+//! server 2 as up, so its word alone would let the script take away a second copy. Each attempt
+//! therefore asks for new evidence:
+//!
+//! ```text
+//!  ask the leader      it knows of no fault, and has decided slot 40
+//!  request a recheck   each process must show anew that its disk and its links work
+//!  pause for 100 ms    the followers learn slot 40
+//!  ask all processes   server 2 does not answer, so the wait goes on
+//! ```
+//!
 //! # Invariants
 //! 1. Heartbeats alone never end the wait, because the leader keeps those of a stopped process for a
 //!    while. During the wait, each process must answer, sync its disk and reach its peers.
-//! 2. The other processes are asked only when the leader misses nothing, so that the wait takes no
-//!    time from a recovery.
+//! 2. The other processes are asked only when the leader knows of no fault, so that the wait takes
+//!    no time from a recovery.
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +74,7 @@ impl WholeWait<'_> {
     /// Asks the leader, and after a pause all processes. Fails with what is missing.
     async fn attempt(&mut self) -> Result<ClusterObservation, Failure> {
         let known = view(self.leader()).await?;
-        // The followers get the pause to learn the leader's last slot.
+        // Slot 0 asks nothing of the followers yet. They get the pause below to catch up.
         let mut expected =
             Expectations { servers: self.servers, slot: Some(0), ..Expectations::default() };
         if let Some(missing) =
@@ -75,6 +86,7 @@ impl WholeWait<'_> {
             self.leader().ask(&Request::Recheck).await?;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+        // The slot from before the pause: the followers of a busy leader never have its newest.
         expected.slot = Some(known.status.decided);
         expected.waited = Some(self.began.elapsed());
         let credentials = &self.connect.credentials;

@@ -147,6 +147,7 @@ impl Sampler {
                 processes.iter().find(|process| process.id == id),
             );
             let traffic = self.last.1.get(&id);
+            // A restarted server has a new id, so its totals are never compared with old ones.
             let both = earlier.get(&id).zip(traffic);
             ServerLoad {
                 id,

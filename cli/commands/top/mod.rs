@@ -26,6 +26,7 @@ pub(crate) struct TopArgs {
 impl TopArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let mut sampler = Sampler::new(&self.connect)?;
+        // Servers report running totals, so a rate needs two samples.
         let first = sampler.next().await?;
         if !self.once && !output.is_json() && io::stdout().is_terminal() {
             return screen::watch(sampler, first, self.interval).await;

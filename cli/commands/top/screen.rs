@@ -16,7 +16,6 @@ use tokio::time::sleep;
 
 use super::load::{ClusterLoad, Sampler};
 
-/// Interval between polls of the keyboard.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay of the next sample after which the display counts as stale.
 const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -56,6 +55,7 @@ pub(super) async fn watch(
         history: VecDeque::new(),
         scrolled: 0,
     });
+    // Sampling runs beside drawing, so that the keys work while the leader does not answer.
     let sampling = async {
         loop {
             sleep(interval).await;
@@ -71,12 +71,14 @@ pub(super) async fn watch(
         },
         Err(error) => Err(error),
     };
+    // Also after a failure, which may have left the terminal in raw mode.
     let ended = ended.and(restore_terminal());
     ended
         .map_err(|error| Failure::new(format_args!("cannot use the terminal: {error}; try --once")))
 }
 
 fn take_terminal() -> io::Result<()> {
+    // A panic aborts the process, so no destructor could restore the terminal.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         drop(restore_terminal());
@@ -102,6 +104,7 @@ async fn show(screen: &RefCell<Screen>) -> io::Result<()> {
             };
             match key.code {
                 KeyCode::Char('q') | KeyCode::Esc => return Ok(()),
+                // In raw mode, Ctrl-C is a key and sends no signal.
                 KeyCode::Char('c') if key.modifiers == KeyModifiers::CONTROL => return Ok(()),
                 KeyCode::Up => screen.borrow_mut().scroll(-1),
                 KeyCode::Down => screen.borrow_mut().scroll(1),
@@ -156,6 +159,7 @@ impl Screen {
                 self.load = load;
                 self.taken = Instant::now();
                 self.failure = None;
+                // The list of servers may have become shorter.
                 self.scroll(0);
             }
             Err(failure) => self.failure = Some(one_line(&failure.to_string())),

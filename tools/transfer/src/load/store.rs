@@ -68,10 +68,11 @@ impl<'a> PlainLoad<'a> {
         let replaced = rows - self.keys.len() - self.parts;
         let warning = self.first_repeat.map(|line| {
             let message = format!(
-                "{replaced} of {rows} rows replaced an earlier row with the same key, first on line \
-                 {line}; to keep all rows, use --key COLUMN,COLUMN or --key :line"
+                "{replaced} of {rows} rows replaced an earlier row with the same key, first on \
+                 line {line}; to keep all rows, use --key COLUMN,COLUMN or --key :line"
             );
-("replaced", message) });
+            ("replaced", message)
+        });
         Ok((LoadTotals { rows, bytes, replaced, ..LoadTotals::default() }, warning))
     }
 

@@ -13,7 +13,8 @@
 //!  rename 9, drop 4                         table 9       the coordinators finish what they decided
 //! ```
 //!
-//! If the process is killed, table 9 stays until the next restore of `orders` drops it.
+//! If the process is killed, table 9 stays until the next restore of `orders` drops it. Grants on
+//! all tables and blocked names are not staged: once restored, they stay after a failure.
 //!
 //! # Invariants
 //! 1. The cluster is not changed before all files that the tables need are read and found whole.
