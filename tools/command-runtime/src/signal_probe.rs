@@ -19,8 +19,8 @@ use rustix::process::{Pid, Signal};
 use crate::relay::RELAYED;
 
 /// The name under which this program is a probe. `pkill ramkeep` must not match it, or that signal would
-/// seem to be the group's.
-const NAME: &str = "signal-probe";
+/// seem to be the group's. Operators know it from `ps`, so it must not change.
+const NAME: &str = "signal-witness";
 /// Timeout for a query. After a timeout, the probe is no longer used.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
