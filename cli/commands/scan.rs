@@ -96,7 +96,7 @@ pub(crate) async fn find(args: &FindArgs, output: Printer) -> Result<(), Failure
         if all.iter().any(|index| index.name == args.index && index.is_numeric) {
             output.warn(
                 "not_a_number",
-                &format!("{text:?} is no number, so only the fields that are none are searched"),
+                &format!("{text:?} is no number, so only non-numeric values are searched"),
             );
         }
     }

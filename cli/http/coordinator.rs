@@ -48,7 +48,7 @@ impl<F: Fn() -> GroupReport> CoordinatorSite<F> {
         let view = self.leader.view().await?;
         let mut members = view.status.coordinators.iter().filter(|report| report.member);
         if !members.any(|member| member.peer == self.id) {
-            return Err("this coordinator is no member of its group, which cannot grow".to_owned());
+            return Err("this coordinator has no vote until it replaces a member".to_owned());
         } else if (self.group)().applied < view.status.decided {
             return Err("this coordinator has not caught up".to_owned());
         }

@@ -55,7 +55,7 @@ impl HotArgs {
             rows.push(row);
         }
         let text = match all.len() {
-            0 => "no key stands out; a longer --interval finds cooler ones".to_owned(),
+            0 => "no key stands out; a longer --interval finds less busy keys".to_owned(),
             _ => format!("{columns}The rates are estimates from a sample."),
         };
         Ok(output.line(text, &json!({ "hot": rows }))?)

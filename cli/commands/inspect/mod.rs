@@ -144,7 +144,7 @@ fn call_failed(error: CallError) -> Failure {
 }
 
 fn unexpected(server: ServerId) -> Failure {
-    Failure::new(format_args!("server {server} has answered another question"))
+    Failure::new(format_args!("the answer of server {server} does not fit the request"))
 }
 
 struct TableNames(BTreeMap<TableId, String>);

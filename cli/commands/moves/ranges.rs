@@ -131,7 +131,12 @@ impl MoveArgs {
         loop {
             let mut moves = coordinators.moves().await?.moves.into_iter();
             let found = moves.find(|report| report.what.id == id);
-            let found = found.ok_or_else(|| failed("it is forgotten; run the command again"))?;
+            let found = found.ok_or_else(|| {
+                FailureKind::Unavailable.with_message(format!(
+                    "the leader no longer lists move {id}, so its outcome is unknown; run the \
+                     command again"
+                ))
+            })?;
             if found.is_closed || self.no_wait {
                 return found.why.as_deref().map(failed).map_or(Ok(found), Err);
             }

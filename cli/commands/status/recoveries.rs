@@ -29,7 +29,7 @@ pub(crate) fn describe(loss: &Loss) -> String {
         count => parts.push(format!("{count} segments")),
     }
     if let Some(after) = loss.tail {
-        parts.push(format!("the tail after {after:?}"));
+        parts.push(format!("the tail after position {}+{}", after.segment(), after.offset()));
     }
     parts.join(" and ")
 }
