@@ -174,16 +174,15 @@ pub(crate) struct ExpireArgs {
 /// Sets a value and shows the new version.
 async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
     let value = value(&args.value, args.literal)?;
-    let reject = match args.if_absent {
-        true => Reject::exists(),
-        false => condition(args.if_version, args.if_exists),
-    };
+    let reject =
+        if args.if_absent { Reject::exists() } else { condition(args.if_version, args.if_exists) };
     let at = OpenedKey::open(&args.object, &args.connect).await?;
     let value = NewValue::Bytes(&value);
     let ttl = args.ttl;
-    let written = match args.keep_ttl {
-        true => at.table.put_keeping_ttl(at.key, value, reject).await,
-        false => at.table.put(at.key, NewObject { value, ttl }, reject).await,
+    let written = if args.keep_ttl {
+        at.table.put_keeping_ttl(at.key, value, reject).await
+    } else {
+        at.table.put(at.key, NewObject { value, ttl }, reject).await
     };
     at.print_version(Some(at.explain_write(written).await?), output)
 }

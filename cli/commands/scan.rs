@@ -80,9 +80,10 @@ pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure
     let needs_order = range.from.is_some() || range.to.is_some() || range.reverse;
     let is_ordered =
         needs_order || args.connect.explain(&args.table, table.is_ordered().await).await?;
-    let objects = match is_ordered {
-        true => range.apply(table.range(range.within(prefix))),
-        false => Objects::Unordered(Box::new(table.scan()), prefix.to_vec(), range.limit),
+    let objects = if is_ordered {
+        range.apply(table.range(range.within(prefix)))
+    } else {
+        Objects::Unordered(Box::new(table.scan()), prefix.to_vec(), range.limit)
     };
     print(&table, objects, output).await
 }

@@ -95,10 +95,7 @@ impl ServerArgs {
     pub(crate) fn check(&self) -> Result<(), Failure> {
         let found = geometry(&self.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        match self.no_backup {
-            true => Ok(()),
-            false => self.disk.check(segment_size),
-        }
+        if self.no_backup { Ok(()) } else { self.disk.check(segment_size) }
     }
 
     fn roles(&self) -> Roles {
@@ -174,9 +171,10 @@ impl ServerArgs {
             return;
         }
         machine::check_capacity(memory, frames, self.disk.replica_memory, &self.data);
-        match self.no_backup {
-            true => self.disk.warn_of_no_effect("this server has --no-backup"),
-            false => self.disk.warn_if_in_memory(&self.data),
+        if self.no_backup {
+            self.disk.warn_of_no_effect("this server has --no-backup");
+        } else {
+            self.disk.warn_if_in_memory(&self.data);
         }
     }
 

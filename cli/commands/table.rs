@@ -84,9 +84,10 @@ async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> 
         Err(Error::TableNotFound) => None,
         found => Some(explained(connect, name, found).await?),
     };
-    let table = match args.ordered {
-        true => create_ordered(connect, &client, name, found.as_ref(), output).await?,
-        false => explained(connect, name, client.create_table(name).await).await?,
+    let table = if args.ordered {
+        create_ordered(connect, &client, name, found.as_ref(), output).await?
+    } else {
+        explained(connect, name, client.create_table(name).await).await?
     };
     // Another id means that the table was dropped and made again meanwhile.
     let created = found.is_none_or(|found| found.id() != table.id());

@@ -69,9 +69,10 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
             self.caught_up_view().await?;
             self.has_started.set(true);
         }
-        match self.leader.prompt_view().await.is_some_and(|view| view.has_hung_journal(self.id)) {
-            true => Err("the journal of this coordinator hangs".to_owned()),
-            false => Ok(()),
+        if self.leader.prompt_view().await.is_some_and(|view| view.has_hung_journal(self.id)) {
+            Err("the journal of this coordinator hangs".to_owned())
+        } else {
+            Ok(())
         }
     }
 
@@ -83,10 +84,7 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
         }
         let group = (self.group)();
         // Only the leader reports the cluster's metrics, so that a sum counts them once.
-        let view = match group.leads {
-            true => self.leader.view().await.ok(),
-            false => None,
-        };
+        let view = if group.leads { self.leader.view().await.ok() } else { None };
         // Another coordinator may have become the leader meanwhile.
         let view = view.as_deref().filter(|view| view.status.leader == self.id);
         let process = own_process("coordinator", self.id.0.into(), &self.identity);

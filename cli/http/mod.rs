@@ -104,10 +104,7 @@ fn own_process(role: &'static str, id: u64, identity: &Identity) -> Process {
 
 /// Fails if this process has lost the files that a restart needs.
 fn own_readiness() -> Result<(), String> {
-    match ProcessHealth::now().has_lost_files {
-        true => Err(LOST_FILES.to_owned()),
-        false => Ok(()),
-    }
+    if ProcessHealth::now().has_lost_files { Err(LOST_FILES.to_owned()) } else { Ok(()) }
 }
 
 fn metrics_page(text: Result<String, std::fmt::Error>) -> Page {

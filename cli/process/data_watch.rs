@@ -28,9 +28,10 @@ const COORDINATOR_ADVICE: &str = "this coordinator's journal ends with its proce
 
 /// The response to a stop request, once the process has written all its data.
 pub(crate) fn stopped() -> StopResponse {
-    match ProcessHealth::now().has_lost_files {
-        true => StopResponse::Failed(LOST_FILES.to_owned()),
-        false => StopResponse::Stopped,
+    if ProcessHealth::now().has_lost_files {
+        StopResponse::Failed(LOST_FILES.to_owned())
+    } else {
+        StopResponse::Stopped
     }
 }
 

@@ -34,8 +34,5 @@ impl StopCause {
 
 /// The kind of storage that holds `directory`.
 pub(crate) fn storage(directory: &Path) -> Storage {
-    match machine::is_in_memory(directory) {
-        true => Storage::Memory,
-        false => Storage::Disk,
-    }
+    if machine::is_in_memory(directory) { Storage::Memory } else { Storage::Disk }
 }

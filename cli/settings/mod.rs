@@ -223,9 +223,10 @@ impl Layers {
                 }
             };
             Setting {
-                command: match flag.arg.is_global_set() {
-                    true => String::new(),
-                    false => choices.path.join(" "),
+                command: if flag.arg.is_global_set() {
+                    String::new()
+                } else {
+                    choices.path.join(" ")
                 },
                 name: flag.name.clone(),
                 values: values.iter().map(|value| value.display().to_string()).collect(),
@@ -268,9 +269,12 @@ fn with_each_arg(command: Command, line: &[OsString], change: fn(Arg) -> Arg) ->
 
 /// The same parser, but it takes any value and goes on after an error.
 fn lenient(command: Command, line: &[OsString]) -> Command {
-    let relax = |arg: Arg| match arg.get_action().takes_values() {
-        true => arg.value_parser(value_parser!(OsString)),
-        false => arg,
+    let relax = |arg: Arg| {
+        if arg.get_action().takes_values() {
+            arg.value_parser(value_parser!(OsString))
+        } else {
+            arg
+        }
     };
     with_each_arg(command, line, relax).ignore_errors(true)
 }

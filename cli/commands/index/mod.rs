@@ -165,18 +165,20 @@ impl CreateIndexArgs {
         // A failed build may drop only an index that this command has made.
         let before = connect.explain(of, table.indexes().await).await?;
         let is_new = before.iter().all(|index| index.name != *name);
-        let made = match self.numeric {
-            true => table.create_numeric_index(name, field).await,
-            false => table.create_index(name, field).await,
+        let made = if self.numeric {
+            table.create_numeric_index(name, field).await
+        } else {
+            table.create_index(name, field).await
         };
         connect.explain(of, made).await?;
         build_or_roll_back(connect, &table, name, is_new, output).await?;
         if let Some((kind, text)) = self.field_warning(&table, field).await {
             output.warn(kind, &text);
         }
-        let text = match is_new {
-            true => format!("index {name} of table {of} is created"),
-            false => format!("index {name} of table {of} exists already"),
+        let text = if is_new {
+            format!("index {name} of table {of} is created")
+        } else {
+            format!("index {name} of table {of} exists already")
         };
         let json = json!({
             "table": of,

@@ -102,10 +102,7 @@ fn text(status: &ClusterStatus, report: &MovesReport) -> String {
             state_of(entry).to_owned() + &why.unwrap_or_default(),
         ]);
     }
-    match report.moves.is_empty() {
-        true => text,
-        false => format!("{text}\n{columns}"),
-    }
+    if report.moves.is_empty() { text } else { format!("{text}\n{columns}") }
 }
 
 fn masters(status: &ClusterStatus, report: &MovesReport) -> String {

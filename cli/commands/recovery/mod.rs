@@ -135,9 +135,10 @@ impl AcceptLoss {
         }
         let what = describe(&accepted.loss);
         let text = format!("{what} of server {}'s log is given up", self.server);
-        let cause = match power_losses.is_empty() {
-            true => Some("it may have had keys on this server and on others".to_owned()),
-            false => tearing::cause(&power_losses, &status, coordinators.cluster_version()),
+        let cause = if power_losses.is_empty() {
+            Some("it may have had keys on this server and on others".to_owned())
+        } else {
+            tearing::cause(&power_losses, &status, coordinators.cluster_version())
         };
         if let Some(cause) = cause {
             tearing::warn(&cause, output);

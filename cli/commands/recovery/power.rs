@@ -68,9 +68,12 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
     let style = ProgressStyle::with_template("waiting for {msg} recoveries ({elapsed})");
     let bar = ProgressBar::no_length().with_style(style.expect("a constant template"));
     let mut accepted = Vec::new();
-    let print_loss = |loss: &PowerLoss| match output.is_json() {
-        true => Ok(()),
-        false => bar.suspend(|| output.line(power_loss_text(loss) + "; accepted", &Value::Null)),
+    let print_loss = |loss: &PowerLoss| {
+        if output.is_json() {
+            Ok(())
+        } else {
+            bar.suspend(|| output.line(power_loss_text(loss) + "; accepted", &Value::Null))
+        }
     };
     let mut wait = AbsenceWait { timeout: args.wait_for_absent, began: None };
     let mut last_progress = Instant::now();

@@ -85,9 +85,10 @@ async fn ask(identity: &Identity, address: &str) -> Result<MirrorReport, NoRepor
     let link = timeout(SERVER_TIMEOUT, link).await.map_err(silent)?.map_err(|error| {
         let is_foreign = matches!(error.refusal(), Some(Refusal::Cluster(_) | Refusal::Version(_)));
         let wants_proof = matches!(error.refusal(), Some(Refusal::Stranger));
-        match (error.is_final() && !is_foreign) || wants_proof {
-            true => NoReport::Refused(error.to_string()),
-            false => silent(error),
+        if (error.is_final() && !is_foreign) || wants_proof {
+            NoReport::Refused(error.to_string())
+        } else {
+            silent(error)
         }
     })?;
     let caller = Caller::new(link);

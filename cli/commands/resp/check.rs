@@ -41,10 +41,8 @@ struct CheckTotals {
 impl CheckArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let client = self.connect.client().await?;
-        let names = match self.table.is_empty() {
-            true => database_tables().collect(),
-            false => self.table.clone(),
-        };
+        let names =
+            if self.table.is_empty() { database_tables().collect() } else { self.table.clone() };
         let mut totals = CheckTotals::default();
         for name in &names {
             let collections = match open_collections(&client, name).await {
@@ -67,9 +65,10 @@ impl CheckArgs {
             printed?;
         }
         totals.print(output)?;
-        let advice = match self.repair {
-            true => "remove the keys that are unreadable, and run this again for the others",
-            false => "`ramkeep resp check --repair` keeps what is readable",
+        let advice = if self.repair {
+            "remove the keys that are unreadable, and run this again for the others"
+        } else {
+            "`ramkeep resp check --repair` keeps what is readable"
         };
         match totals.damaged - totals.repaired {
             0 => Ok(()),

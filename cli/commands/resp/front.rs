@@ -84,9 +84,10 @@ pub(super) struct FrontArgs {
 
 fn work_memory(text: &str) -> Result<Size, String> {
     let size = text.parse::<Size>()?;
-    match size.0 >= MIN_WORK_MEMORY as u64 {
-        true => Ok(size),
-        false => Err(format!("a front needs at least {}", Size(MIN_WORK_MEMORY as u64))),
+    if size.0 >= MIN_WORK_MEMORY as u64 {
+        Ok(size)
+    } else {
+        Err(format!("a front needs at least {}", Size(MIN_WORK_MEMORY as u64)))
     }
 }
 

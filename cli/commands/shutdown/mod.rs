@@ -171,9 +171,10 @@ fn report(stopped: &[StoppedProcess], output: Printer) -> Result<(), Failure> {
     }
     output.line(table.to_string().trim_end(), &json)?;
     let has_failed = |process: &StoppedProcess| matches!(process.outcome, StopOutcome::Failed(_));
-    let advice = match stopped.iter().any(has_failed) {
-        true => "check the disk of a server that failed, and send SIGTERM to each that still runs",
-        false => "send SIGTERM to each that still runs",
+    let advice = if stopped.iter().any(has_failed) {
+        "check the disk of a server that failed, and send SIGTERM to each that still runs"
+    } else {
+        "send SIGTERM to each that still runs"
     };
     Err(Failure::new(format_args!(
         "{} did not stop well, and the other processes have stopped; {advice}",

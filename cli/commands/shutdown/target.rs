@@ -120,9 +120,12 @@ async fn check(
 ) -> Result<(Caller, StopTerms), Unready> {
     let address: Address = address.parse().map_err(Unready::unreachable)?;
     let link = link_to_server(&address, identity, party).await;
-    let link = link.map_err(|error| match is_credential_error(&error) {
-        true => Unready::Denied(error.to_string()),
-        false => Unready::unreachable(error),
+    let link = link.map_err(|error| {
+        if is_credential_error(&error) {
+            Unready::Denied(error.to_string())
+        } else {
+            Unready::unreachable(error)
+        }
     })?;
     if link.version() < Kind::StopRequest.since() {
         return Err(Unready::Because(StopOutcome::TooOld(link.version())));

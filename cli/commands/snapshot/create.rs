@@ -85,10 +85,7 @@ impl CreateArgs {
         stops: &mut StopRequests,
         output: Printer,
     ) -> Result<Taken, Failure> {
-        let how = match self.trust_lengths {
-            true => ShareCheck::Length,
-            false => ShareCheck::Contents,
-        };
+        let how = if self.trust_lengths { ShareCheck::Length } else { ShareCheck::Contents };
         let activity = Activity::counting("checking the previous snapshot");
         let progress = |done, total| activity.show(done, total);
         let check = async { draft.check_earlier(how, &progress).await.map_err(failure) };

@@ -17,10 +17,7 @@ pub(super) fn text(processes: &[Process], health: &Health) -> String {
     let disks = Vec::from_iter(all.filter(|(_, disk)| !disk.is_in_memory));
     let findings =
         paragraph(health, &[ReplicasInMemory, FullDisk, SmallDisk, BadDisk, LimitingDisk]);
-    match disks.is_empty() {
-        true => findings,
-        false => format!("Disks\n{}\n{findings}", table(&disks)),
-    }
+    if disks.is_empty() { findings } else { format!("Disks\n{}\n{findings}", table(&disks)) }
 }
 
 fn table(disks: &[(u64, &DiskReport)]) -> Columns<7> {

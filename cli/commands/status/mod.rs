@@ -125,9 +125,10 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let ClusterObservation { view, processes, certificates, .. } = &seen;
     let lists_tables = args.all || view.status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
     // A warning about an index names its table, even if the tables are too many to list.
-    let tables = match lists_tables || !WaitingIndexes::of(processes).is_empty() {
-        true => coordinators.tables().await?,
-        false => Vec::new(),
+    let tables = if lists_tables || !WaitingIndexes::of(processes).is_empty() {
+        coordinators.tables().await?
+    } else {
+        Vec::new()
     };
     let health = evaluate(&Evidence {
         tables: &tables,

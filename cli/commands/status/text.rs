@@ -127,9 +127,10 @@ fn servers(status: &ClusterStatus, all: bool) -> String {
     ]);
     let mut hidden = 0;
     for report in &status.servers {
-        match report.entry.recovered && !all {
-            true => hidden += 1,
-            false => columns.row(server(report)),
+        if report.entry.recovered && !all {
+            hidden += 1;
+        } else {
+            columns.row(server(report));
         }
     }
     match hidden {

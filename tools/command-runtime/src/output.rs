@@ -84,10 +84,7 @@ impl Printer {
 
     fn write_line(self, text: &dyn Display, json: &Value) -> io::Result<()> {
         HAS_PRINTED.store(true, Relaxed);
-        let line = match self.json {
-            true => json_text(json),
-            false => printable(&text.to_string()),
-        };
+        let line = if self.json { json_text(json) } else { printable(&text.to_string()) };
         if spool::is_started() {
             spool::announce(&line);
             return Ok(());
@@ -100,9 +97,10 @@ impl Printer {
     /// Writes a warning to standard error. `kind` names it in JSON.
     pub fn warn(self, kind: &str, message: &str) {
         let message = &one_line(message);
-        match self.json {
-            true => spool::log_object(&json!({ "warning": kind, "message": message })),
-            false => spool::log_line(format_args!("ramkeep: warning: {}", printable(message))),
+        if self.json {
+            spool::log_object(&json!({ "warning": kind, "message": message }));
+        } else {
+            spool::log_line(format_args!("ramkeep: warning: {}", printable(message)));
         }
     }
 
@@ -122,9 +120,10 @@ impl Printer {
     pub fn progress(self, kind: &str, message: &str) {
         let message = &one_line(message);
         let object = json!({ "progress": kind, "warning": kind, "message": message });
-        match self.json {
-            true => spool::log_object(&object),
-            false => spool::log_line(format_args!("ramkeep: {message}")),
+        if self.json {
+            spool::log_object(&object);
+        } else {
+            spool::log_line(format_args!("ramkeep: {message}"));
         }
     }
 
@@ -142,10 +141,7 @@ impl Printer {
 
 /// Escapes untrusted bytes if standard output is a terminal. Otherwise leaves them unchanged.
 pub fn shown(bytes: &[u8]) -> Cow<'_, [u8]> {
-    match *ON_TERMINAL {
-        true => escaped(bytes).into_bytes().into(),
-        false => bytes.into(),
-    }
+    if *ON_TERMINAL { escaped(bytes).into_bytes().into() } else { bytes.into() }
 }
 
 /// A key or value as one line: tabs, newlines and bytes that are not UTF-8 are escaped too.
@@ -163,9 +159,10 @@ pub fn json_text(json: &Value) -> String {
     let plain = json.to_string();
     let mut text = String::with_capacity(plain.len());
     for character in plain.chars() {
-        match character.is_control() {
-            true => text += &format!("\\u{:04x}", u32::from(character)),
-            false => text.push(character),
+        if character.is_control() {
+            text += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            text.push(character);
         }
     }
     text
@@ -227,9 +224,10 @@ pub fn object_json(key: &[u8], found: &Object) -> Value {
 
 /// A counter in JSON: a number, or a string where a reader would round the number.
 pub fn counter_json(number: i64) -> Value {
-    match number.unsigned_abs() <= MAX_JSON_INTEGER {
-        true => number.into(),
-        false => number.to_string().into(),
+    if number.unsigned_abs() <= MAX_JSON_INTEGER {
+        number.into()
+    } else {
+        number.to_string().into()
     }
 }
 

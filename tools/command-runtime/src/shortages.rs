@@ -52,9 +52,10 @@ fn full_backup(status: &ClusterStatus) -> Option<String> {
         let worst = full.into_iter().max_by_key(|(_, stats)| stats.lacks_room);
         worst.filter(|_| spare.len() < status.settings.replicas.into())
     })?;
-    let (what, advice) = match stats.lacks_room {
-        true => ("a data disk is full", "make room below its --data"),
-        false => ("the backups are full", "restart it with more --frames"),
+    let (what, advice) = if stats.lacks_room {
+        ("a data disk is full", "make room below its --data")
+    } else {
+        ("the backups are full", "restart it with more --frames")
     };
     let used = stats.used;
     let frames = stats.frames;

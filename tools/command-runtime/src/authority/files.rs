@@ -65,10 +65,8 @@ impl StagedFiles {
     pub fn commit(self) -> Result<(), Failure> {
         for (file, path) in self.files {
             // If the directory was empty, a file that is there now belongs to another process.
-            let renamed = match self.replaces {
-                true => file.persist(&path),
-                false => file.persist_noclobber(&path),
-            };
+            let renamed =
+                if self.replaces { file.persist(&path) } else { file.persist_noclobber(&path) };
             renamed.map_err(|failed| at(&path)(failed.error))?;
         }
         if let Some(mut made) = self.new_directory {

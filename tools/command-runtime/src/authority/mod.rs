@@ -92,9 +92,10 @@ impl Issuer {
 
     /// Prepares a new or renewed certificate of `name` for `directory`.
     pub fn stage(&self, name: &str, days: u32, directory: &Path) -> Result<StagedFiles, Failure> {
-        let key = match is_missing_or_empty(directory)? {
-            true => None,
-            false => self.key_to_renew(name, directory)?,
+        let key = if is_missing_or_empty(directory)? {
+            None
+        } else {
+            self.key_to_renew(name, directory)?
         };
         let key = key.map_or_else(PrivateKey::generate, Ok).map_err(Failure::new)?;
         let certificate = self.authority.certify(&key, self.role, name, &self.hosts, days);
