@@ -242,7 +242,8 @@ impl ChildProcess {
                 }
             }
         }
-        tracing::warn!(process = ?self.announcement, "the process ignores SIGTERM; killing it");
+        let Announcement { role, id, pid, .. } = self.announcement;
+        tracing::warn!(pid, "{} {id} ignores SIGTERM; killing it", role.name());
         if let Err(failure) = self.kill().await {
             tracing::warn!(%failure);
         }

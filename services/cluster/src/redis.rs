@@ -62,7 +62,8 @@ impl RedisPlan {
         let process = Supervised::start(program.args(self.arguments)).map_err(|error| {
             ClusterError::new(format!("cannot start {}: {error}", program.get_program().display()))
         })?;
-        eventually(&format!("{program:?} listens"), || TcpStream::connect(self.address).ok())?;
+        let what = format!("{} listens on {}", program.get_program().display(), self.address);
+        eventually(&what, || TcpStream::connect(self.address).ok())?;
         Ok(process)
     }
 }

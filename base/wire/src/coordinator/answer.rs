@@ -267,8 +267,8 @@ pub enum Refused {
     Role(String),
     /// That server has another certificate.
     #[error(
-        "{server} has a certificate with the name {name:?}: a process that acts as this server or \
-         uses its directory needs the same name"
+        "server {server} has a certificate with the name {name:?}: a process that acts as this \
+         server or uses its directory needs the same name"
     )]
     Named {
         server: ServerId,
@@ -277,8 +277,9 @@ pub enum Refused {
     },
     /// The sender has a copy of the directory of a server that still runs.
     #[error(
-        "this server's directory is that of {server}, which runs at {address}: a copy of a directory \
-         is no server of its own. Stop that one first, or start this one with an empty directory"
+        "this server's directory is that of server {server}, which runs at {address}: two servers \
+         cannot use copies of one directory. Stop that one first, or start this one with an empty \
+         directory"
     )]
     Claimed {
         /// The running server.
