@@ -181,6 +181,7 @@ impl Access {
     /// # Errors
     /// The limit that is reached; nothing has changed then.
     pub fn set_quota(&mut self, table: TableId, bytes: Option<u64>) -> Result<(), String> {
+        // Removed first, so that an existing quota can be changed even at the limit.
         self.quotas.remove(&table);
         if let Some(bytes) = bytes {
             if self.quotas.len() >= MAX_QUOTAS {

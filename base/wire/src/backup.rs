@@ -10,7 +10,6 @@ use crate::ids::{BootId, ReplicationEpoch, SegmentId, ServerId};
 use crate::order::LogEnd;
 use crate::postcards::{Malformed, decode_front};
 
-/// A request to a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupRequest {
     /// The master frees its replicas of these segments, however old.
@@ -119,7 +118,7 @@ pub struct ReplicaInfo {
     pub segment: SegmentId,
     pub kind: SegmentKind,
     pub epoch: ReplicationEpoch,
-    /// Bytes under the certificate.
+    /// The number of bytes that the certificate covers.
     pub length: u32,
     pub closed: bool,
     /// The certificate of those bytes.
@@ -130,7 +129,6 @@ pub struct ReplicaInfo {
     pub inherited: bool,
 }
 
-/// The backup's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupResponse {
     Done,

@@ -52,7 +52,6 @@ impl EndedClients {
         Self::page(ClientId(0), holding, next)
     }
 
-    /// Whether the page is well-formed.
     fn is_well_formed(&self) -> bool {
         let inside = |client: &ClientId| (self.from..self.below).contains(client);
         self.from <= self.below
@@ -93,6 +92,7 @@ impl KnownEnded {
     /// Adds a page, and returns whether the set changed. Ignores a page that is malformed or leaves
     /// a gap.
     pub fn learn(&mut self, page: &EndedClients) -> bool {
+        // After a gap, `has` would take every client in the gap for ended.
         if page.from > self.below || !page.is_well_formed() {
             return false;
         }
@@ -104,6 +104,7 @@ impl KnownEnded {
             more |= self.live.remove(client);
         }
         if self.below < page.below {
+            // Only ids beyond the known range are added, so a late page revives no ended lease.
             let at = page.except.partition_point(|client| *client < self.below);
             self.live.extend(&page.except[at..]);
             self.below = page.below;

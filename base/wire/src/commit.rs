@@ -25,7 +25,6 @@ pub struct CommitPart<'a> {
 /// The value of a commit item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit<'a> {
-    /// The transaction's priority.
     pub priority: Priority,
     /// Whether the answer is sent without waiting for the disks.
     pub is_fast: bool,
@@ -34,7 +33,6 @@ pub struct Commit<'a> {
 }
 
 impl<'a> Commit<'a> {
-    /// Appends the commit.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
         out.push(self.is_fast.into());
@@ -44,7 +42,6 @@ impl<'a> Commit<'a> {
         }
     }
 
-    /// Decodes a commit.
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
@@ -59,6 +56,7 @@ impl<'a> Commit<'a> {
                 && (change.writes() || item.value.is_empty());
             parts.push(is_valid.then_some(CommitPart { change, item })?);
         }
+        // Bytes are left only if the commit has too many keys.
         (reader.is_empty() && !parts.is_empty()).then_some(Self { priority, is_fast, parts })
     }
 }

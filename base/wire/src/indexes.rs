@@ -14,8 +14,9 @@ use crate::limits::{
 pub const BY_KEY: &str = "";
 /// The first byte of the sort key of a text. Those of numbers are lower.
 pub const SORTED_TEXT: u8 = 2;
-/// Stands for a dot that leads into an object, in the name of an indexed field. With plain dots, the name
-/// is only that of a top-level field. Released clients must decode every definition, so this is no variant.
+/// Separates the levels in the name of a nested field. A plain dot is part of a top-level field's
+/// name. Nesting is not a variant of [`SortedBy`], because released clients must decode every
+/// definition.
 pub const NESTING: &str = "\x1f";
 
 /// The name of an indexed field as people write it.
@@ -28,9 +29,8 @@ pub fn dotted(field: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortedBy {
     Key,
-    /// A field of their values, which are JSON objects.
+    /// A field of each object's value, which is a JSON object.
     Field {
-        /// The field's name.
         name: String,
         /// Whether a string that holds a number counts as that number.
         is_numeric: bool,
@@ -63,6 +63,7 @@ impl SortedBy {
 pub fn check_index(name: &str, by: Option<&SortedBy>) -> Result<(), String> {
     let fits = |text: &str, max_len| is_table_name(text) && text.len() <= max_len;
     match by {
+        // The name of this index is empty, so it must not reach the check of names.
         Some(SortedBy::Key) | None if name == BY_KEY => Ok(()),
         Some(SortedBy::Key) => Err("the index of the keys has no name".to_owned()),
         _ if !fits(name, MAX_INDEX_NAME) => Err(format!(

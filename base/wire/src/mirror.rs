@@ -16,8 +16,8 @@ pub const MAX_MIRROR_PART: usize = 128 << 10;
 /// The longest mirror. The largest state of a cluster takes less than a tenth of it.
 pub const MAX_MIRROR: usize = 256 << 20;
 
-/// Names a decision of the coordinators. A slot alone does not, because a rescued group uses the
-/// slots again that it has lost.
+/// Names a decision of the coordinators. A slot alone is ambiguous, because a rescued group reuses
+/// the numbers of the slots that were lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DecisionId {
     /// 0 until the first rescue. Each rescue begins a higher era.
@@ -83,7 +83,6 @@ pub struct MirrorPart {
     pub through: Option<u64>,
     /// The last slot on which servers may have acted.
     pub published: u64,
-    /// The leader's lineage.
     pub lineage: Lineage,
 }
 

@@ -56,7 +56,6 @@ pub enum Recalled {
     Nothing,
 }
 
-/// The mode of balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Balancing {
     /// The leader does not balance.
@@ -84,18 +83,17 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// Encodes the pull.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
         if let Some(window) = &self.window {
             bytes.extend(postcards::encode(window));
+            // False is sent as no byte, because an older source refuses bytes after the window.
             bytes.extend(self.takes_departures.then_some(1));
         }
         bytes
     }
 
-    /// Decodes a pull.
     pub fn read(payload: &[u8]) -> Result<Self, Malformed> {
         let (pull, rest) = postcards::decode_front::<Self>(payload)?;
         if rest.is_empty() {
@@ -136,7 +134,8 @@ pub enum PullReply {
     Ended(EndedClients),
     /// The last entries. The source is frozen.
     Last,
-    /// It comes only if the pull asks for it, and after the freeze.
+    /// Keys whose expiry or eviction no front has taken yet. The source sends them after it has
+    /// frozen, and only if the pull has set [`Pull::takes_departures`].
     Departures(MovedDepartures),
 }
 

@@ -21,7 +21,6 @@ use crate::standby::{Absorbing, AdoptedLog};
 /// A tablet that a master is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TabletGrant {
-    /// The table.
     pub table: TableId,
     /// First hash.
     pub first: KeyHash,
@@ -135,7 +134,6 @@ impl RecoveryOrder {
     }
 }
 
-/// The command of an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OrderCommand {
     /// Check that the server is alive.
@@ -213,12 +211,10 @@ pub enum OrderCommand {
     Checkup(Checkup),
 }
 
-/// An order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The command.
     pub command: OrderCommand,
 }
 
@@ -320,7 +316,6 @@ pub enum OrderReply {
 pub struct LastReport {
     /// Bytes of the tombstones that its objects may need.
     pub reserved: u64,
-    /// Its objects.
     pub objects: u64,
     /// Bytes that may be unused at the ends of segments that hold them.
     pub unused: u64,
@@ -331,14 +326,12 @@ pub struct LastReport {
 pub struct Estimate {
     /// Bytes of memory, with the index and a margin.
     pub bytes: u64,
-    /// Objects.
     pub objects: u64,
 }
 
 /// A server's answer to a status request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerStatus {
-    /// The server's id.
     pub server: ServerId,
     /// The version of its server list.
     pub list: ListVersion,

@@ -1,4 +1,13 @@
 //! Control messages as payloads: postcard, bounded, and refused unless every byte is used.
+//!
+//! Postcard writes no names. Fields follow each other in their order, and a variant is its position
+//! in its enum. So a released struct cannot gain a field, and a new variant goes at the end. A
+//! message grows in one of two ways, and only towards peers whose version knows the addition:
+//!
+//! ```text
+//!  a second variant       OrderCommand::RecoverWith beside OrderCommand::Recover
+//!  bytes after its end    Pull::window, which serde skips and Pull::read decodes
+//! ```
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -8,7 +17,6 @@ use serde::de::DeserializeOwned;
 #[error("malformed control message: {0}")]
 pub struct Malformed(pub String);
 
-/// Encodes a message.
 #[must_use]
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     postcard::to_stdvec(message).expect("control messages have no type that postcard refuses")

@@ -30,8 +30,8 @@ pub mod flags {
     pub const COMPLETE: u8 = 4;
     /// Asks for a lease grant; set on messages for heads not yet durably closed.
     pub const LEASE: u8 = 8;
-    /// The replica is opened for the cleaner, which frees more than it takes. It may get a frame
-    /// that others are refused.
+    /// The replica is opened for the cleaner. It may get a frame that other replicas are refused,
+    /// because cleaning frees more frames than it takes.
     pub const CLEANS: u8 = 32;
     /// In a [`ReplicateAck`](super::ReplicateAck): few frames are left beside those kept for
     /// recovery. The master should clean rather than grow.
@@ -67,7 +67,6 @@ impl<'a> Replicate<'a> {
     /// Bytes before `bytes`.
     pub const HEADER_LEN: usize = 24 + Certificate::LEN;
 
-    /// Whether `flag` is set.
     #[must_use]
     #[inline]
     pub fn has(&self, flag: u8) -> bool {
@@ -121,7 +120,6 @@ impl<'a> Replicate<'a> {
 /// A replication message that can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicateError {
-    /// The message is truncated.
     #[error(transparent)]
     Short(#[from] Short),
     #[error("unknown kind of segment {0}")]
@@ -187,7 +185,6 @@ pub struct ReplicateAck {
     pub epoch: ReplicationEpoch,
     /// The replica's length now.
     pub length: u32,
-    /// The outcome.
     pub status: ReplicateStatus,
     /// COMPLETE of [`flags`]: the certificate on record covers `length` bytes at `epoch`. CLOSED:
     /// the replica is closed. FEW_FRAMES: the backup is short of frames. UNSYNCED: this state is

@@ -27,7 +27,6 @@ pub struct LogId(pub [u8; 16]);
 pub struct SnapshotRequest {
     /// The attempt that the step belongs to.
     pub cut: CutId,
-    /// The step to run.
     pub step: SnapshotStep,
 }
 

@@ -43,6 +43,8 @@ pub fn lack_for_moves(takes: u64, masters: impl Iterator<Item = (u64, u64)>) -> 
 /// There are `masters` equal masters, each with this `memory`, and this `capacity` for data.
 #[must_use]
 pub fn max_spreadable_bytes(capacity: u64, memory: u64, masters: u64) -> u64 {
+    // With d bytes on each of n masters, the others have (n - 1) * (usable - d) bytes free, and
+    // need d * (1 + 1 / UNEVEN_PART). This solves that for d.
     let others = masters.saturating_sub(1) * UNEVEN_PART;
     capacity.saturating_sub(memory / FREE_FOR_MOVES) / (others + UNEVEN_PART + 1) * others
 }

@@ -1,6 +1,17 @@
 //! Transactions: the requests of clients, the records that masters log, and the votes that they
 //! exchange (`docs/design/transactions.md`).
 //!
+//! If a client dies during its commit, the masters of its keys must find each other to end it. A
+//! list of all keys in every lock would take quadratic space. So one key, the *primary*, names all
+//! others as its *peers*, and they name only the primary. With three keys and the first rpc id 40:
+//!
+//! ```text
+//!  index         rpc id   peers
+//!  0 (primary)   40       1, 2
+//!  1             41       0
+//!  2             42       0
+//! ```
+//!
 //! A lock and a commit record are objects of the table's [shadow](TableId::shadow). They have the
 //! hash of the key that they are about, so they are cleaned, replayed and moved like its object.
 //! ```text
@@ -99,6 +110,7 @@ impl Participant {
 
     /// The participants in `peers`: all others for the primary, and else the primary.
     pub fn peers(self, peers: &[u8]) -> impl Iterator<Item = Self> {
+        // Indexes are not stored: the primary's peers count from 1, and any other key's peer is 0.
         let indexed =
             (u16::from(self.index == 0)..=u16::MAX).zip(peers.chunks_exact(PARTICIPANT_LEN));
         indexed.filter_map(move |(index, peer)| {
@@ -116,7 +128,6 @@ pub fn write_peer(peers: &mut Vec<u8>, table: TableId, hash: KeyHash) {
     peers.extend_from_slice(&hash.0.to_le_bytes());
 }
 
-/// The key of a record.
 pub type RecordKey = [u8; 27];
 
 /// The kind of record that a master keeps for a participant.
@@ -144,7 +155,6 @@ pub enum Change {
 }
 
 impl Change {
-    /// The change with this code.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         [Self::Read, Self::Write, Self::WriteKeepingTtl, Self::Remove]
@@ -172,7 +182,6 @@ pub struct Intent<'a> {
 }
 
 impl<'a> Intent<'a> {
-    /// Appends the intent.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.push(self.change as u8);
         out.extend_from_slice(&self.index.to_le_bytes());
@@ -188,6 +197,7 @@ impl<'a> Intent<'a> {
         let index = reader.u16().ok()?;
         let count = usize::from(reader.u16().ok()?);
         let peers = reader.take(count * PARTICIPANT_LEN).ok()?;
+        // Every key but the primary has exactly one peer, and only a write has a value.
         let fits = peers.len() + reader.0.len() <= PEERS_BESIDE_VALUE + MAX_VALUE
             && (index == 0 || count == 1)
             && reader.0.len() <= MAX_VALUE * usize::from(change.writes());
@@ -213,9 +223,9 @@ pub struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
-    /// Appends the lock.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.seen.0.to_le_bytes());
+        // 0 stands for no deadline.
         out.extend_from_slice(&self.expiry.map_or(0, |at| at.0.max(1)).to_le_bytes());
         out.extend_from_slice(&self.growth.to_le_bytes());
         out.push(self.counter.into());
@@ -224,7 +234,6 @@ impl<'a> Lock<'a> {
         self.intent.write(out);
     }
 
-    /// Decodes a lock.
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
@@ -268,6 +277,7 @@ impl Priority {
     /// The ticket of a transaction that began at this time of its client's clock.
     #[must_use]
     pub fn ticket(began: WallTime, random: u64) -> u64 {
+        // The time is in the high bits, so older tickets are lower. 0 would mean no ticket.
         (began.0 << TICKET_BITS | random >> (64 - TICKET_BITS)).max(1)
     }
 
@@ -277,7 +287,6 @@ impl Priority {
         (self.ticket != 0).then_some(WallTime(self.ticket >> TICKET_BITS))
     }
 
-    /// Appends the priority.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.ticket.to_le_bytes());
         write_micros(out, self.age);
@@ -318,13 +327,13 @@ const COMMITS: u8 = 4;
 const HAS_GRACE_PERIOD: u8 = 8;
 const FAST: u8 = 16;
 
-/// The value of a yes whose lock is not synced yet. A [`Decision::Confirm`] must follow.
+/// The value in the answer to a prepare that votes yes before its lock is synced. A
+/// [`Decision::Confirm`] must follow.
 pub const UNSYNCED_VOTE: &[u8] = &[1];
 
 /// The value of a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prepare<'a> {
-    /// The transaction's priority.
     pub priority: Priority,
     /// Whether the transaction adds no data. Anything but the default needs version 14.
     pub shrinks: Shrinks,
@@ -336,14 +345,13 @@ pub struct Prepare<'a> {
     /// How much longer than usual the master waits before it ends the transaction by itself. Anything
     /// but zero needs version 14.
     pub grace_period: Duration,
-    /// The change.
     pub intent: Intent<'a>,
 }
 
 impl<'a> Prepare<'a> {
-    /// Appends the prepare.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
+        // Without the byte of flags, a prepare has the form that version 13 reads.
         if self.flags() != 0 {
             out.push(HAS_FLAGS | self.flags());
         }
@@ -353,11 +361,11 @@ impl<'a> Prepare<'a> {
         self.intent.write(out);
     }
 
-    /// Decodes a prepare.
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
         let priority = Priority::read(&mut reader)?;
+        // A byte with an unknown flag is left unread, and then fails as the change of the intent.
         let bits = match reader.0.first()?
             & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | HAS_GRACE_PERIOD | FAST)
         {
@@ -442,14 +450,12 @@ impl Watch {
         bytes
     }
 
-    /// Appends the watch.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
         write_micros(out, self.hold);
         out.push(self.purpose as u8);
     }
 
-    /// Decodes a watch.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         let mut reader = Reader(value);
@@ -494,7 +500,6 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// Decodes a decision.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         let all = [Self::Commit, Self::Abort, Self::Forget, Self::Confirm];

@@ -19,7 +19,6 @@ use crate::lease::{ClientLease, Secrets};
 use crate::moves::MovesReport;
 use crate::version::ProtocolVersion;
 
-/// The coordinator's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// To `Enlist`.
@@ -29,7 +28,6 @@ pub enum Answer {
         cluster: ClusterId,
         /// The key that verifies the new master's replicas. The server keeps it secret (SAFETY 16).
         key: CertificateKey,
-        /// The cluster's secrets.
         secrets: Secrets,
         /// The cluster's constants.
         settings: Settings,
@@ -75,7 +73,6 @@ pub enum Answer {
     Counters(GroupCounters),
     /// To `ChangeAccess`: the effective rights of the scope now.
     Rights(Rights),
-    /// The request is refused.
     Refused(Refused),
     /// The cluster version, which any coordinator sends unsolicited if it is above 12. It comes
     /// before the first answer on a connection, and before any answer that is given after a raise.
@@ -211,8 +208,9 @@ impl Response {
     /// If the response has a `group` already.
     #[must_use]
     pub fn with_group(encoded: &[u8], facts: &GroupFacts) -> Vec<u8> {
+        // Postcard puts no length around a struct, so its last field can be replaced by itself.
         let rest = encoded.strip_suffix(&crate::postcards::encode(&None::<GroupFacts>)[..]);
-        let mut bytes = rest.expect("it says nothing of the group").to_vec();
+        let mut bytes = rest.expect("the response has no group yet").to_vec();
         bytes.extend(crate::postcards::encode(&Some(facts)));
         bytes
     }
@@ -265,7 +263,7 @@ pub enum Refused {
     /// The sender's role may not make this request.
     #[error("a {0} may not ask for that; it takes the certificate of another role")]
     Role(String),
-    /// That server has another certificate.
+    /// The name in the sender's certificate is not the one with which this server has enlisted.
     #[error(
         "server {server} has a certificate with the name {name:?}: a process that acts as this \
          server or uses its directory needs the same name"

@@ -1,5 +1,14 @@
 //! Changes of the server list, which servers get instead of the whole list from version 13 on.
 //!
+//! The changes from version 5 to version 8 have this effect:
+//!
+//! ```text
+//!  the server has   result
+//!  4                none, because it lacks the step from 4 to 5
+//!  5, 6 or 7        version 8
+//!  8 or 9           its own list
+//! ```
+//!
 //! # Invariants
 //! 1. Changes apply only to a list that is no older than their start. On any other they would hide
 //!    a crash, or a master whose replicas a backup must keep (SAFETY 55).
@@ -43,6 +52,7 @@ impl ListChanges {
         }
         let mut list = match self.since {
             ListVersion(0) => ServerList::default(),
+            // Changes hold whole entries, so those that `known` already has do no harm.
             since if since <= known.version => known.clone(),
             _ => return None,
         };

@@ -41,7 +41,7 @@ impl Domain {
     }
 }
 
-/// No name has a colon, so none looks like a machine.
+/// A name cannot contain a colon, so it is never mistaken for `machine:...`.
 impl fmt::Display for Domain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

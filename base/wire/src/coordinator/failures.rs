@@ -20,7 +20,7 @@ pub const MAX_NAMED_LINKS: usize = 64;
 pub struct FailureReport {
     /// The links between running processes that fail; at most [`MAX_NAMED_LINKS`].
     pub links: Vec<FailingLink>,
-    /// Why the leader keeps servers that cannot do their job.
+    /// Why the leader does not take out the servers that fail.
     pub obstacle: Option<String>,
     /// The servers that stay joining until their links, disks and clocks are checked.
     pub probation: Vec<ServerId>,

@@ -93,6 +93,8 @@ impl TabletMap {
         if self.existing.is_some() {
             copy.retain(|table| !self.removes(table.table));
         }
+        // New tables arrive in the order of their changes, not of their ids. So only the old part
+        // of the copy can be searched, and only the rest can be out of order.
         let known = copy.len();
         for table in self.tables {
             match copy[..known].binary_search_by_key(&table.table, |mapped| mapped.table) {

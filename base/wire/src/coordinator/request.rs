@@ -44,7 +44,7 @@ pub enum Symptom {
 pub enum Request {
     /// Join the cluster.
     Enlist(Enlist),
-    /// Report and stay in the cluster.
+    /// A server's regular report, which shows that it is alive.
     Heartbeat(Heartbeat),
     /// Record a head's new set of backups before anything is acknowledged on it.
     RecordEpoch {
@@ -62,7 +62,6 @@ pub enum Request {
         server: ServerId,
         /// The reporting server.
         by: ServerId,
-        /// The reason.
         symptom: Symptom,
     },
     /// Take a client lease. A retry with the same nonce gets the same.
@@ -95,7 +94,6 @@ pub enum Request {
         /// The requester's version.
         known: ListVersion,
     },
-    /// The cluster's status.
     Status,
     /// Close a client lease, and drop the results that are saved with it.
     CloseClientLease {
@@ -123,7 +121,6 @@ pub enum Request {
     /// Block or unblock all certificates with one name. Answered when every server enforces the
     /// change.
     Block {
-        /// The name.
         who: Holder,
         /// Whether they are blocked from now on.
         blocked: bool,
@@ -184,7 +181,6 @@ pub enum Request {
         /// Makes retries safe.
         once: Option<Once>,
     },
-    /// All indexes.
     Indexes,
     /// Give tables these names, and drop the tables that have them, all at once or not at all. The
     /// names pass on when every owner of the old tables has confirmed the drop, and then the request
@@ -215,7 +211,6 @@ pub enum Request {
     Leaving {
         server: ServerId,
     },
-    /// Set the eviction policy of a table.
     SetEviction {
         table: TableId,
         policy: EvictionPolicy,
@@ -231,12 +226,11 @@ pub enum Request {
         /// Whether it lies together with the others.
         is_together: bool,
     },
-    /// The tables that lie together.
+    /// The tables that are kept together (co-located) on one master.
     Together,
     /// `Enlist` of a server whose directory has a mirror. It gets [`Answer::Diverged`](super::Answer)
     /// if a rescue has lost the decision.
     EnlistAfter {
-        /// The enlistment.
         request: Enlist,
         /// The last decision on which an owner of the directory may have acted.
         published: DecisionId,
@@ -253,6 +247,7 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
+            // This arm must precede that of version 13, which matches every `SetIndex`.
             Self::SetIndex { by: Some(by), .. } if by.is_nested() => ProtocolVersion::V14,
             Self::RaiseVersion(_)
             | Self::HoldCrashes

@@ -28,7 +28,6 @@ impl Roles {
 pub struct Enlist {
     /// Fresh random bytes of this process: a retry gets the same ServerId.
     pub nonce: [u8; 16],
-    /// The server's roles.
     pub roles: Roles,
     /// Where it listens: `host:port` or `unix:/path`. The first is for clients.
     pub addresses: Vec<String>,
@@ -91,14 +90,12 @@ pub struct ServerEntry {
     pub name: Option<String>,
 }
 
-/// The server list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerList {
     /// Grows with every change.
     pub version: ListVersion,
     /// All servers that have not been forgotten, by id.
     pub servers: Vec<ServerEntry>,
-    /// The access rules.
     pub access: Access,
     /// The servers' failure domains. They travel only in [`super::ListChanges`].
     #[serde(skip)]

@@ -23,10 +23,8 @@ pub struct ReadDates {
 }
 
 impl ReadDates {
-    /// The encoded length.
     pub const LEN: usize = 25;
 
-    /// Appends the header.
     pub fn write(&self, out: &mut Vec<u8>) {
         for number in [self.master.0, self.since, self.now] {
             out.extend_from_slice(&number.to_le_bytes());

@@ -10,10 +10,8 @@ pub enum DataError {
     /// The lease's seal is not valid for this client.
     #[error("client {0} sent a lease that was not issued to it")]
     Lease(ClientId),
-    /// The message is truncated.
     #[error("data message is cut short")]
     Short,
-    /// More items than allowed.
     #[error("{0} items in one envelope, at most {MAX_ITEMS} are allowed")]
     Items(u32),
     #[error("unknown operation {0}")]

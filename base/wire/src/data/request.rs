@@ -80,7 +80,6 @@ pub enum Op {
 }
 
 impl Op {
-    /// The operation with this code.
     #[must_use]
     #[inline]
     pub fn from_code(code: u8) -> Option<Self> {
@@ -166,7 +165,6 @@ impl RejectRules {
 /// One operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item<'a> {
-    /// The operation.
     pub op: Op,
     /// Chosen by the client, repeated in the answer.
     pub id: u32,
@@ -293,6 +291,7 @@ impl<'a> Item<'a> {
     #[inline]
     pub fn hash(&self, hasher: &KeyHasher) -> KeyHash {
         match self.op {
+            // The keys of these items name no object, and begin with the hash itself.
             Op::Decide | Op::Range | Op::Usage => KeyHash::from_prefix(self.key),
             _ => hasher.hash(self.table, self.key),
         }
@@ -342,6 +341,7 @@ impl<'a> Item<'a> {
         };
         let key_len = usize::from(u16::from_le_bytes([header[2], header[3]]));
         let value_len = field(12) as usize;
+        // A scan must have an empty key, and no other item may have one.
         if value_len > op.max_value() || (key_len < MIN_KEY) != (op == Op::Scan) {
             return Err(DataError::Length);
         }

@@ -61,8 +61,9 @@ pub enum Status {
     Crowded = 14,
     /// The table would exceed its quota; nothing was written.
     QuotaExceeded = 15,
-    /// A restore is not above all removals in its table, and the master cannot tell whether one of
-    /// them was of this key. `version` is the highest removed version. Nothing was written.
+    /// The version that a restore sets is not above every removed version in its table. The master
+    /// cannot tell whether one of those removals was of this key, so the key's version might go
+    /// back. `version` is the highest removed version. Nothing was written.
     BelowRemoval = 16,
     /// The table of a range is not ordered, or has no such index.
     NoIndex = 17,
@@ -73,7 +74,6 @@ pub enum Status {
 }
 
 impl Status {
-    /// The status with this code.
     #[must_use]
     #[inline]
     pub fn from_code(code: u8) -> Option<Self> {
@@ -108,7 +108,6 @@ impl Status {
 pub struct ResponseItem<'a> {
     /// The id of the request item.
     pub id: u32,
-    /// The outcome.
     pub status: Status,
     /// The version, whose meaning depends on the [`Status`].
     pub version: Version,

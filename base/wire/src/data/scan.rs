@@ -31,7 +31,6 @@ impl ScanBounds {
     /// The bounds of a request that names none.
     pub const WIDEST: Self = Self { end: Spot(u64::MAX), bytes: MAX_SCAN_PAGE as u32, keys: 0 };
 
-    /// Appends the bounds.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.end.0.to_le_bytes());
         out.extend_from_slice(&0_u16.to_le_bytes());
@@ -43,6 +42,7 @@ impl ScanBounds {
     pub fn read(value: &[u8]) -> Result<(Option<Self>, &[u8]), DataError> {
         let mut reader = Reader(value);
         let end = Spot(reader.u64()?);
+        // A cursor has its number of ranges here, which is never 0.
         if reader.u16()? != 0 {
             return Ok((None, value));
         }
@@ -76,7 +76,6 @@ pub struct ScanCursor<'a> {
 }
 
 impl<'a> ScanCursor<'a> {
-    /// Appends the cursor.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.at.0.to_le_bytes());
         out.extend_from_slice(&(self.hashes.len() as u16).to_le_bytes());

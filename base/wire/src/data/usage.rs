@@ -53,7 +53,6 @@ pub enum DepartureCause {
 /// A key that a master has removed by itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
-    /// Why it was removed.
     pub cause: DepartureCause,
     pub key: Vec<u8>,
 }
@@ -61,7 +60,8 @@ pub struct Departure {
 /// The objects of a table, on one master or on all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableCounts {
-    /// Objects other than [parts](crate::redis_keys::is_part), with those that are overdue.
+    /// Objects other than [parts](crate::redis_keys::is_part). Expired objects count until they are
+    /// removed.
     pub keys: u64,
     /// The keys that have a time to live.
     pub expiring: u64,
@@ -111,6 +111,7 @@ pub struct TableUsage {
     pub excess: Option<(u64, Scarcity)>,
     /// The master's counts for all tables with a policy. A lack of memory evicts from any of them.
     pub evictable: TableCounts,
-    /// The ids of the collections whose keys it has removed or overwritten, or are overdue.
+    /// The ids of collections whose keys were removed or overwritten, or have expired. A front must
+    /// remove their parts.
     pub orphans: Vec<u64>,
 }

@@ -19,14 +19,13 @@ pub struct KeyWait {
 }
 
 impl KeyWait {
-    /// Encodes the wait.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
+        // 0 stands for a wait that does not queue.
         let since = self.queued_since.map_or(0, |time| time.0.max(1));
         [self.seen.0.to_le_bytes(), since.to_le_bytes()].concat()
     }
 
-    /// Decodes a wait.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         let mut reader = Reader(value);
@@ -35,7 +34,8 @@ impl KeyWait {
         reader.is_empty().then_some(Self { seen, queued_since })
     }
 
-    /// The times in the answer to a queued wait.
+    /// When the waits began that ended together with a queued one. A front gives those that began
+    /// before its own a head start.
     pub fn rivals(answer: &[u8]) -> impl Iterator<Item = WallTime> {
         answer.as_chunks().0.iter().map(|time| WallTime(u64::from_le_bytes(*time)))
     }
