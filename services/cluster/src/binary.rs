@@ -29,7 +29,6 @@ pub struct Binary {
 }
 
 impl Binary {
-    /// The binary in this file.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), variables: Vec::new(), directory: None }
     }
@@ -53,7 +52,6 @@ impl Binary {
         Self { directory: Some(directory.to_owned()), ..self }
     }
 
-    /// The binary's file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -77,6 +75,8 @@ impl Binary {
         }
         let mut child = command.stdin(Stdio::piped()).spawn()?;
         let mut stdin = child.stdin.take().expect("standard input is piped");
+        // The input is written by another thread. Otherwise a command that fills its output pipe
+        // before it has read everything would wait for this process, and this process for it.
         std::thread::scope(|scope| {
             // A command may end before it has read everything. Its output says why.
             scope.spawn(move || drop(stdin.write_all(input)));

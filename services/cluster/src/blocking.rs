@@ -19,9 +19,7 @@ use crate::event::{Announcement, ClusterEvent};
 
 /// Timeout for events that must happen. Far longer than they normally take.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Shortest delay between checks of a condition.
 const MIN_POLL_DELAY: Duration = Duration::from_millis(5);
-/// Longest delay between checks of a condition.
 const MAX_POLL_DELAY: Duration = Duration::from_millis(250);
 /// Time for the relay to print why a child has ended, before the caller fails.
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(100);
@@ -60,6 +58,7 @@ pub fn is_gone(pid: i32) -> bool {
     let Ok(stat) = std::fs::read_to_string(process.join("stat")) else {
         return true;
     };
+    // The state follows the program's name, which is in parentheses and may contain some.
     let state = stat.rsplit(')').next().unwrap_or_default();
     // The main thread may have ended while other threads still hold files.
     let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
@@ -97,6 +96,7 @@ impl Supervised {
         relay_log(&mut child);
         let stdout = child.stdout.take().expect("standard output is piped");
         let mut output = BufReader::new(stdout).lines().map_while(Result::ok);
+        // A read of a pipe has no timeout, but a channel has (invariant 2).
         let (sender, lines) = channel();
         std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
         Ok(Self { child, lines })

@@ -44,13 +44,15 @@ pub struct Cluster {
     pub servers: Vec<ChildProcess>,
     /// Fronts for Redis clients.
     pub fronts: Vec<ChildProcess>,
+    /// Where the coordinators listen.
     pub addresses: Vec<String>,
     /// Ids of the servers that were killed.
     pub gone: BTreeSet<u64>,
     /// Makes the identity with which this process connects to the coordinators.
     identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
     connections: ConnectionCache,
-    /// Removes temporary directories when dropped.
+    /// Removes temporary directories when dropped. Fields drop in order, so the processes end
+    /// first.
     _directory: ClusterDirectory,
 }
 
@@ -252,13 +254,13 @@ impl Cluster {
             }
             let started: Result<Vec<_>, _> = starting.join_all().await.into_iter().collect();
             let mut started = started?;
+            // The tasks end in any order, and callers name servers by their index.
             started.sort_unstable_by_key(|(at, _)| *at);
             members.extend(started.into_iter().map(|(_, member)| member));
         }
         Ok(())
     }
 
-    /// The coordinator with this number.
     pub fn coordinator(&mut self, id: u32) -> Result<&mut ChildProcess, ClusterError> {
         let mut members = self.coordinators.iter_mut();
         let found = members.find(|member| member.announcement.id == u64::from(id));

@@ -13,6 +13,7 @@ pub fn cpu_time(pids: &[u32]) -> io::Result<Duration> {
         for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
             let thread = thread?.path();
             let figures = match fs::read_to_string(thread.join("schedstat")) {
+                // The thread has ended since the directory was listed.
                 Err(_) if !thread.exists() => continue,
                 figures => figures?,
             };

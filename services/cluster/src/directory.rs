@@ -103,6 +103,7 @@ fn sweep(parent: &Path) {
     };
     for path in entries.flatten().map(|entry| entry.path()) {
         let name = path.file_name().and_then(|name| name.to_str());
+        // Other users can write to the parent, so no symbolic link is followed.
         let is_ours = |found: fs::Metadata| found.is_dir() && is_mine(&found);
         if !name.is_some_and(|name| name.starts_with(PREFIX))
             || !path.symlink_metadata().is_ok_and(is_ours)

@@ -12,7 +12,6 @@ pub const PARENT_REPORTS: &str = "_RAMKEEP_PARENT_REPORTS";
 #[derive(Debug, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ClusterError {
-    /// The human-readable message.
     pub message: String,
     /// The kind of failure that a child has named, as `docs/errors.md` lists them.
     #[serde(rename = "error")]

@@ -32,7 +32,6 @@ pub enum ClusterEvent {
     },
 }
 
-/// The role of a process in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProcessRole {

@@ -106,6 +106,7 @@ impl ChildProcess {
             )));
         };
         let line = line.ok().flatten().unwrap_or_default();
+        // A child that cannot start prints its error on this line instead (`PARENT_REPORTS`).
         let Some(announcement) = Announcement::parse(&line) else {
             let status = process.wait().await.map(describe).unwrap_or_default();
             let reported =
@@ -180,7 +181,6 @@ impl ChildProcess {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
-    /// Sends a signal to the process.
     pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let process = self.announcement.text();
         let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
@@ -223,12 +223,13 @@ impl ChildProcess {
         }
     }
 
-    /// Sends SIGTERM and waits. Kills the process if it takes longer than its battery allows.
+    /// Sends SIGTERM and waits. Kills the process if it still runs after `STOP_TIMEOUT` plus
+    /// [`Planned::longest_seal`].
     pub async fn terminate(&mut self) {
         if self.is_down() {
             return;
         }
-        // A paused process must run to seal.
+        // A process that was paused by SIGSTOP handles SIGTERM only after SIGCONT.
         if self.signal(Signal::TERM).and(self.signal(Signal::CONT)).is_ok() {
             if timeout(STOP_TIMEOUT, self.process.wait()).await.is_ok() {
                 return;

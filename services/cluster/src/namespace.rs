@@ -32,6 +32,8 @@ impl Namespace {
             .map_err(|error| why(format!("unshare: {error}")))?;
         let mut input = holder.stdin.take().expect("standard input is piped");
         let mut output = holder.stdout.take().expect("standard output is piped");
+        // The echo shows that `unshare` has made the namespace. Until then, the path below would
+        // lead to this process's own.
         let is_there = input.write_all(b"\n").is_ok() && output.read_exact(&mut [0]).is_ok();
         let opened = File::open(format!("/proc/{}/ns/net", holder.id()));
         drop((input, output));

@@ -14,7 +14,8 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between status requests to one coordinator.
 pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Time after a response for which a connection is reused. An older one may be paused or cut.
+/// Time after a response for which a connection is reused. After a longer silence, the coordinator
+/// may have been paused, or its link cut.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A leader's answer to a status request.

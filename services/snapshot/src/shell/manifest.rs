@@ -1,5 +1,13 @@
 //! The manifest: all of a snapshot but the bytes of its segments. `docs/format.md` describes it.
 //!
+//! A segment file holds entries of many tables, and some are stale. The manifest says which files
+//! form each log, and which log holds each tablet from which position on. It has two lines:
+//!
+//! ```text
+//!  {"blake3":"<hash of the second line>"}
+//!  {"format":...,"tables":[...],"logs":[...]}
+//! ```
+//!
 //! # Invariants
 //! 1. The first line is the hash of the rest, and the rest is a JSON object with a `format`. This
 //!    holds for every format, so a manifest that is too new is not taken for a damaged one.
@@ -29,7 +37,7 @@ pub(super) const MAX_MANIFEST: u64 = 1 << 30;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u64,
-    /// The cluster that it was taken of.
+    /// The cluster from which the snapshot was taken.
     pub cluster: Hex<16>,
     /// The instant, by the clock of the machine that took it. RFC 3339.
     pub time: String,
@@ -42,8 +50,8 @@ pub struct Manifest {
     pub blocked_servers: Vec<String>,
     /// The tables, by id.
     pub tables: Vec<SavedTable>,
-    /// The tables that a restore worked on, which are not restored. A transaction of other tables may
-    /// have its decision in one of them (SAFETY 72).
+    /// The staging tables of unfinished restores. They are not restored, but a transaction on other
+    /// tables may have its decision in one of them (SAFETY 72).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<SavedTable>,
     /// The logs of the tablets' owners.
@@ -62,7 +70,7 @@ pub struct Grant {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedTable {
-    /// Its id in the entries.
+    /// The id by which log entries name the table.
     pub id: u32,
     pub name: String,
     /// The bytes of keys and values that it may hold.
@@ -78,7 +86,6 @@ pub struct SavedTable {
     tablets: Vec<SavedTablet>,
 }
 
-/// An index of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedIndex {
     pub name: String,
@@ -209,6 +216,7 @@ impl Manifest {
             master: ServerId(log.master),
             segments: log.segments.iter().map(SavedSegment::name).collect(),
         };
+        // The reader needs the tables that are left out too, for the records of transactions.
         let mut tables = Vec::from_iter(self.tables.iter().chain(&self.left_out).map(table));
         tables.sort_by_key(|table| table.table);
         Cut {
@@ -242,7 +250,7 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut rest = serde_json::to_vec(self).expect("it has no map");
+        let mut rest = serde_json::to_vec(self).expect("a manifest has no type that JSON refuses");
         rest.push(b'\n');
         [first_line(&rest).as_bytes(), &rest].concat()
     }
@@ -257,12 +265,16 @@ impl Manifest {
         let parts = parts.filter(|(first, rest)| *first == first_line(rest).as_bytes());
         let (_, rest) = parts.ok_or_else(|| Error::damaged(file, "does not match its hash"))?;
         let unreadable = |why| Error::damaged(file, format_args!("is not a manifest: {why}"));
+        // The format is read alone first, because a newer manifest may not parse as `Self`
+        // (invariant 1).
         let AnyFormat { format } = serde_json::from_slice(rest).map_err(unreadable)?;
         if format > FORMAT {
             let file = file.to_owned();
             return Err(Error::TooNew { file, format });
         }
         let manifest: Self = serde_json::from_slice(rest).map_err(unreadable)?;
+        // Anyone can compute the hash, so it does not vouch for the contents. A manifest must not
+        // lead a reader to other paths, or to a file of any size.
         let is_segment = |saved: &SavedSegment| {
             writer_of(&saved.file).is_some() && saved.bytes <= SEGMENT_SIZE as u64
         };

@@ -76,6 +76,7 @@ impl Bucket {
         let Some(object) = self.found("read", &key, self.store.get(&key).await)? else {
             return Ok(None);
         };
+        // The size comes with the headers, so an oversized body is never held in memory.
         if object.meta.size > max_bytes {
             return Err(Error::too_long(self.show(&key), max_bytes));
         }
@@ -122,6 +123,7 @@ impl Bucket {
         format!("s3://{}/{key}", self.name)
     }
 
+    /// Turns "not found" into `None`.
     fn found<T>(
         &self,
         verb: &'static str,
@@ -162,6 +164,7 @@ fn configured(
             && let Some(value) = value.to_str().filter(|value| !value.is_empty())
         {
             if IN_HEADERS.contains(&key) && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+                // The value may be a secret, so the message names only the variable.
                 let why = format!("{name} has a space, a line break or another odd character");
                 return Err(Error::Usage(why));
             }
@@ -179,6 +182,7 @@ fn configured(
     let builder = builder.with_http_connector(limits);
     let value = |key: &Key| builder.get_config_value(key);
     let is_given = |keys: &&[Key]| keys.iter().all(|key| value(key).is_some());
+    // Without a source, `object_store` would fall back to the metadata service (invariant 1).
     if !SOURCES.iter().any(is_given) {
         let why = "there are no credentials for S3; set AWS_ACCESS_KEY_ID and \
                    AWS_SECRET_ACCESS_KEY, or name a role as docs/snapshots.md shows";
@@ -195,7 +199,7 @@ fn configured(
     }
 }
 
-/// An error with those of its causes that its own message leaves out.
+/// The error's message, followed by each cause that the message does not already contain.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {

@@ -1,5 +1,16 @@
 //! Timeouts and retries of requests to S3.
 //!
+//! An upload gets no answer until its last byte is sent, so a slow link looks like a dead one. The
+//! timeout of an upload therefore adapts. For a segment of 8 MiB with the default settings:
+//!
+//! ```text
+//!  first attempt    20 s + 8 MiB at 1 MiB/s = 28 s
+//!  second attempt   56 s
+//!  third attempt    112 s
+//! ```
+//!
+//! Later uploads keep the longer timeout.
+//!
 //! # Invariants
 //! 1. Retries are limited by time, never by number.
 //! 2. A stalled request times out early enough to be retried. Every request may be sent twice.
@@ -24,9 +35,7 @@ pub(super) const REQUEST_TIMEOUT: &str = "5m";
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after which a request is no longer retried.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Minimum backoff between attempts.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
-/// Maximum backoff between attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Initial estimate of the upload rate, in bytes per second.
 const UPLOAD_RATE: f64 = (1 << 20) as f64;
@@ -34,6 +43,7 @@ const UPLOAD_RATE: f64 = (1 << 20) as f64;
 pub(super) fn retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig { init_backoff: MIN_BACKOFF, max_backoff: MAX_BACKOFF, base: 3.0 },
+        // Enough that the time always runs out first (invariant 1).
         max_retries: (RETRY_TIMEOUT.as_millis() / MIN_BACKOFF.as_millis()) as usize,
         retry_timeout: RETRY_TIMEOUT,
     }
@@ -104,6 +114,7 @@ impl WatchedClient {
         let limit = self.limits.read_timeout.saturating_add(sending).saturating_mul(timeout_factor);
         let sent = tokio::time::timeout(limit, self.uploads.execute(request)).await;
         sent.unwrap_or_else(|_| {
+            // Uploads that time out together double the factor once, not once each.
             self.timeout_factor.fetch_max(timeout_factor.saturating_mul(2), Relaxed);
             let why = format!("no answer in {limit:.0?}; on a slow line, set AWS_TIMEOUT");
             Err(HttpError::new(HttpErrorKind::Timeout, io::Error::other(why)))
