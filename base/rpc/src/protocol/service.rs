@@ -50,9 +50,10 @@ pub enum PrefetchStep {
 pub trait Session: Send {
     /// Handles the envelopes that came in one read, appending replies (whole envelopes) to `out`.
     ///
-    /// No envelope is taken once more than [`Batch::max_output_bytes`] bytes are in `out`: the rest of the
-    /// batch is left. Envelopes may be left only then and while replies are held; they are offered
-    /// again when that has changed. A session that has worked for long calls [`Batch::end_turn`].
+    /// No envelope is taken once more than [`Batch::max_output_bytes`] bytes are in `out`: the rest
+    /// of the batch is left. Envelopes may be left only then and while replies are held; they are
+    /// offered again when that has changed. A session that has worked for long calls
+    /// [`Batch::end_turn`].
     ///
     /// # Errors
     /// A refusal is sent to the peer, and the connection closed.

@@ -1,7 +1,7 @@
 //! Removes snapshots, and then the files that nothing needs any more.
 //!
-//! Snapshots share files, and a location has no locks. So a prune finds out from the manifests and the
-//! markers of running `create` commands which files are needed. With `--keep 1`:
+//! Snapshots share files, and a location has no locks. So a prune finds out from the manifests and
+//! the markers of running `create` commands which files are needed. With `--keep 1`:
 //!
 //! ```text
 //!  Monday's manifest     files 1 2 3       removed

@@ -1,9 +1,10 @@
 //! Fetches the segments of a cut from all masters at once. The masters share one window, because
 //! they share the driver's link.
 //!
-//! Two limits apply. The *window* bounds the bytes that are requested and not received, so that they do
-//! not queue on the link. The *buffer* bounds the segments that are begun and not stored, so that a slow
-//! location does not fill this process's memory. With 16 MiB of buffer and segments of 8 MiB:
+//! Two limits apply. The *window* bounds the bytes that are requested and not received, so that
+//! they do not queue on the link. The *buffer* bounds the segments that are begun and not stored,
+//! so that a slow location does not fill this process's memory. With 16 MiB of buffer and segments
+//! of 8 MiB:
 //!
 //! ```text
 //!  master 1   |-- fetch --|-- store --|

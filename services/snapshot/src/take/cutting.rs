@@ -1,8 +1,9 @@
 //! One attempt to cut all logs at one instant.
 //!
-//! A *cut* is the part of a log that belongs to the snapshot. Say that a client writes x on master 1, and
-//! then y on master 2. If 1 were cut before both writes and 2 after them, the snapshot would have y
-//! without x, which no reader could ever see. So the masters pause their writes, and the pauses overlap:
+//! A *cut* is the part of a log that belongs to the snapshot. Say that a client writes x on master
+//! 1, and then y on master 2. If 1 were cut before both writes and 2 after them, the snapshot would
+//! have y without x, which no reader could ever see. So the masters pause their writes, and the
+//! pauses overlap:
 //!
 //! ```text
 //!  master 1   writes --|== paused =========|-- writes

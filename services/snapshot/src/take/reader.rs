@@ -1,8 +1,8 @@
 //! Finds the live objects in the segments of one master's cut, in two passes and without a cluster.
 //!
-//! A log also holds overwritten and removed objects, and the cleaner moves entries. So only the whole log
-//! shows whether an entry is live. [`Survey`] finds the newest entry of each key, and [`LiveObjects`]
-//! then reads only those:
+//! A log also holds overwritten and removed objects, and the cleaner moves entries. So only the
+//! whole log shows whether an entry is live. [`Survey`] finds the newest entry of each key, and
+//! [`LiveObjects`] then reads only those:
 //!
 //! ```text
 //!  segment 1    a, version 3    b, version 4

@@ -1,7 +1,7 @@
 //! Ends the transactions that were under way at the instant, as their masters would have.
 //!
-//! A snapshot can fall between the phases of a commit. Say that a transaction moves 10 from key a on
-//! master 1 to key b on master 2. A lock holds its key's new value:
+//! A snapshot can fall between the phases of a commit. Say that a transaction moves 10 from key a
+//! on master 1 to key b on master 2. A lock holds its key's new value:
 //!
 //! ```text
 //!  log 1         log 2       the snapshot has
