@@ -75,9 +75,10 @@ impl ScanPosition {
     /// The hash that routes the next request.
     pub(crate) fn hash(&self) -> KeyHash {
         let hashes = &self.next().hashes;
-        match hashes.iter().any(|range| range.contains(&self.near)) {
-            true => self.near,
-            false => *hashes[0].start(),
+        if hashes.iter().any(|range| range.contains(&self.near)) {
+            self.near
+        } else {
+            *hashes[0].start()
         }
     }
 
@@ -164,10 +165,8 @@ impl ScanPosition {
     fn advance(mut self, until: Spot, key: Bytes) -> Option<Self> {
         let end = self.end();
         let group = self.groups.last_mut()?;
-        let resume_point = match key.is_empty() {
-            true => until.next().filter(|next| *next <= end),
-            false => Some(until),
-        };
+        let resume_point =
+            if key.is_empty() { until.next().filter(|next| *next <= end) } else { Some(until) };
         match resume_point {
             Some(at) => {
                 group.at = at;

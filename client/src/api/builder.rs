@@ -180,9 +180,10 @@ fn addresses_in(list: &str) -> Vec<&str> {
         let is_no_address = |part: &&str| part.parse::<Address>().is_err();
         parts.len() == 1 || parts.iter().any(is_no_address) || Path::new(path).exists()
     };
-    match parts.is_empty() || list.strip_prefix("unix:").is_some_and(is_one_path) {
-        true => vec![list],
-        false => parts,
+    if parts.is_empty() || list.strip_prefix("unix:").is_some_and(is_one_path) {
+        vec![list]
+    } else {
+        parts
     }
 }
 

@@ -145,9 +145,10 @@ mod tests {
         from.divide(|hashes| {
             let first = *hashes[0].start();
             let last = *hashes[0].end();
-            match (first.0..last.0).contains(&border) {
-                true => [vec![first..=KeyHash(border)], vec![KeyHash(border + 1)..=last]],
-                false => [hashes.to_vec(), Vec::new()],
+            if (first.0..last.0).contains(&border) {
+                [vec![first..=KeyHash(border)], vec![KeyHash(border + 1)..=last]]
+            } else {
+                [hashes.to_vec(), Vec::new()]
             }
         });
         let request = from.request();

@@ -206,9 +206,12 @@ impl RangeReader {
     fn end_round(&mut self) -> Vec<SortedEntry> {
         let mut found = std::mem::take(&mut self.found);
         // Comparing empty slices can cost far more than comparing short ones.
-        found.sort_by(|entry, other| match entry.prefix.is_empty() {
-            true => self.order(entry.key.cmp(&other.key)),
-            false => self.order((&entry.prefix, &entry.key).cmp(&(&other.prefix, &other.key))),
+        found.sort_by(|entry, other| {
+            if entry.prefix.is_empty() {
+                self.order(entry.key.cmp(&other.key))
+            } else {
+                self.order((&entry.prefix, &entry.key).cmp(&(&other.prefix, &other.key)))
+            }
         });
         if let Some(until) = &self.until {
             let is_covered = |entry: &SortedEntry| {

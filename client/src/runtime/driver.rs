@@ -278,9 +278,10 @@ async fn connect(shard: Arc<Shard>, request: Connect) {
     if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
         session.record_foreign_cluster(target, cluster);
     }
-    match failure.is_some_and(|error| error.is_final()) {
-        true => session.refused(now, target, number, &reason),
-        false => session.lost(now, target, number, &reason),
+    if failure.is_some_and(|error| error.is_final()) {
+        session.refused(now, target, number, &reason);
+    } else {
+        session.lost(now, target, number, &reason);
     }
     state.wake_driver();
     Shard::release(state);

@@ -141,9 +141,10 @@ impl ShardState {
     /// would not: tokio polls dozens of tasks in between. The caller cannot use `yield_now` either,
     /// because it may run in another executor that blocks the runtime.
     pub(super) fn yield_to_runtime(&mut self, yields: &mut u32, waker: &Waker) {
-        match self.yields_to_driver(yields) {
-            true => self.session.wake(waker.clone()),
-            false => self.yielding.push(waker.clone()),
+        if self.yields_to_driver(yields) {
+            self.session.wake(waker.clone());
+        } else {
+            self.yielding.push(waker.clone());
         }
         self.wake_driver();
     }
@@ -214,9 +215,10 @@ impl Shard {
     /// Fails in a forked child, which shares connections, lease and rpc ids with its parent.
     #[inline]
     pub(crate) fn check_process(&self) -> Result<(), Error> {
-        match self.process.is_inherited() && !mutants::CHILD_USES_CLIENT.is_planted() {
-            true => Err(Error::Forked),
-            false => Ok(()),
+        if self.process.is_inherited() && !mutants::CHILD_USES_CLIENT.is_planted() {
+            Err(Error::Forked)
+        } else {
+            Ok(())
         }
     }
 

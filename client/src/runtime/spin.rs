@@ -74,9 +74,10 @@ impl CallRhythm {
 
     #[inline]
     pub(super) fn record_start(&mut self, now: Micros) {
-        self.pauses = match now.0 <= self.ended.0 + BACK_TO_BACK {
-            true => self.pauses.saturating_sub(1),
-            false => MAX_PAUSES.min(self.pauses + PAUSE_WEIGHT),
+        self.pauses = if now.0 <= self.ended.0 + BACK_TO_BACK {
+            self.pauses.saturating_sub(1)
+        } else {
+            MAX_PAUSES.min(self.pauses + PAUSE_WEIGHT)
         };
     }
 

@@ -164,9 +164,10 @@ impl Shard {
         let length = match turn.stage {
             TurnStage::Sending => {
                 state.window.open(now);
-                match state.session.lone_calls() >= SURELY_ALONE && is_on_worker() {
-                    true => spin::hold_left(now),
-                    false => spin::hold_left(now).min(FIRST_TURN),
+                if state.session.lone_calls() >= SURELY_ALONE && is_on_worker() {
+                    spin::hold_left(now)
+                } else {
+                    spin::hold_left(now).min(FIRST_TURN)
                 }
             }
             _ => LATER_TURN,

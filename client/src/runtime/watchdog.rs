@@ -133,9 +133,10 @@ impl WatchedShard {
     /// How long a woken driver may stay silent before the callers are asked to yield to it.
     fn silence_timeout(&self) -> Duration {
         let has_workers = self.runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-        match has_workers || self.busy_time() != self.busy_time_at_wake {
-            true => WATCHDOG_PATIENCE,
-            false => Duration::ZERO,
+        if has_workers || self.busy_time() != self.busy_time_at_wake {
+            WATCHDOG_PATIENCE
+        } else {
+            Duration::ZERO
         }
     }
 

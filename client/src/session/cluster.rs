@@ -299,9 +299,10 @@ impl KnownCluster {
 
     /// Installs a page of the map, and starts a queued refresh. `None`: the map is unchanged.
     fn handle_map(&mut self, page: Option<TabletMap>) -> ClusterUpdate {
-        match page.as_ref().is_some_and(|page| page.more) {
-            true => self.refreshes.is_queued = true,
-            false => self.refreshes.answered = self.refreshes.latest,
+        if page.as_ref().is_some_and(|page| page.more) {
+            self.refreshes.is_queued = true;
+        } else {
+            self.refreshes.answered = self.refreshes.latest;
         }
         let mut is_first = false;
         if let Some(page) = page {
@@ -344,9 +345,10 @@ impl KnownCluster {
     #[inline]
     fn update_sequencing(&mut self) {
         let lease = self.lease.held();
-        self.conversation.set_sequencing(match lease.is_some() {
-            true => Sequencing::Under(lease),
-            false => Sequencing::AwaitsLease,
+        self.conversation.set_sequencing(if lease.is_some() {
+            Sequencing::Under(lease)
+        } else {
+            Sequencing::AwaitsLease
         });
     }
 }

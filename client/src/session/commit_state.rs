@@ -300,9 +300,10 @@ impl OpenCommit {
         let record = Participant { table, hash, transaction, index }.key(RecordKind::Lock);
         let value = [decision as u8];
         let item = bare_item(Op::Decide, table, &record, &value);
-        let deadline = match self.reports_last && now < self.deadline {
-            true => self.deadline,
-            false => now + DECISION_TIMEOUT,
+        let deadline = if self.reports_last && now < self.deadline {
+            self.deadline
+        } else {
+            now + DECISION_TIMEOUT
         };
         self.round.in_flight += 1;
         let step = NewStep { of: owner, hash, lease: self.lease, deadline };

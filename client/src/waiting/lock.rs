@@ -117,9 +117,10 @@ impl Contender {
 
     /// Prolongs a tenure before it ends. `None` if the lock is lost. The answer can come after the end.
     pub async fn renew<H: LockHost>(&self, host: &H, tenure: Tenure) -> Option<Tenure> {
-        let reject = match mutants::RENEW_ANY_VERSION.is_planted() {
-            true => Reject::never(),
-            false => Reject::unless_version(tenure.version),
+        let reject = if mutants::RENEW_ANY_VERSION.is_planted() {
+            Reject::never()
+        } else {
+            Reject::unless_version(tenure.version)
         };
         let renewal = AnyOperation::ExpireWith {
             table: host.table(),

@@ -147,9 +147,10 @@ impl WorkloadArgs {
 
 impl PaceArgs {
     pub(crate) fn depth(&self) -> u16 {
-        self.depth.unwrap_or(match self.sweep || self.rate.is_some() {
-            true => OPEN_LOOP_DEPTH.div_ceil(self.clients).max(CLOSED_LOOP_DEPTH),
-            false => CLOSED_LOOP_DEPTH,
+        self.depth.unwrap_or(if self.sweep || self.rate.is_some() {
+            OPEN_LOOP_DEPTH.div_ceil(self.clients).max(CLOSED_LOOP_DEPTH)
+        } else {
+            CLOSED_LOOP_DEPTH
         })
     }
 

@@ -130,9 +130,10 @@ impl BenchArgs {
         };
         series.name = store.name.to_owned();
         series.context = context::describe(&plan, self.pace.warm_up, store.description);
-        match self.pace.sweep {
-            true => self.sweep(plan, &processes, &mut series.steps).await?,
-            false => series.steps.push(self.run_once(plan, &processes).await?),
+        if self.pace.sweep {
+            self.sweep(plan, &processes, &mut series.steps).await?;
+        } else {
+            series.steps.push(self.run_once(plan, &processes).await?);
         }
         if let Some(cluster) = store.cluster {
             cluster.stop().await;

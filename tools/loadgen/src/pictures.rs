@@ -21,17 +21,19 @@ struct ChartPanel {
 
 /// The picture of a result that was just measured.
 pub(crate) fn of_series(series: &RunSeries) -> String {
-    match series.is_sweep {
-        true => against_throughput(std::slice::from_ref(series)),
-        false => over_time(series),
+    if series.is_sweep {
+        against_throughput(std::slice::from_ref(series))
+    } else {
+        over_time(series)
     }
 }
 
 /// The picture of saved results.
 pub(crate) fn comparison(all: &[RunSeries]) -> String {
-    match all.iter().any(|series| series.is_sweep) {
-        true => against_throughput(all),
-        false => by_percentile(all),
+    if all.iter().any(|series| series.is_sweep) {
+        against_throughput(all)
+    } else {
+        by_percentile(all)
     }
 }
 

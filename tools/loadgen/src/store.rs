@@ -159,10 +159,7 @@ async fn prepare_table(
     is_filled: bool,
     output: Printer,
 ) -> Result<(), Failure> {
-    let table = match is_filled {
-        true => client.table(name).await,
-        false => client.create_table(name).await,
-    };
+    let table = if is_filled { client.table(name).await } else { client.create_table(name).await };
     table.map_err(|error| match error {
         Error::TableNotFound => FailureKind::NoTable
             .with_message(format_args!("there is no table {name}; run without --no-fill first")),

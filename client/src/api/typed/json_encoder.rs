@@ -68,9 +68,10 @@ impl<T: Serialize + ?Sized> Serialize for FiniteOnly<&T> {
 }
 
 fn check_finite<S: Serializer>(number: f64) -> Result<(), S::Error> {
-    match number.is_finite() {
-        true => Ok(()),
-        false => Err(S::Error::custom(format_args!("JSON has no number for {number}"))),
+    if number.is_finite() {
+        Ok(())
+    } else {
+        Err(S::Error::custom(format_args!("JSON has no number for {number}")))
     }
 }
 

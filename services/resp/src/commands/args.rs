@@ -169,9 +169,10 @@ impl<'r> Args<'r> {
         let count = self.at_least(1, "numkeys should be greater than 0")?;
         let keys = self.words(count, SYNTAX)?;
         let end = self.one_of(ends)?;
-        let count = match self.takes("count") {
-            true => self.at_least(1, "count should be greater than 0")?,
-            false => 1,
+        let count = if self.takes("count") {
+            self.at_least(1, "count should be greater than 0")?
+        } else {
+            1
         };
         self.end()?;
         Ok(MultiPop { keys, end, count })

@@ -219,9 +219,10 @@ pub(super) fn bmove(
     run: fn(&mut Keyspace, Args<'_>) -> CommandResult,
 ) -> CommandResult {
     last_timeout(&mut args)?;
-    match has_changed_type(keyspace, &args.rest[0], KeyType::List)? {
-        true => Ok(Reply::Null),
-        false => run(keyspace, args),
+    if has_changed_type(keyspace, &args.rest[0], KeyType::List)? {
+        Ok(Reply::Null)
+    } else {
+        run(keyspace, args)
     }
 }
 

@@ -16,9 +16,10 @@ fn common(keyspace: &mut Keyspace, left: &[u8], right: &[u8]) -> CommandResult<V
     let mut lengths = vec![0_u32; (left.len() + 1) * width];
     for (row, mine) in (1..).zip(left) {
         for (at, theirs) in (row * width + 1..).zip(right) {
-            lengths[at] = match mine == theirs {
-                true => lengths[at - width - 1] + 1,
-                false => lengths[at - width].max(lengths[at - 1]),
+            lengths[at] = if mine == theirs {
+                lengths[at - width - 1] + 1
+            } else {
+                lengths[at - width].max(lengths[at - 1])
             };
         }
     }

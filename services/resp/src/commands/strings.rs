@@ -106,9 +106,10 @@ pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult 
     let needs_old = options.gets || options.has_no_time || options.needs_key.is_some();
     let old = if needs_old { keyspace.get(key)? } else { None };
     let is_done = options.needs_key.is_none_or(|needs_key| needs_key == old.is_some());
-    let reply = match options.gets {
-        true => keyspace.string(key)?.0.into(),
-        false => is_done.then_some(Reply::OK).into(),
+    let reply = if options.gets {
+        keyspace.string(key)?.0.into()
+    } else {
+        is_done.then_some(Reply::OK).into()
     };
     if is_done {
         let kept = old.and_then(|old| old.expires).filter(|_| options.has_no_time);
@@ -172,9 +173,10 @@ pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
 /// `MSETNX` and `SETNX`.
 pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let old = keyspace.get_all(args.pairs()?.iter().map(|[key, _]| key))?;
-    match old.iter().all(Option::is_none) {
-        true => mset(keyspace, args).map(|_| true.into()),
-        false => Ok(false.into()),
+    if old.iter().all(Option::is_none) {
+        mset(keyspace, args).map(|_| true.into())
+    } else {
+        Ok(false.into())
     }
 }
 
@@ -205,9 +207,10 @@ pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
     let first = position(start);
     let last = position(stop).min(len - 1);
     // Two negative positions may both be clamped to 0, which would hide that they are reversed.
-    Ok(match first > last || (start < 0 && stop < start) {
-        true => "".into(),
-        false => keyspace.substring(key, first as usize..last as usize + 1)?.into(),
+    Ok(if first > last || (start < 0 && stop < start) {
+        "".into()
+    } else {
+        keyspace.substring(key, first as usize..last as usize + 1)?.into()
     })
 }
 

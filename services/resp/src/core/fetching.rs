@@ -128,9 +128,10 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             (some, rest) = rest.split_at(window.objects());
             let keys = Vec::from_iter(some.iter().map(|((_, key), _)| key));
             let requested = self.clock.at(self.front.host.now());
-            let objects = match are_keys {
-                true => self.transaction.multi_read(&table.handle, &keys).await?,
-                false => self.with_timeout(table.multi_read(&keys)).await?,
+            let objects = if are_keys {
+                self.transaction.multi_read(&table.handle, &keys).await?
+            } else {
+                self.with_timeout(table.multi_read(&keys)).await?
             };
             for ((db_key, stamp), object) in some.iter().zip(objects) {
                 match (&object, stamp) {

@@ -102,9 +102,10 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
             return Ok(IDLE_INTERVAL);
         };
         let has_claims = version >= ProtocolVersion::V15;
-        let task = match has_claims {
-            true => EvictionTask::ClaimOrphans(self.claimant),
-            false => EvictionTask::TakeOrphans,
+        let task = if has_claims {
+            EvictionTask::ClaimOrphans(self.claimant)
+        } else {
+            EvictionTask::TakeOrphans
         };
         // This is read before the masters are asked, because their answer may lack the garbage of
         // later writes.

@@ -191,9 +191,10 @@ impl StoredValue {
     /// # Errors
     /// If the object has another type.
     pub fn into_string(self) -> CommandResult<Bytes> {
-        match self.is_counter || self.value.starts_with(MARK) {
-            true => self.contents(KeyType::String),
-            false => Ok(self.value),
+        if self.is_counter || self.value.starts_with(MARK) {
+            self.contents(KeyType::String)
+        } else {
+            Ok(self.value)
         }
     }
 

@@ -143,9 +143,10 @@ impl TreeNode {
             let value = &body[span.value()];
             // Sums of counts must not overflow.
             let is_child = |bytes: &[u8]| bytes.len() == CHILD_LEN && bytes[4..7] == [0; 3];
-            let is_valid = match span.is_long {
-                true => level == 0 && !value.is_empty() && value.chunks(CHILD_LEN).all(is_child),
-                false => level == 0 || is_child(value),
+            let is_valid = if span.is_long {
+                level == 0 && !value.is_empty() && value.chunks(CHILD_LEN).all(is_child)
+            } else {
+                level == 0 || is_child(value)
             };
             spans.push(is_valid.then_some(span)?);
             start = span.end as usize;
@@ -261,9 +262,10 @@ impl TreeNode {
 
     /// The elements below the entries in front of this one.
     pub(super) fn count_before(&self, at: usize) -> u64 {
-        match at < self.len() / 2 {
-            true => self.count_of(0..at),
-            false => self.count - self.count_of(at..self.len()),
+        if at < self.len() / 2 {
+            self.count_of(0..at)
+        } else {
+            self.count - self.count_of(at..self.len())
         }
     }
 

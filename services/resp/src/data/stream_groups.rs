@@ -191,9 +191,12 @@ impl OpenStream {
     ) -> CommandResult<Vec<PendingEntry>> {
         let all = self.tree.range(keyspace, ranks)?;
         keyspace.meter.take(all.len(), 8 * size_of::<PendingEntry>())?;
-        let found = each(all, |entry| match entry.value.is_empty() {
-            true => self.pending(keyspace, group, StreamId::of_key(&entry.key)),
-            false => PendingEntry::read(StreamId::of_key(&entry.key), entry.value).map(Some),
+        let found = each(all, |entry| {
+            if entry.value.is_empty() {
+                self.pending(keyspace, group, StreamId::of_key(&entry.key))
+            } else {
+                PendingEntry::read(StreamId::of_key(&entry.key), entry.value).map(Some)
+            }
         })?;
         Ok(found.into_iter().flatten().collect())
     }

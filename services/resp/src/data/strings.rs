@@ -17,9 +17,10 @@ const MAX_PATCHED_WHOLE: usize = 2 * STRING_PIECE_BYTES;
 
 /// Refuses the length of a string above the limit.
 pub(crate) fn check_string_length(len: usize) -> CommandResult<()> {
-    match len <= MAX_STRING {
-        true => Ok(()),
-        false => Err(format!("string exceeds maximum allowed size ({MAX_STRING} bytes)").into()),
+    if len <= MAX_STRING {
+        Ok(())
+    } else {
+        Err(format!("string exceeds maximum allowed size ({MAX_STRING} bytes)").into())
     }
 }
 

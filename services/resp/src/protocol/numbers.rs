@@ -37,9 +37,12 @@ pub fn rounded_text(number: f64, digits: usize) -> String {
     {
         return float_text(number);
     }
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
     // The form depends on the exponent after rounding, which may be one higher.
     let scientific = format!("{number:.*e}", digits - 1);

@@ -113,9 +113,10 @@ pub fn write_bulk(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
 /// Writes a simple string. The text may be a client's, so line breaks are replaced.
 fn simple(kind: u8, text: &str, out: &mut Vec<u8>) {
     out.push(kind);
-    match text.contains('\r') || text.contains('\n') {
-        true => out.extend_from_slice(text.replace(['\r', '\n'], " ").as_bytes()),
-        false => out.extend_from_slice(text.as_bytes()),
+    if text.contains('\r') || text.contains('\n') {
+        out.extend_from_slice(text.replace(['\r', '\n'], " ").as_bytes());
+    } else {
+        out.extend_from_slice(text.as_bytes());
     }
     out.extend_from_slice(b"\r\n");
 }

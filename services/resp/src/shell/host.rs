@@ -86,9 +86,10 @@ impl FrontHost for ClientHost {
     }
 
     async fn open_table(&self, name: &str, creates: bool) -> Result<(TableId, Table), Error> {
-        let table = match creates {
-            true => self.client.create_table(name).await?,
-            false => self.client.table(name).await?,
+        let table = if creates {
+            self.client.create_table(name).await?
+        } else {
+            self.client.table(name).await?
         };
         Ok((table.id(), table))
     }

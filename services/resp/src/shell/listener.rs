@@ -77,9 +77,10 @@ pub(super) async fn accept(front: Rc<Front>, listener: TcpListener, identity: Id
         let identity = identity.clone();
         let task = tokio::task::spawn_local(async move {
             let OpenClient { front, record } = &open;
-            let result = match is_surplus {
-                true => refuse(front, stream, "ERR max number of clients reached").await,
-                false => handle_connection(front, stream, &identity, record, is_trusted).await,
+            let result = if is_surplus {
+                refuse(front, stream, "ERR max number of clients reached").await
+            } else {
+                handle_connection(front, stream, &identity, record, is_trusted).await
             };
             if let Err(error) = result {
                 tracing::debug!(%from, %error, "a connection has failed");
@@ -107,9 +108,10 @@ async fn handle_connection(
     let probes = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 3);
     SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(3))?;
     let mut first = [0];
-    let peeked = match is_trusted {
-        true => stream.peek(&mut first).await?,
-        false => timeout_at(deadline, stream.peek(&mut first)).await??,
+    let peeked = if is_trusted {
+        stream.peek(&mut first).await?
+    } else {
+        timeout_at(deadline, stream.peek(&mut first)).await??
     };
     if first != [FIRST_BYTE] {
         if is_trusted || front.settings.allows_plaintext {

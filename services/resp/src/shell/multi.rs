@@ -169,9 +169,10 @@ impl RespSession<'_> {
         self.db = db;
         let deadline = self.front.settings.limits.deadline;
         for (at, command, step) in own {
-            replies[at] = match command.is_costly() && began.elapsed() > deadline {
-                true => CommandFault::Late(deadline).into(),
-                false => self.run_in_session(command, &step).await.unwrap_or_else(Reply::from),
+            replies[at] = if command.is_costly() && began.elapsed() > deadline {
+                CommandFault::Late(deadline).into()
+            } else {
+                self.run_in_session(command, &step).await.unwrap_or_else(Reply::from)
             };
             tokio::task::coop::consume_budget().await;
         }

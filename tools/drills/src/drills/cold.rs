@@ -46,10 +46,8 @@ impl ColdArgs {
         let table = testbed.access.connect().await?.table(TABLE).await?;
         let removed = Removed::make(&table).await?;
 
-        let (times, more) = match self.during_recovery {
-            true => (1, self.kills - 1),
-            false => (self.kills, 0),
-        };
+        let (times, more) =
+            if self.during_recovery { (1, self.kills - 1) } else { (self.kills, 0) };
         let mut all = FaultOutcome::default();
         for _ in 0..times {
             let wait = testbed.random.draw() % MAX_KILL_DELAY_MS;

@@ -183,9 +183,10 @@ impl ExpiringKeys {
             }
             (_, Some(_)) => counts.expired_seen += 1,
             (Some(known), None) => {
-                match clock::wall() < *known.deadline.start() {
-                    true => counts.living_lost += 1,
-                    false => counts.expired += 1,
+                if clock::wall() < *known.deadline.start() {
+                    counts.living_lost += 1;
+                } else {
+                    counts.expired += 1;
                 }
                 self.objects[at] = None;
             }

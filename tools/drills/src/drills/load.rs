@@ -73,10 +73,8 @@ impl LoadDrillArgs {
         testbed.workload.progress(|_| true).await?;
         if self.kill || self.hang {
             let last = testbed.cluster.servers.len() - 1;
-            let recovery = match self.hang {
-                true => testbed.hang(last).await?,
-                false => testbed.crash(last).await?,
-            };
+            let recovery =
+                if self.hang { testbed.hang(last).await? } else { testbed.crash(last).await? };
             testbed.report.add(recovery.facts());
         }
         let mut load = Measured::default();

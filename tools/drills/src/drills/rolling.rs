@@ -98,9 +98,10 @@ async fn restart_coordinator(drill: &mut Resizing, at: usize) -> Result<Value, F
     let index = MemberIndex::Coordinator(at);
     let leader = cluster.leader().await?.status.leader;
     let was_leader = cluster.coordinators[at].announcement.id == u64::from(leader.0);
-    let what = match was_leader {
-        true => format!("leader restarts: {index}"),
-        false => format!("follower restarts: {index}"),
+    let what = if was_leader {
+        format!("leader restarts: {index}")
+    } else {
+        format!("follower restarts: {index}")
     };
     drill.testbed.timeline.record(Instant::now(), what);
     replacement::replace(cluster, index, &DrillBinary::OWN).await?;

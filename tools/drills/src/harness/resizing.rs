@@ -188,9 +188,10 @@ impl Resizing {
                 return Ok(());
             }
             if began.elapsed() > self.timeout {
-                let what = match are_up {
-                    true => "the masters are not even",
-                    false => "the servers that are up are not those that run",
+                let what = if are_up {
+                    "the masters are not even"
+                } else {
+                    "the servers that are up are not those that run"
                 };
                 return Err(self.stuck(what).await);
             }

@@ -157,9 +157,10 @@ fn check_awaited_group(keyspace: &mut Keyspace, key: &Bytes, name: &Bytes) -> Co
 
 /// Opens a stream. For a blocked reader, a key of another type counts as absent.
 fn open_awaited(keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<Option<OpenStream>> {
-    match has_changed_type(keyspace, key, KeyType::Stream)? {
-        true => Ok(None),
-        false => OpenStream::open(keyspace, key),
+    if has_changed_type(keyspace, key, KeyType::Stream)? {
+        Ok(None)
+    } else {
+        OpenStream::open(keyspace, key)
     }
 }
 

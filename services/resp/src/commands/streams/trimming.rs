@@ -47,9 +47,10 @@ impl TrimOptions {
                 );
             }
             self.is_approximate = args.rest.len() >= 2 && !args.takes("=") && args.takes("~");
-            self.goal = Some(match is_by_length {
-                true => TrimGoal::MaxLen(count(args, "MAXLEN")?),
-                false => TrimGoal::MinId(exact_id(args.word()?)?),
+            self.goal = Some(if is_by_length {
+                TrimGoal::MaxLen(count(args, "MAXLEN")?)
+            } else {
+                TrimGoal::MinId(exact_id(args.word()?)?)
             });
         }
         Ok(())

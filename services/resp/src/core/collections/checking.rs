@@ -149,9 +149,10 @@ impl<H: FrontHost> TableCollections<H> {
         let (contents, damage) = self.salvage(&root, &reading).await?;
         let mut repaired = None;
         if repairs {
-            repaired = match self.replace(key, &root, contents).await? {
-                true => Some(damage.clone()),
-                false => self.repair_inverted(key, &root, &reading).await?,
+            repaired = if self.replace(key, &root, contents).await? {
+                Some(damage.clone())
+            } else {
+                self.repair_inverted(key, &root, &reading).await?
             };
         }
         Ok(Some(match repaired {
@@ -173,9 +174,10 @@ impl<H: FrontHost> TableCollections<H> {
         {
             return Ok(None);
         }
-        Ok(Some(match repairs && self.rebalance(key, root, reading).await? {
-            true => CollectionState::Joined,
-            false => CollectionState::InPieces,
+        Ok(Some(if repairs && self.rebalance(key, root, reading).await? {
+            CollectionState::Joined
+        } else {
+            CollectionState::InPieces
         }))
     }
 

@@ -235,9 +235,10 @@ impl Copier<'_> {
                     jobs.extend(fill_jobs(kind, scratch, whole.clone(), &source.deadlines));
                 }
                 (Some(kind), None) => {
-                    let failure = match source.is_stream() {
-                        true => self.fill_stream(&source.key, scratch).await?,
-                        false => self.fill_in_pieces(source, kind, scratch).await?,
+                    let failure = if source.is_stream() {
+                        self.fill_stream(&source.key, scratch).await?
+                    } else {
+                        self.fill_in_pieces(source, kind, scratch).await?
                     };
                     self.finish(&[(source, scratch, failure)]).await?;
                 }

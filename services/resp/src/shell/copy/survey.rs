@@ -32,9 +32,10 @@ pub(super) async fn survey(source: &RedisSource) -> Result<Vec<SourceNode>, Stri
         Some(db) => vec![db],
         None => databases(&mut link, &info).await?,
     };
-    let sources = match source.is_only_node {
-        true => vec![source.clone()],
-        false => masters(&mut link, source, &info).await?,
+    let sources = if source.is_only_node {
+        vec![source.clone()]
+    } else {
+        masters(&mut link, source, &info).await?
     };
     let node = |source| SourceNode { source, databases: databases.clone() };
     Ok(sources.into_iter().map(node).collect())
@@ -75,9 +76,10 @@ async fn databases(link: &mut RedisLink, info: &str) -> Result<Vec<u8>, String> 
     // Each node of a cluster lists only its own databases.
     let is_listed = info.contains("# Keyspace") && !info.contains("cluster_enabled:1");
     let number = |line: &str| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok();
-    let all = match is_listed {
-        true => info.lines().filter_map(number).collect(),
-        false => probe_databases(link).await?,
+    let all = if is_listed {
+        info.lines().filter_map(number).collect()
+    } else {
+        probe_databases(link).await?
     };
     let fitting = |db: u32| {
         let fitting = u8::try_from(db).ok().filter(|db| *db < DATABASES);

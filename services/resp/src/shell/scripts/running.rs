@@ -31,9 +31,10 @@ fn called(request: &Request, may_write: bool) -> CommandResult<&'static Command>
         None if commands::unsupported(name).is_some() => unknown,
         None => "Unknown Redis command called from script".into(),
     })?;
-    match may_write || command.effect == KeyEffect::Reads {
-        true => Ok(command),
-        false => Err("Write commands are not allowed from read-only scripts.".into()),
+    if may_write || command.effect == KeyEffect::Reads {
+        Ok(command)
+    } else {
+        Err("Write commands are not allowed from read-only scripts.".into())
     }
 }
 
@@ -97,9 +98,10 @@ impl JobAttempt<'_, ClientHost> {
     fn check_client(&self, interpreter: &Interpreter) -> Result<(), CommandFault> {
         let spent =
             || self.front.host.scripts.limits.time.saturating_sub(interpreter.clock.cpu_left());
-        match self.caller().is_some_and(Caller::has_closed) && spent() > DISCONNECT_GRACE {
-            true => Err(CommandFault::Abandoned),
-            false => Ok(()),
+        if self.caller().is_some_and(Caller::has_closed) && spent() > DISCONNECT_GRACE {
+            Err(CommandFault::Abandoned)
+        } else {
+            Ok(())
         }
     }
 

@@ -116,9 +116,10 @@ impl<'a> StructFormat<'a> {
 
     fn read_number(&self, item: StructItem, bytes: &[u8]) -> f64 {
         let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
-        let bits = match self.is_big_endian {
-            true => bytes.iter().fold(0, append),
-            false => bytes.iter().rfold(0, append),
+        let bits = if self.is_big_endian {
+            bytes.iter().fold(0, append)
+        } else {
+            bytes.iter().rfold(0, append)
         };
         let unused = 64 - 8 * bytes.len().clamp(1, 8);
         match item {

@@ -85,9 +85,10 @@ impl VersionChecks {
     /// The versions, for the timeline.
     pub(super) fn describe(&self) -> String {
         let Self { old, newest, .. } = self;
-        match self.differ() {
-            true => format!("the cluster has version {old}, this build {newest}"),
-            false => format!("both binaries have version {old}: nothing will be refused"),
+        if self.differ() {
+            format!("the cluster has version {old}, this build {newest}")
+        } else {
+            format!("both binaries have version {old}: nothing will be refused")
         }
     }
 
@@ -173,9 +174,10 @@ impl VersionChecks {
         // A child prints the failure in place of its announcement.
         let said: Value = serde_json::from_slice(&output?.stdout).unwrap_or_default();
         let message = said["message"].as_str().unwrap_or("nothing");
-        match message.contains(&format!("version {}", self.newest)) {
-            true => self.old_servers_refused += 1,
-            false => self.find(format_args!("an old server ended with {said}")),
+        if message.contains(&format!("version {}", self.newest)) {
+            self.old_servers_refused += 1;
+        } else {
+            self.find(format_args!("an old server ended with {said}"));
         }
         Ok(message.to_owned())
     }

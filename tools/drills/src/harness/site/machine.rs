@@ -235,10 +235,7 @@ impl DrillMachine {
         command.arg(self.namespace()).arg(tool).args(flags);
         let done = command.args(paths).stdin(Stdio::null()).output();
         let done = done.map_err(|error| Failure::new(error).within("nsenter"))?;
-        match done.status.success() {
-            true => Ok(()),
-            false => Err(refusal(tool, &done.stderr)),
-        }
+        if done.status.success() { Ok(()) } else { Err(refusal(tool, &done.stderr)) }
     }
 }
 

@@ -200,9 +200,10 @@ impl Site {
         all.sort_unstable_by_key(|(at, ..)| *at);
         let mut outcome = Ok(());
         for (at, process, started) in all {
-            match at < first_server {
-                true => cluster.coordinators.push(process),
-                false => cluster.servers.push(process),
+            if at < first_server {
+                cluster.coordinators.push(process);
+            } else {
+                cluster.servers.push(process);
             }
             outcome = outcome.and(started);
         }

@@ -226,9 +226,10 @@ impl WorkloadTask {
             (true, false) => Reject::exists(),
         };
         let began = Instant::now();
-        let done = match removes(sequence) {
-            true => self.remove(number, known, rule).await,
-            false => self.write_one(number, sequence, rule).await,
+        let done = if removes(sequence) {
+            self.remove(number, known, rule).await
+        } else {
+            self.write_one(number, sequence, rule).await
         };
         let counts = &self.group().counts;
         match done {
@@ -282,10 +283,7 @@ impl WorkloadTask {
     /// Checks that a conditional write is rejected with the known version.
     async fn refused(&self, number: u64, known: KnownKey) {
         let counts = &self.group().counts;
-        let rule = match known.exists {
-            true => Reject::exists(),
-            false => Reject::absent(),
-        };
+        let rule = if known.exists { Reject::exists() } else { Reject::absent() };
         let expected = known.exists.then_some(known.version);
         let began = Instant::now();
         let table = self.table(number);
