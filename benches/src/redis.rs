@@ -16,7 +16,7 @@ pub fn start(replicas: usize) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
     let mut processes = Vec::new();
     for number in 0..=replicas {
         let address = if number == 0 { primary } else { free_address()? };
-        let plan = RedisPlan::server(address).following(primary).flags("--tcp-backlog 2048");
+        let plan = RedisPlan::server(address).replica_of(primary).flags("--tcp-backlog 2048");
         processes.push(spawn_redis("redis-server", plan)?);
     }
     let are_online = |answer: &String| answer.matches("state=online").count() == replicas;

@@ -4,7 +4,7 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! ```text
-//!  sessions, connections, disk, time ──> frontend::Frontend ──> FrontendOutput: persist, connections, reply
+//!  sessions, connections, disk, time ──> gateway::Gateway ──> GatewayOutput: persist, connections, reply
 //!                                   │    ▲
 //!  requests, replies, time ──> core::Coordinator ──> Output: persist, send, reply, order
 //!                                   │    ▲
@@ -21,7 +21,7 @@ pub mod command;
 pub mod consensus;
 pub mod core;
 mod entropy;
-pub mod frontend;
+pub mod gateway;
 pub mod journal;
 pub mod limits;
 pub mod mirror;
@@ -33,5 +33,5 @@ pub mod state;
 
 pub use crate::command::{Applied, Command, Principal};
 pub use crate::core::{Config, Coordinator, CoreOutput};
-pub use crate::frontend::{DiskJob, Frontend, FrontendEnd, FrontendOutput, SessionId};
+pub use crate::gateway::{DiskJob, Gateway, GatewayEnd, GatewayOutput, SessionId};
 pub use crate::state::State;

@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use paxos::Stored;
 use paxos::limits::Timing;
 use ramkeep_coordinator::core::default_settings;
-use ramkeep_coordinator::{Config, Coordinator, Frontend, FrontendOutput, SessionId};
+use ramkeep_coordinator::{Config, Coordinator, Gateway, GatewayOutput, SessionId};
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -41,13 +41,13 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
         let answers = lab.answers;
         let asks = postcards::encode(&Request::Status);
         lab.say(Kind::CoordinatorRequest, Role::Operator, Party::NONE, &asks);
-        assert!(lab.frontend.core().leads() && lab.answers > answers);
+        assert!(lab.gateway.core().leads() && lab.answers > answers);
     }
 });
 
 /// A coordinator that is the only member of its group.
 struct Lab {
-    frontend: Frontend,
+    gateway: Gateway,
     now: Micros,
     sessions: u64,
     answers: usize,
@@ -68,11 +68,11 @@ impl Lab {
             entropy: [1; 32],
         };
         let core = Coordinator::new(now, config, Stored::default()).expect("an empty disk");
-        let frontend = Frontend::new(core);
+        let gateway = Gateway::new(core);
         let sessions = 0;
         let answers = 0;
-        let mut lab = Self { frontend, now, sessions, answers };
-        while !lab.frontend.core().leads() {
+        let mut lab = Self { gateway, now, sessions, answers };
+        while !lab.gateway.core().leads() {
             lab.step();
         }
         lab
@@ -84,7 +84,7 @@ impl Lab {
         let session = SessionId(self.sessions);
         let name = "somebody".to_owned();
         let proved = PeerPrincipal::Certified { role, name };
-        self.frontend.open_session(
+        self.gateway.open_session(
             session,
             party,
             proved,
@@ -95,17 +95,17 @@ impl Lab {
         let header = Header::new(kind, 1, Party::coordinator(ME), party);
         envelope::append(&mut bytes, header, payload);
         let (envelope, _) = envelope::parse(&bytes).expect("sealed").expect("whole");
-        let _ = self.frontend.handle_envelope(self.now, session, &envelope);
+        let _ = self.gateway.handle_envelope(self.now, session, &envelope);
         self.step();
     }
 
     fn step(&mut self) {
         self.now = self.now + STEP;
-        self.frontend.handle_tick(self.now);
-        while let Some(output) = self.frontend.poll_output(|| self.now) {
+        self.gateway.handle_tick(self.now);
+        while let Some(output) = self.gateway.poll_output(|| self.now) {
             match output {
-                FrontendOutput::Persist(job) => self.frontend.handle_persisted(self.now, job.seq),
-                FrontendOutput::Reply { bytes, .. } => {
+                GatewayOutput::Persist(job) => self.gateway.handle_persisted(self.now, job.seq),
+                GatewayOutput::Reply { bytes, .. } => {
                     let answer = envelope::parse(&bytes).expect("sealed");
                     assert_eq!(answer.expect("whole").1, bytes.len());
                     self.answers += 1;

@@ -7,7 +7,7 @@ use ramkeep_rpc::BindError;
 
 use super::files::FilesError;
 use crate::core::RecoverError;
-use crate::frontend::FrontendEnd;
+use crate::gateway::GatewayEnd;
 
 /// Why a coordinator process can't start, or can't go on.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +23,7 @@ pub enum ShellError {
     Bind(#[from] BindError),
     /// This coordinator can't take part in the group any more.
     #[error(transparent)]
-    End(#[from] FrontendEnd),
+    End(#[from] GatewayEnd),
     /// A system call failed, for example to start a thread or to get random bytes.
     #[error("a system call failed: {0}")]
     System(#[from] io::Error),

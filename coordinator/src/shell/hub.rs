@@ -1,4 +1,4 @@
-//! Holds the frontend behind a mutex, and passes its outputs to sessions, outbound connections and
+//! Holds the gateway behind a mutex, and passes its outputs to sessions, outbound connections and
 //! the journal.
 //!
 //! # Invariants
@@ -23,14 +23,14 @@ use ramkeep_wire::{ClusterId, Micros, Party};
 use tokio::sync::{Notify, SetOnce};
 
 use super::error::ShellError;
-use crate::frontend::{DiskJob, Frontend, FrontendOutput, SessionId};
+use crate::gateway::{DiskJob, Gateway, GatewayOutput, SessionId};
 
 /// Minimum time between two ticks, so that ticks never occupy the whole worker.
 const MIN_TICK_GAP: Duration = Duration::from_millis(1);
 
 /// A job for the journal thread. Jobs run in order.
 pub(super) enum JournalJob {
-    /// Write this durably, then tell the frontend.
+    /// Write this durably, then tell the gateway.
     Persist(DiskJob),
     /// End the thread.
     Close,
@@ -41,7 +41,7 @@ pub(super) enum JournalJob {
 pub(super) struct ReplyQueue {
     /// Whole envelopes.
     pub(super) bytes: Vec<u8>,
-    /// The frontend's count of unanswered requests.
+    /// The gateway's count of unanswered requests.
     pub(super) unanswered: usize,
 }
 
@@ -51,7 +51,7 @@ struct SessionEntry {
 }
 
 struct HubState {
-    frontend: Frontend,
+    gateway: Gateway,
     sessions: BTreeMap<SessionId, SessionEntry>,
     last: u64,
     /// When the timer fires next.
@@ -60,7 +60,7 @@ struct HubState {
     ticked: Micros,
 }
 
-/// The frontend with its sockets, timer and journal queue.
+/// The gateway with its sockets, timer and journal queue.
 pub(super) struct Hub {
     inner: Mutex<HubState>,
     /// This hub, for the tasks of outbound connections.
@@ -80,14 +80,14 @@ pub(super) struct Hub {
 
 impl Hub {
     pub(super) fn new(
-        frontend: Frontend,
+        gateway: Gateway,
         identity: Identity,
         worker: &WorkerHandle,
     ) -> (Arc<Self>, Receiver<JournalJob>) {
         let (sender, jobs) = mpsc::channel();
         let hub = Arc::new_cyclic(|me| Self {
             inner: Mutex::new(HubState {
-                frontend,
+                gateway,
                 sessions: BTreeMap::new(),
                 last: 0,
                 armed: None,
@@ -107,15 +107,15 @@ impl Hub {
         (hub, jobs)
     }
 
-    /// Gives the frontend an input, and carries out what follows.
-    pub(super) fn input<T>(&self, input: impl FnOnce(&mut Frontend, Micros) -> T) -> T {
+    /// Gives the gateway an input, and carries out what follows.
+    pub(super) fn input<T>(&self, input: impl FnOnce(&mut Gateway, Micros) -> T) -> T {
         let mut inner = self.inner.lock();
-        let given = input(&mut inner.frontend, clock::now());
+        let given = input(&mut inner.gateway, clock::now());
         self.drain_outputs(&mut inner);
         given
     }
 
-    /// Carries out the frontend's initial outputs.
+    /// Carries out the gateway's initial outputs.
     pub(super) fn begin(&self) {
         self.input(|_, _| ());
     }
@@ -126,18 +126,18 @@ impl Hub {
     /// When the coordinator still runs there: this process has a copy of its directory.
     pub(super) fn check_old_address(&self) -> Result<(), ShellError> {
         let mut inner = self.inner.lock();
-        if !inner.frontend.is_checking_old_address() {
+        if !inner.gateway.is_checking_old_address() {
             return Ok(());
         }
-        while inner.frontend.is_checking_old_address() {
+        while inner.gateway.is_checking_old_address() {
             self.drain_outputs(&mut inner);
-            let Some(due) = inner.frontend.next_timeout() else {
+            let Some(due) = inner.gateway.next_timeout() else {
                 break;
             };
             let late = self.address_checked.wait_for(&mut inner, due.since(clock::now()));
             // The timer does not run yet, so this thread ends the check.
             if late.timed_out() {
-                inner.frontend.handle_tick(clock::now());
+                inner.gateway.handle_tick(clock::now());
             }
         }
         self.drain_outputs(&mut inner);
@@ -157,7 +157,7 @@ impl Hub {
         let session = SessionId(inner.last);
         let party = peer.party;
         let principal = peer.principal.clone();
-        inner.frontend.open_session(session, party, principal, peer.cluster, peer.version);
+        inner.gateway.open_session(session, party, principal, peer.cluster, peer.version);
         let entry = SessionEntry { outbox: outbox.clone(), wake };
         inner.sessions.insert(session, entry);
         (session, outbox)
@@ -165,10 +165,10 @@ impl Hub {
 
     pub(super) fn close_session(&self, session: SessionId) {
         self.inner.lock().sessions.remove(&session);
-        self.input(|frontend, now| frontend.close_session(now, session));
+        self.input(|gateway, now| gateway.close_session(now, session));
     }
 
-    /// Gives the frontend a session's next envelope. Returns false if no envelope was taken.
+    /// Gives the gateway a session's next envelope. Returns false if no envelope was taken.
     pub(super) fn take(
         &self,
         session: SessionId,
@@ -177,39 +177,39 @@ impl Hub {
     ) -> Result<bool, Refusal> {
         let mut inner = self.inner.lock();
         // Backpressure: the envelope stays unread until the caller has taken its answers.
-        if unsent > batch.max_output_bytes() || !inner.frontend.takes(session, unsent) {
+        if unsent > batch.max_output_bytes() || !inner.gateway.takes(session, unsent) {
             return Ok(false);
         }
         let Some(envelope) = batch.next() else {
             return Ok(false);
         };
-        let taken = inner.frontend.handle_envelope(clock::now(), session, &envelope);
+        let taken = inner.gateway.handle_envelope(clock::now(), session, &envelope);
         self.drain_outputs(&mut inner);
         inner.record_unanswered(session);
         taken.map(|()| true)
     }
 
     fn drain_outputs(&self, inner: &mut HubState) {
-        while let Some(output) = inner.frontend.poll_output(clock::now) {
+        while let Some(output) = inner.gateway.poll_output(clock::now) {
             match output {
-                FrontendOutput::Persist(job) => self.job(JournalJob::Persist(job)),
-                FrontendOutput::Outbound(output) => {
+                GatewayOutput::Persist(job) => self.job(JournalJob::Persist(job)),
+                GatewayOutput::Outbound(output) => {
                     if let Some(me) = self.me.upgrade() {
                         self.driver.perform(output, &me);
                     }
                 }
-                FrontendOutput::Reply { session, bytes } => inner.reply(session, bytes),
-                FrontendOutput::SetCluster(cluster) => {
+                GatewayOutput::Reply { session, bytes } => inner.reply(session, bytes),
+                GatewayOutput::SetCluster(cluster) => {
                     let _ = self.identity.join(cluster);
-                    if let Some(settings) = inner.frontend.core().state().settings() {
+                    if let Some(settings) = inner.gateway.core().state().settings() {
                         let _ = self.settings.set(settings.clone());
                     }
                 }
-                FrontendOutput::SetServers(servers, blocked) => {
+                GatewayOutput::SetServers(servers, blocked) => {
                     self.identity.set_known_servers(servers);
                     self.identity.block(blocked);
                 }
-                FrontendOutput::End(why) => self.record_failure(why.into()),
+                GatewayOutput::End(why) => self.record_failure(why.into()),
             }
         }
         self.address_checked.notify_all();
@@ -225,9 +225,9 @@ impl Hub {
         let _ = self.jobs.send(job);
     }
 
-    /// Records a fatal error. The frontend's later outputs are dropped.
+    /// Records a fatal error. The gateway's later outputs are dropped.
     pub(super) fn fail(&self, error: impl Into<ShellError>) {
-        self.inner.lock().frontend.end();
+        self.inner.lock().gateway.end();
         self.record_failure(error.into());
     }
 
@@ -258,7 +258,7 @@ impl Hub {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// Starts a timer on `worker` that ticks the frontend when it is due.
+    /// Starts a timer on `worker` that ticks the gateway when it is due.
     pub(super) fn start_timer(self: Arc<Self>, worker: &WorkerHandle) {
         worker.repeat(self.timer.clone(), move || {
             let mut inner = self.inner.lock();
@@ -267,7 +267,7 @@ impl Hub {
                 // This keeps `drain_outputs` from waking the timer that is running.
                 inner.armed = Some(now);
                 inner.ticked = now;
-                inner.frontend.handle_tick(now);
+                inner.gateway.handle_tick(now);
                 self.drain_outputs(&mut inner);
             }
             inner.armed = inner.next_tick();
@@ -278,7 +278,7 @@ impl Hub {
 
 impl HubState {
     fn next_tick(&self) -> Option<Micros> {
-        Some(self.frontend.next_timeout()?.max(self.ticked + MIN_TICK_GAP))
+        Some(self.gateway.next_timeout()?.max(self.ticked + MIN_TICK_GAP))
     }
 
     fn reply(&mut self, session: SessionId, mut bytes: Vec<u8>) {
@@ -291,28 +291,28 @@ impl HubState {
         } else {
             outbox.bytes.append(&mut bytes);
         }
-        outbox.unanswered = self.frontend.unanswered(session);
+        outbox.unanswered = self.gateway.unanswered(session);
         drop(outbox);
         entry.wake.wake();
     }
 
     fn record_unanswered(&self, session: SessionId) {
         if let Some(entry) = self.sessions.get(&session) {
-            entry.outbox.lock().unanswered = self.frontend.unanswered(session);
+            entry.outbox.lock().unanswered = self.gateway.unanswered(session);
         }
     }
 }
 
 impl OutboundHandler for Hub {
     fn up(&self, connection: OutboundId, local: Party, peer: Party, _cluster: ClusterId) {
-        self.input(|frontend, _| frontend.handle_outbound_up(connection, local, peer));
+        self.input(|gateway, _| gateway.handle_outbound_up(connection, local, peer));
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
-        self.input(|frontend, now| frontend.handle_received(now, connection, envelope));
+        self.input(|gateway, now| gateway.handle_received(now, connection, envelope));
     }
 
     fn down(&self, connection: OutboundId, end: OutboundEnd) {
-        self.input(|frontend, now| frontend.handle_outbound_down(now, connection, &end));
+        self.input(|gateway, now| gateway.handle_outbound_down(now, connection, &end));
     }
 }

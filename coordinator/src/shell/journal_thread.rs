@@ -17,7 +17,7 @@ use ramkeep_wire::postcards;
 
 use super::files::{Files, FilesError};
 use super::hub::{Hub, JournalJob};
-use crate::frontend::DiskJob;
+use crate::gateway::DiskJob;
 
 /// Maximum bytes of records that are written with one sync, unless one job alone is larger.
 const MAX_BATCH_BYTES: usize = 4 << 20;
@@ -55,7 +55,7 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
             let record = postcards::encode(&job.records);
             retry_until_done(|| files.append(&record), back_off)?;
         }
-        hub.input(|frontend, now| frontend.handle_persisted(now, job.seq));
+        hub.input(|gateway, now| gateway.handle_persisted(now, job.seq));
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! The coordinator process: files, sockets and the clock around the frontend.
+//! The coordinator process: files, sockets and the clock around the gateway.
 //!
-//! One mutex holds the frontend. Each source of input (a session's worker, the journal thread, the
-//! timer, an outbound connection's task) locks it, calls the frontend, and carries out the outputs.
+//! One mutex holds the gateway. Each source of input (a session's worker, the journal thread, the
+//! timer, an outbound connection's task) locks it, calls the gateway, and carries out the outputs.
 //! A separate thread syncs the journal, so only answers that depend on the disk wait for it.
 //!
 //! # Invariants
-//! 1. A record is reported to the frontend as persisted only after it is durable.
+//! 1. A record is reported to the gateway as persisted only after it is durable.
 //! 2. After an error of the disk nothing is persisted or answered any more: the process ends.
 
 mod error;
@@ -32,10 +32,10 @@ use ramkeep_wire::{Party, PeerId, postcards};
 use tokio::sync::SetOnce;
 
 use crate::core::{Config, Coordinator, RecoverError};
-use crate::frontend::Frontend;
+use crate::gateway::Gateway;
 use files::{DirectoryContents, Files};
 use hub::Hub;
-use service::FrontendService;
+use service::GatewayService;
 
 pub use error::ShellError;
 
@@ -88,9 +88,9 @@ impl Running {
         let (core, files) = recover(config)?;
         let identity = config.identity.clone().with_party(Party::coordinator(config.peer));
         let pool = WorkerPool::start(1, PollMode::Adaptive)?;
-        let (hub, jobs) = Hub::new(Frontend::new(core), identity.clone(), &pool.first_worker());
+        let (hub, jobs) = Hub::new(Gateway::new(core), identity.clone(), &pool.first_worker());
         let kinds = [Kind::CoordinatorRequest, Kind::Group];
-        let router = Router::new().route(&kinds, Arc::new(FrontendService(hub.clone())));
+        let router = Router::new().route(&kinds, Arc::new(GatewayService(hub.clone())));
         let router = router.reporting(&identity);
         let journal = journal_thread::start(files, jobs, hub.clone())?;
         // Check before listening. Otherwise this process might answer its own check.
@@ -128,8 +128,8 @@ impl Running {
     pub fn reporter(&self) -> impl Fn() -> GroupReport + Send + use<> {
         let hub = self.hub.clone();
         move || {
-            hub.input(|frontend, _| {
-                let core = frontend.core();
+            hub.input(|gateway, _| {
+                let core = gateway.core();
                 GroupReport {
                     leads: core.leads(),
                     applied: core.node().decided().0,

@@ -1,4 +1,4 @@
-//! Passes envelopes from incoming connections to the frontend, and its answers back.
+//! Passes envelopes from incoming connections to the gateway, and its answers back.
 
 use std::sync::Arc;
 
@@ -8,25 +8,25 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::hello::Refusal;
 
 use super::hub::{Hub, ReplyQueue};
-use crate::frontend::SessionId;
+use crate::gateway::SessionId;
 
 /// Accepts requests and Paxos messages.
-pub(super) struct FrontendService(pub(super) Arc<Hub>);
+pub(super) struct GatewayService(pub(super) Arc<Hub>);
 
-impl Service for FrontendService {
+impl Service for GatewayService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         let (id, outbox) = self.0.open_session(peer, wake);
-        Box::new(FrontendSession { hub: self.0.clone(), id, outbox })
+        Box::new(GatewaySession { hub: self.0.clone(), id, outbox })
     }
 }
 
-struct FrontendSession {
+struct GatewaySession {
     hub: Arc<Hub>,
     id: SessionId,
     outbox: Arc<Mutex<ReplyQueue>>,
 }
 
-impl Session for FrontendSession {
+impl Session for GatewaySession {
     fn handle_batch(
         &mut self,
         now: Micros,
@@ -55,7 +55,7 @@ impl Session for FrontendSession {
     }
 }
 
-impl Drop for FrontendSession {
+impl Drop for GatewaySession {
     fn drop(&mut self) {
         self.hub.close_session(self.id);
     }

@@ -1,6 +1,6 @@
 //! A group of three keeps working when any one coordinator fails.
 
-use ramkeep_coordinator::FrontendEnd;
+use ramkeep_coordinator::GatewayEnd;
 use ramkeep_coordinator::shell::ShellError;
 use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::{Answer, GroupCounters, Refused, Request};
@@ -153,7 +153,7 @@ fn one_that_joins_takes_the_place_of_one_that_is_lost_which_ends() {
         group.stop(leader);
         assert_eq!(group.lease(1).await, client);
         group.start(lost).unwrap();
-        assert!(matches!(group.ended(lost), ShellError::End(FrontendEnd::Removed)));
+        assert!(matches!(group.ended(lost), ShellError::End(GatewayEnd::Removed)));
     });
 }
 

@@ -50,7 +50,7 @@ impl RedisPlan {
     }
 
     /// Makes the server a replica of `primary`, unless that is its own address.
-    pub fn following(self, primary: SocketAddr) -> Self {
+    pub fn replica_of(self, primary: SocketAddr) -> Self {
         if primary == self.address {
             return self;
         }

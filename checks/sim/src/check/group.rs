@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use ramkeep_coordinator::state::State;
-use ramkeep_coordinator::{Coordinator, FrontendEnd};
+use ramkeep_coordinator::{Coordinator, GatewayEnd};
 use ramkeep_wire::coordinator::{Answer, Response};
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, postcards};
@@ -85,8 +85,8 @@ impl GroupWatch {
     }
 
     /// Checks the reason for which a coordinator stops.
-    pub fn ended(&mut self, why: &FrontendEnd) {
-        if let FrontendEnd::Unreadable(why) = why {
+    pub fn ended(&mut self, why: &GatewayEnd) {
+        if let GatewayEnd::Unreadable(why) = why {
             self.find(format!("a coordinator can't go on: {why}"));
         }
     }

@@ -1,12 +1,12 @@
-//! A coordinator process: its frontend, its disk and its connections, and what goes between them.
+//! A coordinator process: its gateway, its disk and its connections, and what goes between them.
 //!
 //! # Invariants
-//! 1. The frontend hears that something is persisted only once it is synced.
+//! 1. The gateway hears that something is persisted only once it is synced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ramkeep_coordinator::{Config, Coordinator, Frontend, FrontendOutput, SessionId};
+use ramkeep_coordinator::{Config, Coordinator, Gateway, GatewayOutput, SessionId};
 use ramkeep_rpc::{Identity, PeerPrincipal};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -39,10 +39,10 @@ pub struct CoordinatorConfig {
 /// A coordinator process.
 #[derive(Debug)]
 pub struct CoordinatorNode {
-    frontend: Frontend,
+    gateway: Gateway,
     disk: CoordinatorDisk,
     connections: Connections,
-    /// Received requests that the frontend has not taken yet.
+    /// Received requests that the gateway has not taken yet.
     left: BTreeMap<SessionId, VecDeque<Vec<u8>>>,
     ended: bool,
     ends: EndsSeen,
@@ -69,7 +69,7 @@ impl CoordinatorNode {
             .with_min_replicas(config.min_replicas)
             .balancing_by_default(config.balances);
         Self {
-            frontend: Frontend::new(core),
+            gateway: Gateway::new(core),
             connections: Connections::new(identity, &[Kind::CoordinatorRequest, Kind::Group]),
             disk,
             left: BTreeMap::new(),
@@ -80,7 +80,7 @@ impl CoordinatorNode {
 
     #[must_use]
     pub fn core(&self) -> &Coordinator {
-        self.frontend.core()
+        self.gateway.core()
     }
 
     #[must_use]
@@ -102,7 +102,7 @@ impl CoordinatorNode {
 
     /// The crash points reached since the last call.
     pub fn take_points(&mut self) -> Vec<CrashPoint> {
-        self.ends.observe(self.frontend.core()).into_iter().collect()
+        self.ends.observe(self.gateway.core()).into_iter().collect()
     }
 
     /// The disk, to be tampered with.
@@ -123,12 +123,12 @@ impl CoordinatorNode {
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
         let events = self.connections.handle_tick(context);
         self.handle_events(context, events);
-        self.frontend.handle_tick(context.now);
+        self.gateway.handle_tick(context.now);
         self.act(context);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        let due = [self.frontend.next_timeout(), self.connections.next_timeout()];
+        let due = [self.gateway.next_timeout(), self.connections.next_timeout()];
         due.into_iter().flatten().min()
     }
 
@@ -140,14 +140,14 @@ impl CoordinatorNode {
         let header = Header::new(Kind::CoordinatorRequest, 1, me, me);
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, header, &payload);
-        self.frontend.open_session(
+        self.gateway.open_session(
             session,
             me,
             PeerPrincipal::Trusted,
             ClusterId::default(),
             self.connections.identity().newest(),
         );
-        let taken = self.frontend.handle_envelope(context.now, session, &delivered(&bytes));
+        let taken = self.gateway.handle_envelope(context.now, session, &delivered(&bytes));
         if let Err(refusal) = taken {
             context.log(format_args!("refuses an operator: {refusal}"));
         }
@@ -157,7 +157,7 @@ impl CoordinatorNode {
     /// The disk has synced everything up to `seq`.
     pub fn persisted(&mut self, context: &mut Context<'_>, seq: u64) {
         if self.disk.sync(seq) {
-            self.frontend.handle_persisted(context.now, seq);
+            self.gateway.handle_persisted(context.now, seq);
             self.begin_sync(context);
             self.act(context);
         }
@@ -173,18 +173,18 @@ impl CoordinatorNode {
         for event in events {
             match event {
                 ConnectionEvent::Up { outbound, local, peer, .. } => {
-                    self.frontend.handle_outbound_up(outbound, local, peer);
+                    self.gateway.handle_outbound_up(outbound, local, peer);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);
-                    self.frontend.handle_received(context.now, outbound, &envelope);
+                    self.gateway.handle_received(context.now, outbound, &envelope);
                 }
                 ConnectionEvent::Down { outbound, end } => {
-                    self.frontend.handle_outbound_down(context.now, outbound, &end);
+                    self.gateway.handle_outbound_down(context.now, outbound, &end);
                 }
                 ConnectionEvent::Accepted { inbound, peer, cluster, version } => {
                     let session = SessionId(inbound.0);
-                    self.frontend.open_session(
+                    self.gateway.open_session(
                         session,
                         peer,
                         PeerPrincipal::Trusted,
@@ -203,14 +203,14 @@ impl CoordinatorNode {
 
     fn close(&mut self, context: &Context<'_>, session: SessionId) {
         self.left.remove(&session);
-        self.frontend.close_session(context.now, session);
+        self.gateway.close_session(context.now, session);
     }
 
     fn act(&mut self, context: &mut Context<'_>) {
         self.perform(context);
         while let Some((session, bytes)) = self.next_request() {
             let now = context.now;
-            let taken = self.frontend.handle_envelope(now, session, &delivered(&bytes));
+            let taken = self.gateway.handle_envelope(now, session, &delivered(&bytes));
             self.perform(context);
             if let Err(refusal) = taken {
                 let inbound = ConnectionId(session.0);
@@ -219,14 +219,14 @@ impl CoordinatorNode {
             }
         }
         let now = context.events.now();
-        let core = self.frontend.core();
+        let core = self.gateway.core();
         context.group.acted(now, context.clock, context.me, core);
     }
 
-    /// The next request that the frontend can take. The simulated network accepts answers at once,
+    /// The next request that the gateway can take. The simulated network accepts answers at once,
     /// so no session has unsent bytes.
     fn next_request(&mut self) -> Option<(SessionId, Vec<u8>)> {
-        let takes = |session: &&SessionId| self.frontend.takes(**session, 0);
+        let takes = |session: &&SessionId| self.gateway.takes(**session, 0);
         let session = *self.left.keys().find(takes)?;
         let left = self.left.get_mut(&session)?;
         let bytes = left.pop_front();
@@ -237,26 +237,26 @@ impl CoordinatorNode {
     }
 
     fn perform(&mut self, context: &mut Context<'_>) {
-        while let Some(output) = self.frontend.poll_output(|| context.clock_now()) {
+        while let Some(output) = self.gateway.poll_output(|| context.clock_now()) {
             match output {
-                FrontendOutput::Persist(job) => {
+                GatewayOutput::Persist(job) => {
                     self.disk.queue_write(job);
                     self.begin_sync(context);
                 }
-                FrontendOutput::Outbound(output) => self.connections.perform(context, output),
-                FrontendOutput::Reply { session, bytes } => {
+                GatewayOutput::Outbound(output) => self.connections.perform(context, output),
+                GatewayOutput::Reply { session, bytes } => {
                     let inbound = ConnectionId(session.0);
                     context.group.answers(&delivered(&bytes));
                     self.connections.send_inbound(context, inbound, &bytes);
                 }
-                FrontendOutput::SetCluster(cluster) => {
+                GatewayOutput::SetCluster(cluster) => {
                     self.connections.identity().join(cluster);
                 }
-                FrontendOutput::SetServers(servers, blocked) => {
+                GatewayOutput::SetServers(servers, blocked) => {
                     self.connections.identity().set_known_servers(servers);
                     self.connections.identity().block(blocked);
                 }
-                FrontendOutput::End(why) => {
+                GatewayOutput::End(why) => {
                     context.log(format_args!("ends: {why}"));
                     context.group.ended(&why);
                     self.ended = true;

@@ -133,15 +133,15 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::STALE_REPLY,
-        "coordinator/src/frontend/tests: a simulated process does not stop while it handles something",
+        "coordinator/src/gateway/tests: a simulated process does not stop while it handles something",
     ),
     (
         coordinator::ANSWER_THE_NEWEST,
-        "coordinator/src/frontend/tests: a caller that gets another's answer asks again",
+        "coordinator/src/gateway/tests: a caller that gets another's answer asks again",
     ),
     (
         coordinator::KEEP_OLD_SESSIONS,
-        "coordinator/src/frontend/tests: as above; all simulated coordinators are of one cluster",
+        "coordinator/src/gateway/tests: as above; all simulated coordinators are of one cluster",
     ),
     (
         rpc::HELLO_UNKNOWN_CLUSTER,
@@ -151,7 +151,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::KILL_THE_ORIGINAL,
         "coordinator/tests/core/claims.rs: no seed starts a copy beside its original, a scenario does",
     ),
-    (coordinator::START_COPIES, "coordinator/src/frontend/tests/moved.rs: as above"),
+    (coordinator::START_COPIES, "coordinator/src/gateway/tests/moved.rs: as above"),
     (
         master::DROP_LIVE_COMPLETIONS,
         "master/tests/store/calls.rs: a client rarely asks again for so old a result",
@@ -212,16 +212,16 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::HIDE_THE_GROUP,
-        "coordinator/src/frontend/tests: no seed replaces coordinators, a scenario does",
+        "coordinator/src/gateway/tests: no seed replaces coordinators, a scenario does",
     ),
-    (coordinator::HEAR_ANY_PEER, "coordinator/src/frontend/tests: no simulated coordinator lies"),
+    (coordinator::HEAR_ANY_PEER, "coordinator/src/gateway/tests: no simulated coordinator lies"),
     (
         master::PROMISE_NOTHING,
         "master/tests/recovery/mod.rs: few logs of few objects are replayed side by side",
     ),
     (
         coordinator::LOSE_QUESTIONS,
-        "coordinator/src/frontend/tests: few questions are lost in the moment of a recovery",
+        "coordinator/src/gateway/tests: few questions are lost in the moment of a recovery",
     ),
     (
         rpc::FORGET_LOST_CALLS,
@@ -307,7 +307,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::CROWDED_ORDERS_ARE_LOST,
-        "coordinator/src/frontend/tests: a simulated server has few orders on their way, and what is lost comes again",
+        "coordinator/src/gateway/tests: a simulated server has few orders on their way, and what is lost comes again",
     ),
     (
         coordinator::REFUSED_IS_TAKEN,

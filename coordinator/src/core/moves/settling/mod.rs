@@ -55,7 +55,7 @@ impl Settling {
         for (wanted, min_bytes) in std::mem::take(&mut self.begun) {
             self.record_move(&usual, wanted, min_bytes);
         }
-        self.make_memory_elastic(&usual);
+        self.adapt_slack(&usual);
         let next = self.shares(fills, segment_size).next_move(true);
         // If a master that has just given is to take, a move has overshot.
         let is_reversal = |next: WantedMove| self.is_reversal(next);
@@ -110,7 +110,7 @@ impl Settling {
     }
 
     /// Resets the slack if the set of masters has changed, or narrows it one step if the data has.
-    fn make_memory_elastic(&mut self, usual: &Shares<'_>) {
+    fn adapt_slack(&mut self, usual: &Shares<'_>) {
         let are_same = usual.staying().map(|fill| &fill.server).eq(self.masters.keys());
         let has_changed = |fill: &MasterFill| {
             let known = self.masters.get(&fill.server);

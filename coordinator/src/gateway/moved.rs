@@ -2,7 +2,7 @@
 //! answers there, this process has a copy of its directory and must not take part (SAFETY 30).
 //!
 //! # Invariants
-//! 1. Until the check ends, the frontend sends and receives nothing else.
+//! 1. Until the check ends, the gateway sends and receives nothing else.
 //! 2. Only an answer from a coordinator with the same id and cluster proves a copy.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Frontends that are connected to each other, and servers as the test plays them.
+//! Gateways that are connected to each other, and servers as the test plays them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use ramkeep_wire::{
     postcards,
 };
 
-use super::super::{Frontend, FrontendOutput, SessionId};
+use super::super::{Gateway, GatewayOutput, SessionId};
 use crate::core::{Config, Coordinator, default_settings};
 
 /// A step of time.
@@ -85,14 +85,14 @@ pub(super) struct Played {
 pub(super) struct Lab {
     pub(super) now: Micros,
     /// Coordinators from 1.
-    pub(super) frontends: Vec<Frontend>,
+    pub(super) gateways: Vec<Gateway>,
     /// Coordinators that nobody can connect to.
     pub(super) away: BTreeSet<u32>,
     /// The remote session of each connection between coordinators, by its initiator.
     peer_sessions: BTreeMap<(usize, OutboundId), (usize, SessionId)>,
     pub(super) servers: BTreeMap<ServerId, Played>,
     pub(super) replies: Vec<(SessionId, u64, Response)>,
-    pub(super) others: Vec<FrontendOutput>,
+    pub(super) others: Vec<GatewayOutput>,
     /// The delay between the creation of an output and its polling.
     pub(super) late: Duration,
     /// Disks sync nothing.
@@ -104,10 +104,10 @@ pub(super) struct Lab {
 impl Lab {
     /// A group with a leader.
     pub(super) fn new(members: u32) -> Self {
-        let frontends = (1..=members).map(|peer| Frontend::new(core(peer, members)));
+        let gateways = (1..=members).map(|peer| Gateway::new(core(peer, members)));
         let mut lab = Self {
             now: Micros(1_000_000),
-            frontends: frontends.collect(),
+            gateways: gateways.collect(),
             away: BTreeSet::new(),
             peer_sessions: BTreeMap::new(),
             servers: BTreeMap::new(),
@@ -118,38 +118,38 @@ impl Lab {
             correlation: 0,
             sessions: 0,
         };
-        lab.until(|lab| lab.frontends.iter().any(|frontend| frontend.core().leads()));
+        lab.until(|lab| lab.gateways.iter().any(|gateway| gateway.core().leads()));
         lab
     }
 
     /// Another coordinator comes, which is not of the group yet.
     pub(super) fn join_group(&mut self) -> PeerId {
-        let members = u32::try_from(self.frontends.len()).unwrap();
-        self.frontends.push(Frontend::new(core(members + 1, members)));
+        let members = u32::try_from(self.gateways.len()).unwrap();
+        self.gateways.push(Gateway::new(core(members + 1, members)));
         PeerId(members + 1)
     }
 
-    /// Which frontend leads.
+    /// Which gateway leads.
     pub(super) fn leader(&self) -> usize {
-        let leads = |frontend: &Frontend| frontend.core().leads();
-        self.frontends.iter().position(leads).expect("a leader")
+        let leads = |gateway: &Gateway| gateway.core().leads();
+        self.gateways.iter().position(leads).expect("a leader")
     }
 
-    pub(super) fn leads_ref(&self) -> &Frontend {
-        &self.frontends[self.leader()]
+    pub(super) fn leads_ref(&self) -> &Gateway {
+        &self.gateways[self.leader()]
     }
 
-    pub(super) fn leads(&mut self) -> &mut Frontend {
+    pub(super) fn leads(&mut self) -> &mut Gateway {
         let leader = self.leader();
-        &mut self.frontends[leader]
+        &mut self.gateways[leader]
     }
 
     /// Lets a little time pass.
     pub(super) fn step(&mut self) {
         self.now = self.now + STEP;
-        for frontend in &mut self.frontends {
-            if frontend.next_timeout().is_some_and(|due| due <= self.now) {
-                frontend.handle_tick(self.now);
+        for gateway in &mut self.gateways {
+            if gateway.next_timeout().is_some_and(|due| due <= self.now) {
+                gateway.handle_tick(self.now);
             }
         }
         self.settle();
@@ -168,8 +168,8 @@ impl Lab {
     pub(super) fn settle(&mut self) {
         let mut quiet = false;
         while !std::mem::replace(&mut quiet, true) {
-            for at in 0..self.frontends.len() {
-                while let Some(output) = self.frontends[at].poll_output(|| self.now + self.late) {
+            for at in 0..self.gateways.len() {
+                while let Some(output) = self.gateways[at].poll_output(|| self.now + self.late) {
                     quiet = false;
                     self.perform(at, output);
                 }
@@ -177,25 +177,25 @@ impl Lab {
         }
     }
 
-    fn perform(&mut self, at: usize, output: FrontendOutput) {
+    fn perform(&mut self, at: usize, output: GatewayOutput) {
         match output {
-            FrontendOutput::Persist(job) => {
+            GatewayOutput::Persist(job) => {
                 if !self.stuck {
-                    self.frontends[at].handle_persisted(self.now, job.seq);
+                    self.gateways[at].handle_persisted(self.now, job.seq);
                 }
             }
-            FrontendOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
+            GatewayOutput::Outbound(OutboundAction::Connect { connection, to, .. }) => {
                 self.connect(at, connection, to);
             }
-            FrontendOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
+            GatewayOutput::Outbound(OutboundAction::Send { connection, bytes }) => {
                 self.carry(at, connection, &bytes);
             }
-            FrontendOutput::Outbound(OutboundAction::Close { connection }) => {
+            GatewayOutput::Outbound(OutboundAction::Close { connection }) => {
                 if let Some((to, session)) = self.peer_sessions.remove(&(at, connection)) {
-                    self.frontends[to].close_session(self.now, session);
+                    self.gateways[to].close_session(self.now, session);
                 }
             }
-            FrontendOutput::Reply { session, bytes } => {
+            GatewayOutput::Reply { session, bytes } => {
                 let envelope = parsed(&bytes);
                 let response = postcards::decode(envelope.payload).unwrap();
                 let correlation = envelope.header.correlation;
@@ -214,13 +214,13 @@ impl Lab {
             server.unanswered.clear();
             up = !server.dead;
         } else {
-            let mut reached = (1..).zip(0..self.frontends.len());
+            let mut reached = (1..).zip(0..self.gateways.len());
             let there = |id: u32| Party::coordinator(PeerId(id)) == to && !self.away.contains(&id);
             match reached.find(|(id, _)| there(*id)) {
                 Some((_, other)) => {
                     let session = self.next_session();
-                    let cluster = self.frontends[at].cluster;
-                    self.frontends[other].open_session(
+                    let cluster = self.gateways[at].cluster;
+                    self.gateways[other].open_session(
                         session,
                         me,
                         PeerPrincipal::Trusted,
@@ -233,16 +233,16 @@ impl Lab {
             }
         }
         if up {
-            self.frontends[at].handle_outbound_up(connection, me, to);
+            self.gateways[at].handle_outbound_up(connection, me, to);
         } else {
-            self.frontends[at].handle_outbound_down(self.now, connection, &OutboundEnd::Nobody);
+            self.gateways[at].handle_outbound_down(self.now, connection, &OutboundEnd::Nobody);
         }
     }
 
     fn carry(&mut self, at: usize, connection: OutboundId, bytes: &[u8]) {
         if let Some((to, session)) = self.peer_sessions.get(&(at, connection)).copied() {
             let envelope = parsed(bytes);
-            let heard = self.frontends[to].handle_envelope(self.now, session, &envelope);
+            let heard = self.gateways[to].handle_envelope(self.now, session, &envelope);
             return heard.unwrap();
         }
         // Servers answer checkups by themselves, so that they pass their probation.
@@ -267,8 +267,8 @@ impl Lab {
         let over: Vec<_> = over.collect();
         let end = OutboundEnd::Closed("reset".into());
         for ((at, connection), (to, session)) in over {
-            self.frontends[at].handle_outbound_down(self.now, connection, &end);
-            self.frontends[to].close_session(self.now, session);
+            self.gateways[at].handle_outbound_down(self.now, connection, &end);
+            self.gateways[to].close_session(self.now, session);
         }
         self.settle();
     }

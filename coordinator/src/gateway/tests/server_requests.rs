@@ -105,12 +105,12 @@ pub(super) fn a_question_that_is_lost_is_asked_again() {
 /// Fills the queue of orders to a server.
 fn crowd(lab: &mut Lab, server: ServerId) {
     let now = lab.now;
-    let frontend = lab.leads();
-    let addresses = frontend.core().state().live_server(server).unwrap().addresses.clone();
-    let probe = Order { ballot: frontend.core().ballot(), command: OrderCommand::Probe };
+    let gateway = lab.leads();
+    let addresses = gateway.core().state().live_server(server).unwrap().addresses.clone();
+    let probe = Order { ballot: gateway.core().ballot(), command: OrderCommand::Probe };
     for _ in 0..100 {
         let server_request = ServerRequest::Order(Box::new(probe.command.clone()));
-        frontend.send(now, server, &addresses, &postcards::encode(&probe), server_request);
+        gateway.send(now, server, &addresses, &postcards::encode(&probe), server_request);
     }
     lab.settle();
 }
@@ -160,15 +160,15 @@ fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
     let dead = lab.join(1);
     let other = lab.join(2);
     lab.until(|lab| lab.servers.len() == 2);
-    let mut frontend_keys =
+    let mut gateway_keys =
         lab.leads().server_requests.outbound().keys().copied().collect::<Vec<_>>();
-    assert_eq!(frontend_keys, [dead, other]);
+    assert_eq!(gateway_keys, [dead, other]);
     lab.servers.get_mut(&dead).unwrap().dead = true;
     lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
     for _ in 0..100 {
         lab.step();
         lab.obey(other);
     }
-    frontend_keys = lab.leads().server_requests.outbound().keys().copied().collect();
-    assert_eq!(frontend_keys, [other]);
+    gateway_keys = lab.leads().server_requests.outbound().keys().copied().collect();
+    assert_eq!(gateway_keys, [other]);
 }

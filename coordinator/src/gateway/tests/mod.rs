@@ -1,4 +1,4 @@
-//! The frontend, driven by hand: sessions by bytes, connections by their events.
+//! The gateway, driven by hand: sessions by bytes, connections by their events.
 
 mod lab;
 mod moved;
@@ -22,7 +22,7 @@ use ramkeep_wire::{
     postcards,
 };
 
-use super::{Frontend, FrontendEnd, FrontendOutput, MAX_UNANSWERED, ServerRequest, SessionId};
+use super::{Gateway, GatewayEnd, GatewayOutput, MAX_UNANSWERED, ServerRequest, SessionId};
 use crate::limits::MAX_ADDRESSES;
 use lab::{Lab, certified, core_that, parsed, request};
 
@@ -47,7 +47,7 @@ fn create() -> Request {
     Request::CreateTable { name: "t".into(), once: None }
 }
 
-/// Feeds `bytes` to a session, and flushes its answers whenever the frontend accepts no more.
+/// Feeds `bytes` to a session, and flushes its answers whenever the gateway accepts no more.
 /// Returns the peak of unsent bytes, and the number of bytes consumed.
 fn largest_out(lab: &mut Lab, session: SessionId, bytes: &[u8]) -> (usize, usize) {
     let mut taken = 0;
@@ -58,10 +58,10 @@ fn largest_out(lab: &mut Lab, session: SessionId, bytes: &[u8]) -> (usize, usize
         let mut unsent = 0;
         while lab.leads().takes(session, unsent) {
             let Some(envelope) = batch.next() else { break };
-            let frontend = lab.leads();
-            frontend.handle_envelope(now, session, &envelope).unwrap();
-            while let Some(output) = frontend.poll_output(|| now) {
-                if let FrontendOutput::Reply { session: to, bytes } = output {
+            let gateway = lab.leads();
+            gateway.handle_envelope(now, session, &envelope).unwrap();
+            while let Some(output) = gateway.poll_output(|| now) {
+                if let GatewayOutput::Reply { session: to, bytes } = output {
                     assert_eq!(to, session);
                     unsent += bytes.len();
                 }
@@ -124,13 +124,13 @@ fn the_next_request_is_taken_when_one_is_answered() {
 fn an_answer_that_fits_no_envelope_is_refused() {
     let mut lab = Lab::new(1);
     let session = lab.session(Party::NONE);
-    let frontend = lab.leads();
+    let gateway = lab.leads();
     let bytes = request(7, Party::NONE, &LEASE);
-    let token = frontend.callers.ask(session, &parsed(&bytes).header).unwrap();
-    let ballot = frontend.core().ballot();
+    let token = gateway.callers.ask(session, &parsed(&bytes).header).unwrap();
+    let ballot = gateway.core().ballot();
     let answer = Answer::Refused(Refused::Invalid("x".repeat(MAX_PAYLOAD)));
     let payload = super::callers::encode(&Response::new(ballot, answer));
-    let reply = frontend.callers.reply(token, &payload, None);
+    let reply = gateway.callers.reply(token, &payload, None);
     let (to, bytes) = reply.unwrap();
     assert_eq!(to, session);
     let envelope = parsed(&bytes);
@@ -167,10 +167,10 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
     let mut lab = Lab::new(1);
     let session = SessionId(u64::MAX);
     let now = lab.now;
-    let frontend = lab.leads();
-    let ours = frontend.core().state().constants().unwrap().cluster;
+    let gateway = lab.leads();
+    let ours = gateway.core().state().constants().unwrap().cluster;
     // As it said before this coordinator had a cluster.
-    frontend.open_session(
+    gateway.open_session(
         session,
         Party::NONE,
         PeerPrincipal::Trusted,
@@ -178,14 +178,14 @@ fn a_session_of_another_cluster_ends_once_the_own_is_known() {
         ProtocolVersion::NEWEST,
     );
     let bytes = request(1, Party::NONE, &MAP);
-    let heard = frontend.handle_envelope(now, session, &parsed(&bytes));
+    let heard = gateway.handle_envelope(now, session, &parsed(&bytes));
     assert_eq!(heard, Err(Refusal::Cluster(ours)));
 }
 
-/// The reason that a frontend gives for having no leader.
-fn why(frontend: &mut Frontend) -> String {
+/// The reason that a gateway gives for having no leader.
+fn why(gateway: &mut Gateway) -> String {
     let session = SessionId(u64::MAX);
-    frontend.open_session(
+    gateway.open_session(
         session,
         Party::NONE,
         PeerPrincipal::Trusted,
@@ -194,9 +194,9 @@ fn why(frontend: &mut Frontend) -> String {
     );
     let now = Micros(2_000_000);
     let bytes = request(1, Party::NONE, &MAP);
-    frontend.handle_envelope(now, session, &parsed(&bytes)).unwrap();
-    while let Some(output) = frontend.poll_output(|| now) {
-        let FrontendOutput::Reply { bytes, .. } = output else {
+    gateway.handle_envelope(now, session, &parsed(&bytes)).unwrap();
+    while let Some(output) = gateway.poll_output(|| now) {
+        let GatewayOutput::Reply { bytes, .. } = output else {
             continue;
         };
         let response: Response = postcards::decode(parsed(&bytes).payload).unwrap();
@@ -210,8 +210,8 @@ fn why(frontend: &mut Frontend) -> String {
 
 #[test]
 fn one_with_an_empty_directory_says_what_it_waits_for_and_what_leads_out() {
-    let mut frontend = Frontend::new(core_that(2, 3, false));
-    let said = why(&mut frontend);
+    let mut gateway = Gateway::new(core_that(2, 3, false));
+    let said = why(&mut gateway);
     for part in ["its directory is empty", "coordinator-1, coordinator-3", "--new-cluster"] {
         assert!(said.contains(part), "{said}");
     }
@@ -225,9 +225,9 @@ fn the_last_of_a_group_says_who_is_missing_and_what_leads_out() {
         lab.away.insert(u32::try_from(other).unwrap() + 1);
         lab.part(leader, other);
     }
-    lab.until(|lab| !lab.frontends[leader].core().leads());
-    lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
-    let said = lab.frontends[leader].why_no_leader().unwrap();
+    lab.until(|lab| !lab.gateways[leader].core().leads());
+    lab.until(|lab| lab.gateways[leader].why_no_leader().is_some());
+    let said = lab.gateways[leader].why_no_leader().unwrap();
     for part in ["2 of the 3", "does not answer", "ramkeep coordinator rescue"] {
         assert!(said.contains(part), "{said}");
     }
@@ -318,21 +318,21 @@ fn a_map_is_made_once_for_all_who_ask() {
 #[test]
 fn a_group_goes_on_soon_when_nobody_is_where_its_leader_was() {
     let mut lab = Lab::new(3);
-    let known = |output: &&FrontendOutput| matches!(output, FrontendOutput::SetCluster(_));
+    let known = |output: &&GatewayOutput| matches!(output, GatewayOutput::SetCluster(_));
     lab.until(|lab| lab.others.iter().filter(known).count() == 3);
     let old = lab.leader();
-    lab.frontends[old].end();
+    lab.gateways[old].end();
     lab.away.insert(u32::try_from(old).unwrap() + 1);
     let others: Vec<usize> = (0..3).filter(|at| *at != old).collect();
     for other in &others {
         lab.part(old, *other);
     }
     let gone = lab.now;
-    lab.until(|lab| others.iter().any(|at| lab.frontends[*at].core().leads()));
+    lab.until(|lab| others.iter().any(|at| lab.gateways[*at].core().leads()));
     // The wait is the leader's lease, not an election timeout.
     let took = lab.now.since(gone);
     assert!(took < Duration::from_millis(250), "{took:?}");
-    assert_eq!(lab.frontends[old].next_timeout(), None);
+    assert_eq!(lab.gateways[old].next_timeout(), None);
     assert_eq!(lab.others.iter().filter(known).count(), 3, "said once");
 }
 
@@ -349,11 +349,11 @@ fn nothing_leaves_after_the_end() {
     let replaced = lab.ask(session, &replace);
     lab.until(|lab| lab.answer(replaced).is_some());
     assert_eq!(lab.answer(replaced), Some((session, Answer::Noted)));
-    let end = FrontendOutput::End(FrontendEnd::Removed);
+    let end = GatewayOutput::End(GatewayEnd::Removed);
     lab.until(|lab| lab.others.contains(&end));
     assert_eq!(lab.others.iter().filter(|output| **output == end).count(), 1);
     let now = lab.now + Duration::from_secs(1);
-    let gone = &mut lab.frontends[lost];
+    let gone = &mut lab.gateways[lost];
     let session = SessionId(u64::MAX);
     gone.open_session(
         session,

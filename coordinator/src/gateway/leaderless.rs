@@ -5,7 +5,7 @@ use std::time::Duration;
 use paxos::{Group, Setup};
 use ramkeep_wire::{Micros, PeerId};
 
-use super::Frontend;
+use super::Gateway;
 
 /// The time without a leader before a warning is logged. It is longer than elections take.
 const WARN_AFTER: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ fn why_no_member(setup: &Setup, group: &Group) -> String {
     }
 }
 
-impl Frontend {
+impl Gateway {
     /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
     pub(super) fn why_no_leader(&self) -> Option<String> {
         let node = self.core.node();

@@ -16,11 +16,11 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
-use super::Frontend;
+use super::Gateway;
 use super::calls::ServerRequest;
 use crate::mutants;
 
-impl Frontend {
+impl Gateway {
     pub(super) fn send(
         &mut self,
         now: Micros,

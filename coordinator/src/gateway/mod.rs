@@ -1,14 +1,14 @@
-//! The frontend: the core of one coordinator with its connection logic. It tracks callers'
+//! The gateway: the core of one coordinator with its connection logic. It tracks callers'
 //! requests, calls to servers, and the connections to other coordinators.
 //!
 //! ```text
 //!  sessions' envelopes, what becomes of connections, disk, time
 //!      │                                         ▲
-//!      ▼                                         │ FrontendOutput: persist, connections, replies
-//!  frontend::Frontend ──> core::Coordinator ──> Output ──┘
+//!      ▼                                         │ GatewayOutput: persist, connections, replies
+//!  gateway::Gateway ────> core::Coordinator ──> Output ──┘
 //! ```
-//! Call any `handle_*`, then drain [`Frontend::poll_output`]; call [`Frontend::handle_tick`] at
-//! [`Frontend::next_timeout`] at the latest.
+//! Call any `handle_*`, then drain [`Gateway::poll_output`]; call [`Gateway::handle_tick`] at
+//! [`Gateway::next_timeout`] at the latest.
 //!
 //! # Invariants
 //! 1. The core's outputs leave in order.
@@ -55,8 +55,8 @@ pub use callers::{MAX_UNANSWERED, SessionId};
 
 /// An action that the caller must perform. Actions are performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FrontendOutput {
-    /// Write this to disk durably, then call [`Frontend::handle_persisted`].
+pub enum GatewayOutput {
+    /// Write this to disk durably, then call [`Gateway::handle_persisted`].
     Persist(DiskJob),
     /// Perform this action on an outbound connection.
     Outbound(OutboundAction),
@@ -72,12 +72,12 @@ pub enum FrontendOutput {
     /// process as a server, and no blocked holder at all.
     SetServers(Vec<(ServerId, Option<String>)>, BTreeSet<Holder>),
     /// The process ends.
-    End(FrontendEnd),
+    End(GatewayEnd),
 }
 
 /// Why a coordinator process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FrontendEnd {
+pub enum GatewayEnd {
     /// Another coordinator has replaced this one.
     #[error("another coordinator took this one's place; its directory is of no more use")]
     Removed,
@@ -94,7 +94,7 @@ pub enum FrontendEnd {
 
 /// A coordinator process without its disk, sockets and clock.
 #[derive(Debug)]
-pub struct Frontend {
+pub struct Gateway {
     core: Coordinator,
     callers: Callers,
     server_requests: Calls<ServerId, ServerRequest>,
@@ -112,16 +112,16 @@ pub struct Frontend {
     leaderless: Option<(Micros, bool)>,
     /// The unexpected addresses of members that were logged already.
     warned_addresses: BTreeMap<paxos::PeerId, String>,
-    /// Set while the frontend checks whether this coordinator still runs at its old address.
+    /// Set while the gateway checks whether this coordinator still runs at its old address.
     moved: Option<OldAddressCheck>,
     /// The group generation that was announced to all sessions.
     announced_generation: Option<u32>,
     /// The reason to end, until it is output.
-    last: Option<FrontendEnd>,
+    last: Option<GatewayEnd>,
     ended: bool,
 }
 
-impl Frontend {
+impl Gateway {
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();
@@ -180,7 +180,7 @@ impl Frontend {
         self.callers.unanswered(session)
     }
 
-    /// Whether the frontend accepts a session's next envelope while `unsent` bytes of answers are
+    /// Whether the gateway accepts a session's next envelope while `unsent` bytes of answers are
     /// queued. If not, offer the envelope again after a reply.
     #[must_use]
     pub fn takes(&self, session: SessionId, unsent: usize) -> bool {
@@ -190,7 +190,7 @@ impl Frontend {
     /// Handles an envelope from a session.
     ///
     /// # Errors
-    /// When the frontend refuses the envelope. The session must then be closed.
+    /// When the gateway refuses the envelope. The session must then be closed.
     pub fn handle_envelope(
         &mut self,
         now: Micros,
@@ -274,7 +274,7 @@ impl Frontend {
     pub fn handle_outbound_up(&mut self, connection: OutboundId, local: Party, peer: Party) {
         if let Some(moved) = &mut self.moved {
             if moved.is_original(connection, local, peer) {
-                self.last = Some(FrontendEnd::Copy(moved.address().to_owned()));
+                self.last = Some(GatewayEnd::Copy(moved.address().to_owned()));
             }
         } else if !self.peers.handle_up(connection, local, peer) {
             self.server_requests.handle_up(connection, local, peer);
@@ -286,7 +286,7 @@ impl Frontend {
         if let Some(moved) = &mut self.moved {
             match moved.ended(now, connection, end) {
                 None => {}
-                Some(true) => self.last = Some(FrontendEnd::Copy(moved.address().to_owned())),
+                Some(true) => self.last = Some(GatewayEnd::Copy(moved.address().to_owned())),
                 Some(false) => self.finish_old_address_check(now),
             }
         } else if !self.server_requests_ended(now, connection, end)
@@ -316,7 +316,7 @@ impl Frontend {
         self.peers.handle_tick(now);
     }
 
-    /// When [`Frontend::handle_tick`] is due.
+    /// When [`Gateway::handle_tick`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         if let Some(moved) = &self.moved {
@@ -330,14 +330,14 @@ impl Frontend {
         due.into_iter().flatten().min().filter(|_| !self.ended)
     }
 
-    /// Stops all output, after a failure outside the frontend.
+    /// Stops all output, after a failure outside the gateway.
     pub fn end(&mut self) {
         self.ended = true;
     }
 
     /// The next output. The clock is read again for each output of the core, including outputs that
     /// this call itself causes.
-    pub fn poll_output(&mut self, clock: impl Fn() -> Micros) -> Option<FrontendOutput> {
+    pub fn poll_output(&mut self, clock: impl Fn() -> Micros) -> Option<GatewayOutput> {
         loop {
             let now = clock();
             if self.ended {
@@ -351,7 +351,7 @@ impl Frontend {
                 // The check of the old address must connect with this cluster's id.
                 let cluster = self.announce_cluster();
                 let moved = self.moved.as_mut();
-                let asks = || Some(FrontendOutput::Outbound(moved?.poll_output(now)?));
+                let asks = || Some(GatewayOutput::Outbound(moved?.poll_output(now)?));
                 return cluster.or_else(asks);
             }
             // Before the core's replies: a new server must be known here before it connects with its
@@ -364,10 +364,10 @@ impl Frontend {
             if let Some((session, bytes)) =
                 self.callers.next_version_update(self.core.ballot(), version)
             {
-                return Some(FrontendOutput::Reply { session, bytes });
+                return Some(GatewayOutput::Reply { session, bytes });
             }
             if let Some(output) = self.poll_outbound() {
-                return Some(FrontendOutput::Outbound(output));
+                return Some(GatewayOutput::Outbound(output));
             }
             match self.core.poll_output() {
                 Some(output) => {
@@ -383,7 +383,7 @@ impl Frontend {
 
     /// Tells idle sessions about new members. Otherwise all coordinators that a caller knows may be
     /// gone when it next asks.
-    fn announce_group(&mut self) -> Option<FrontendOutput> {
+    fn announce_group(&mut self) -> Option<GatewayOutput> {
         let generation = self.core.node().group().map(|group| group.generation);
         if !self.core.leads() || generation == self.announced_generation {
             return None;
@@ -394,7 +394,7 @@ impl Frontend {
             self.announced_generation = generation;
         }
         let (session, bytes) = update?;
-        Some(FrontendOutput::Reply { session, bytes })
+        Some(GatewayOutput::Reply { session, bytes })
     }
 
     /// Whether the check of this coordinator's old address is still running.
@@ -426,9 +426,9 @@ impl Frontend {
         output.or_else(|| self.server_requests.outbound().poll_output())
     }
 
-    fn translate_output(&mut self, now: Micros, output: CoreOutput) -> Option<FrontendOutput> {
+    fn translate_output(&mut self, now: Micros, output: CoreOutput) -> Option<GatewayOutput> {
         match output {
-            CoreOutput::Persist(job) => Some(FrontendOutput::Persist(job)),
+            CoreOutput::Persist(job) => Some(GatewayOutput::Persist(job)),
             CoreOutput::Send { addresses, message } => {
                 self.peers.send(now, addresses, &message);
                 None
@@ -455,14 +455,14 @@ impl Frontend {
                 self.send(now, server, &addresses, &payload, ServerRequest::Ask(token));
                 None
             }
-            CoreOutput::Removed => Some(self.ends(FrontendEnd::Removed)),
+            CoreOutput::Removed => Some(self.ends(GatewayEnd::Removed)),
             CoreOutput::Stop(why) => Some(self.ends(why.into())),
         }
     }
 
-    fn ends(&mut self, why: FrontendEnd) -> FrontendOutput {
+    fn ends(&mut self, why: GatewayEnd) -> GatewayOutput {
         self.ended = true;
-        FrontendOutput::End(why)
+        GatewayOutput::End(why)
     }
 
     /// Whether an answer with the deadline `until` may still be sent.
@@ -470,7 +470,7 @@ impl Frontend {
         until.is_none_or(|until| now < until) || mutants::STALE_REPLY.is_planted()
     }
 
-    fn reply(&mut self, token: u64, mut response: Response) -> Option<FrontendOutput> {
+    fn reply(&mut self, token: u64, mut response: Response) -> Option<GatewayOutput> {
         if let Answer::Refused(Refused::NotLeader { leader: None, why, .. }) = &mut response.answer
         {
             *why = self.why_no_leader();
@@ -478,14 +478,14 @@ impl Frontend {
         self.reply_encoded(token, &callers::encode(&response))
     }
 
-    fn reply_encoded(&mut self, token: u64, payload: &[u8]) -> Option<FrontendOutput> {
+    fn reply_encoded(&mut self, token: u64, payload: &[u8]) -> Option<GatewayOutput> {
         let facts = self.core.group_facts();
         let (session, bytes) = self.callers.reply(token, payload, facts)?;
-        Some(FrontendOutput::Reply { session, bytes })
+        Some(GatewayOutput::Reply { session, bytes })
     }
 
     /// Announces the cluster's id once, so that other clusters are refused.
-    fn announce_cluster(&mut self) -> Option<FrontendOutput> {
+    fn announce_cluster(&mut self) -> Option<GatewayOutput> {
         let constants = self.core.state().constants()?;
         let cluster = constants.cluster;
         if std::mem::replace(&mut self.cluster, cluster) == cluster {
@@ -502,10 +502,10 @@ impl Frontend {
             segment_size = settings.segment_size,
             "cluster"
         );
-        Some(FrontendOutput::SetCluster(cluster))
+        Some(GatewayOutput::SetCluster(cluster))
     }
 
-    fn announce_servers(&mut self) -> Option<FrontendOutput> {
+    fn announce_servers(&mut self) -> Option<GatewayOutput> {
         let state = self.core.state();
         let version = state.list_version();
         if std::mem::replace(&mut self.servers, version) == version {
@@ -514,7 +514,7 @@ impl Frontend {
         let servers = state.servers().iter();
         let named = servers.map(|(id, server)| (id, server.name.clone()));
         let blocked = state.access().blocked().clone();
-        Some(FrontendOutput::SetServers(named.collect(), blocked))
+        Some(GatewayOutput::SetServers(named.collect(), blocked))
     }
 }
 

@@ -5,7 +5,7 @@ use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, PeerId};
 
-use super::super::{Frontend, FrontendEnd, FrontendOutput};
+use super::super::{Gateway, GatewayEnd, GatewayOutput};
 use super::lab::{Lab, core, core_from};
 use crate::core::{CoreOutput, DiskJob};
 
@@ -32,46 +32,46 @@ fn me() -> Party {
     Party::coordinator(PeerId(1))
 }
 
-fn outputs(frontend: &mut Frontend, now: Micros) -> Vec<FrontendOutput> {
-    std::iter::from_fn(|| frontend.poll_output(|| now)).collect()
+fn outputs(gateway: &mut Gateway, now: Micros) -> Vec<GatewayOutput> {
+    std::iter::from_fn(|| gateway.poll_output(|| now)).collect()
 }
 
 /// Starts that directory at another address. Also returns the connection to the old address.
-fn elsewhere() -> (Frontend, OutboundId) {
-    let mut frontend = Frontend::new(core_from(1, 1, false, "elsewhere", stored()));
-    let mut asks = outputs(&mut frontend, NOW);
-    asks.retain(|output| !matches!(output, FrontendOutput::SetCluster(_)));
-    let [FrontendOutput::Outbound(OutboundAction::Connect { connection, addresses, to })] =
+fn elsewhere() -> (Gateway, OutboundId) {
+    let mut gateway = Gateway::new(core_from(1, 1, false, "elsewhere", stored()));
+    let mut asks = outputs(&mut gateway, NOW);
+    asks.retain(|output| !matches!(output, GatewayOutput::SetCluster(_)));
+    let [GatewayOutput::Outbound(OutboundAction::Connect { connection, addresses, to })] =
         &asks[..]
     else {
         panic!("{asks:?}");
     };
     assert_eq!((&addresses[..], *to), (&["coordinator-1".to_owned()][..], me()));
-    (frontend, *connection)
+    (gateway, *connection)
 }
 
-fn takes_part(frontend: &mut Frontend, now: Micros) -> bool {
-    frontend.handle_tick(now);
-    let outputs = outputs(frontend, now);
-    assert!(!outputs.iter().any(|output| matches!(output, FrontendOutput::End(_))));
-    outputs.iter().any(|output| matches!(output, FrontendOutput::Persist(_)))
+fn takes_part(gateway: &mut Gateway, now: Micros) -> bool {
+    gateway.handle_tick(now);
+    let outputs = outputs(gateway, now);
+    assert!(!outputs.iter().any(|output| matches!(output, GatewayOutput::End(_))));
+    outputs.iter().any(|output| matches!(output, GatewayOutput::Persist(_)))
 }
 
 #[test]
 pub(super) fn a_copy_beside_its_original_takes_part_in_nothing() {
-    let (mut frontend, connection) = elsewhere();
-    frontend.handle_outbound_up(connection, me(), me());
-    let end = FrontendOutput::End(FrontendEnd::Copy("coordinator-1".to_owned()));
-    assert_eq!(outputs(&mut frontend, NOW), [end]);
-    assert_eq!(frontend.next_timeout(), None);
+    let (mut gateway, connection) = elsewhere();
+    gateway.handle_outbound_up(connection, me(), me());
+    let end = GatewayOutput::End(GatewayEnd::Copy("coordinator-1".to_owned()));
+    assert_eq!(outputs(&mut gateway, NOW), [end]);
+    assert_eq!(gateway.next_timeout(), None);
 }
 
 #[test]
 fn a_copy_of_a_coordinators_directory_ends_while_its_original_answers() {
-    let (mut frontend, connection) = elsewhere();
-    frontend.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
-    let ends = outputs(&mut frontend, NOW);
-    assert!(matches!(ends[..], [FrontendOutput::End(FrontendEnd::Copy(_))]));
+    let (mut gateway, connection) = elsewhere();
+    gateway.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
+    let ends = outputs(&mut gateway, NOW);
+    assert!(matches!(ends[..], [GatewayOutput::End(GatewayEnd::Copy(_))]));
 }
 
 #[test]
@@ -82,23 +82,23 @@ fn a_coordinator_whose_directory_was_moved_goes_on() {
         OutboundEnd::Unclear("no route".to_owned()),
         OutboundEnd::Refused(Refusal::Party(other)),
     ] {
-        let (mut frontend, connection) = elsewhere();
-        frontend.handle_outbound_down(NOW, connection, &end);
-        assert!(takes_part(&mut frontend, NOW), "{end:?}");
+        let (mut gateway, connection) = elsewhere();
+        gateway.handle_outbound_down(NOW, connection, &end);
+        assert!(takes_part(&mut gateway, NOW), "{end:?}");
     }
-    let (mut frontend, _) = elsewhere();
-    let until = frontend.next_timeout().unwrap();
-    assert!(takes_part(&mut frontend, until), "silence");
+    let (mut gateway, _) = elsewhere();
+    let until = gateway.next_timeout().unwrap();
+    assert!(takes_part(&mut gateway, until), "silence");
 }
 
 #[test]
 fn one_that_is_where_it_was_asks_nobody() {
-    let mut frontend = Frontend::new(core_from(1, 1, false, "coordinator-1", stored()));
-    assert!(takes_part(&mut frontend, NOW));
+    let mut gateway = Gateway::new(core_from(1, 1, false, "coordinator-1", stored()));
+    assert!(takes_part(&mut gateway, NOW));
 }
 
 #[test]
-fn a_frontend_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remedy() {
+fn a_gateway_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remedy() {
     let mut lab = Lab::new(3);
     let leader = lab.leader();
     let others: Vec<u32> = (1..=3).filter(|id| *id != leader as u32 + 1).collect();
@@ -109,16 +109,16 @@ fn a_frontend_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remed
     }
     let session = lab.session(Party::coordinator(PeerId(moved)));
     let message = paxos::Envelope {
-        group: lab.frontends[leader].core().node().group().map(|group| group.id),
+        group: lab.gateways[leader].core().node().group().map(|group| group.id),
         from: paxos::PeerId(moved),
         incarnation: Incarnation([moved as u8; 16]),
         to: paxos::PeerId(leader as u32 + 1),
         body: Body::Moved { address: "elsewhere".to_owned() },
     };
     lab.say(session, &message).unwrap();
-    lab.until(|lab| !lab.frontends[leader].core().leads());
-    lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
-    let said = lab.frontends[leader].why_no_leader().unwrap();
+    lab.until(|lab| !lab.gateways[leader].core().leads());
+    lab.until(|lab| lab.gateways[leader].why_no_leader().is_some());
+    let said = lab.gateways[leader].why_no_leader().unwrap();
     let from = format!(
         "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"
     );
