@@ -75,8 +75,8 @@ pub struct RecoveryMoments {
 pub struct RecoveryReport {
     /// The crashed master.
     pub master: ServerId,
-    /// A description of the current step (`server-3 replays: 12 of 40 segments`), or of why the
-    /// recovery is stuck (`segment-5 is missing ...`).
+    /// A description of the current step (`server 3 replays: 12 of 40 segments`), or of why the
+    /// recovery is stuck (`segment 5 is missing ...`).
     pub phase: String,
     /// Whether the recovery cannot go on.
     pub stuck: bool,

@@ -154,11 +154,7 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
 fn describe(loss: &Loss) -> String {
     let mut parts = Vec::new();
     if let Some(after) = loss.tail {
-        parts.push(format!(
-            "the tail after byte {} of segment {}",
-            after.offset(),
-            after.segment()
-        ));
+        parts.push(format!("the tail after position {}+{}", after.segment(), after.offset()));
     }
     if !loss.segments.is_empty() {
         parts.push(first_few("segment", &loss.segments));
