@@ -50,6 +50,12 @@ impl Store {
         self.durability().synced(end).is_some() || mutants::EXPORT_UNSYNCED_LOCKS.is_planted()
     }
 
+    /// Whether mutations wait for the other masters to cut their logs.
+    #[must_use]
+    pub fn are_writes_paused(&self) -> bool {
+        self.cut.is_paused()
+    }
+
     /// Ends a pause that has timed out. Reads the clock only during a pause.
     #[inline]
     pub fn end_overdue_pause(&self, clock: impl FnOnce() -> Micros) {

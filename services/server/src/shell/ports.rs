@@ -68,7 +68,9 @@ impl BulkTurns {
         self.shell.stalls.record(cause, now.since(began));
         let pause = self.shell.plane().map_or(Pause::None, |plane| match cause {
             StallCause::Scan => plane.master().priority().scan_pause(now),
+            // In these two cases, clients wait for the next step.
             StallCause::Move if plane.master().has_frozen_ranges() => Pause::None,
+            StallCause::Snapshot if plane.master().store().are_writes_paused() => Pause::None,
             _ => plane.master().priority().maintenance_pause(now),
         });
         let spent = now.since(began) + Duration::from_micros(bytes as u64 / SENT_PER_MICRO);
