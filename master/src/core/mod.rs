@@ -392,7 +392,7 @@ impl Master {
         let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
         // The cluster is not whole until a standby has moved away what it cannot hold.
         let is_adopting = self.store.tablets().is_adopting();
-        self.priority.allow_long_pauses(writer.are_writes_light() && !is_adopting);
+        self.priority.review_load(now, writer.are_writes_light() && !is_adopting);
         drop(writer);
         self.priority.set_maintenance_urgent(is_urgent || control.replication.map.is_recovering());
         control.replication.pace.set_slices_survivors(self.priority.defers_maintenance(now));

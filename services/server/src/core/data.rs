@@ -175,7 +175,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             // The lease check has read the clock, so the statistics need not.
             let ran = ended;
             if reads + mutations > 0 {
-                master.priority().record_request(ran);
+                master.priority().record_requests(arrived, ran);
             }
             let held = session.held_replies() - held;
             let mut timed = TimedBatch { arrived, ran, reads, mutations, table, held };
