@@ -288,6 +288,26 @@ fn the_features_of_the_master_form_no_circle() {
 }
 
 #[test]
+fn no_assertion_stands_in_a_crate_whose_profile_turns_it_off() {
+    let root = manifest(".");
+    let packages = root["profile"]["dev"]["package"].as_table().unwrap().iter();
+    let without = packages.filter(|(_, settings)| settings.get("debug-assertions").is_some());
+    let members = &root["workspace"]["dependencies"];
+    let folders = Vec::from_iter(without.flat_map(|(name, _)| match name.as_str() {
+        "ramkeep" => vec!["cli", "tests"],
+        "ramkeep-paxos" => vec!["base/paxos"],
+        _ => Vec::from_iter(members.get(name).and_then(|member| member.get("path")?.as_str())),
+    }));
+    let mark = ["debug", "_assert"].concat();
+    let is_idle = |source: &Source| {
+        folders.iter().any(|folder| Path::new(&source.path).starts_with(folder))
+            && source.text.contains(&mark)
+    };
+    let findings = Vec::from_iter(sources().into_iter().filter(is_idle).map(|source| source.path));
+    assert_none("Cargo.toml turns these assertions off", &findings);
+}
+
+#[test]
 fn nothing_is_left_half_done() {
     let marks = [["todo", "!("].concat(), ["unimplemented", "!("].concat(), ["FIX", "ME"].concat()];
     let mut findings = Vec::new();

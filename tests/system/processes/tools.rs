@@ -19,7 +19,7 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
     let flags = ["--workload", "a", "--keys", "500", "--seconds", "1", "--memory", "64MiB"];
     let done = run(&[&["bench", "--json", "--insecure"][..], &flags].concat());
     let warnings = done.stderr().matches("`cargo run --release -- bench`").count();
-    assert_eq!(warnings, usize::from(cfg!(debug_assertions)), "{done:?}");
+    assert_eq!(warnings, usize::from(!ramkeep_command_runtime::IS_OPTIMISED), "{done:?}");
     let report = done.json();
     assert_eq!(report["workload"], "a");
     assert_eq!(report["settings"]["keys"], 500);

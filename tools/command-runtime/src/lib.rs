@@ -48,3 +48,6 @@ pub use relay::{RelayedSignals, exit_by_sigint};
 pub use signal_probe::SignalProbe;
 pub use signals::{StopSignal, StopSignals};
 pub use units::Size;
+
+/// Whether this is a release build. Not every crate can tell, since some never have debug assertions.
+pub const IS_OPTIMISED: bool = !cfg!(debug_assertions);

@@ -13,6 +13,7 @@ use ramkeep_client::Object;
 use ramkeep_cluster::PARENT_REPORTS;
 use serde_json::{Map, Value, json};
 
+use crate::IS_OPTIMISED;
 use crate::spool;
 
 /// Bytes of the longest message. With every byte escaped for JSON it fits a screen of 80 by 24.
@@ -107,7 +108,7 @@ impl Printer {
     /// Warns once per process if this binary is not optimised, because its speed would mislead.
     pub fn warn_if_unoptimised(self, command: &str) {
         static WARNED: AtomicBool = AtomicBool::new(false);
-        if cfg!(debug_assertions) && !WARNED.swap(true, Relaxed) {
+        if !IS_OPTIMISED && !WARNED.swap(true, Relaxed) {
             let message = format!(
                 "this build is unoptimised and slow; the fast one is `cargo run --release -- {command}`"
             );

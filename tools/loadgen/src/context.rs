@@ -43,7 +43,7 @@ fn build() -> Value {
     let modified = std::fs::metadata("/proc/self/exe").and_then(|binary| binary.modified());
     json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "optimised": !cfg!(debug_assertions),
+        "optimised": ramkeep_command_runtime::IS_OPTIMISED,
         "modified_at": modified.ok().map(timestamp),
     })
 }
