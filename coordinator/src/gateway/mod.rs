@@ -491,17 +491,7 @@ impl Gateway {
         if std::mem::replace(&mut self.cluster, cluster) == cluster {
             return None;
         }
-        let settings = &constants.settings;
-        tracing::info!(
-            %cluster,
-            replicas = settings.replicas,
-            lease_us = settings.lease_us,
-            backup_wait_us = settings.backup_wait_us,
-            heartbeat_us = settings.heartbeat_us,
-            suspect_us = settings.suspect_us,
-            segment_size = settings.segment_size,
-            "cluster"
-        );
+        tracing::info!(%cluster, settings = ?constants.settings, "cluster");
         Some(GatewayOutput::SetCluster(cluster))
     }
 

@@ -203,7 +203,7 @@ impl RecoveryProgress {
         }
         let loss = self.missing.clone()?;
         let kept_until_us = cut.kept_until.map(|time| time.0);
-        tracing::warn!(target: "audit", %master, kept_until_us,
+        tracing::warn!(target: "audit", %master, ?kept_until_us,
             "--accept-power-loss gives up the latest writes of a log");
         if !loss.dead.is_empty() {
             tracing::warn!(target: "audit", %master, absent = named("server", &loss.dead),
