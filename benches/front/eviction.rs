@@ -9,7 +9,7 @@ use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, redis};
 
-const SERVERS: usize = 4;
+const SERVERS: usize = 3;
 const MEMORY: usize = 64 << 20;
 const VALUE_BYTES: usize = 1_000;
 /// The keys of the Zipf load, and its exponent.
