@@ -72,6 +72,18 @@ fn masters_divide_a_quota_without_the_coordinators() {
 }
 
 #[test]
+fn a_front_needs_no_coordinator_after_a_quota_has_changed() {
+    let (cluster, mut redis) = spread("");
+    assert_eq!(redis.ask("SET k v; SELECT 1; SET k w"), "+OK; +OK; +OK");
+    cluster.json(&["table", "quota", "db1", "1MiB"]);
+    await_that("the front knows the quota", || {
+        redis.ask("CONFIG GET maxmemory").contains("1048576")
+    });
+    cluster.of_role("coordinator")[0].kill();
+    assert_eq!(redis.ask("SELECT 0; GET k"), "+OK; v");
+}
+
+#[test]
 fn a_cache_of_a_few_large_values_takes_every_write() {
     let (cluster, mut redis) = spread("--servers 4");
     cluster.json(&["table", "quota", "db0", "1MiB"]);

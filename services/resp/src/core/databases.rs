@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use foldhash::HashMap;
 use ramkeep_client::{Error, TableId};
@@ -13,6 +14,9 @@ use super::listing::MAX_LISTED;
 use super::notifications::Notifications;
 use super::{CommandFault, FrontHost, HostTable};
 use crate::data::{CHANNELS, PartPlacement, REGISTRY, client_key};
+
+/// The pause before the coordinators are asked again whether a cached table still has its name.
+const RECHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// The identity whose rights a connection has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +43,7 @@ pub struct Databases<H: FrontHost> {
     pub(super) host: Rc<H>,
     notifications: Rc<Notifications>,
     tables: RefCell<[Option<Rc<HostTable<H>>>; CHANNELS as usize + 1]>,
-    /// Set whenever the cached tables are invalidated.
+    /// Set whenever the cached tables may be out of date.
     pub was_invalidated: Cell<bool>,
     access: RefCell<Option<Access>>,
     /// The cached permissions of each user. `None` means that the user is blocked.
@@ -69,12 +73,32 @@ impl<H: FrontHost> Databases<H> {
     }
 
     /// Updates the cluster's rights and blocked names.
-    pub fn follow(&self, access: Access) {
-        if self.access.borrow().as_ref() != Some(&access) {
-            self.access.replace(Some(access));
-            self.permissions.borrow_mut().clear();
-            // The grants may be on new tables of the same names, and a refused command never finds out.
-            self.invalidate();
+    pub fn follow(self: &Rc<Self>, access: Access) {
+        if self.access.borrow().as_ref() == Some(&access) {
+            return;
+        }
+        self.access.replace(Some(access));
+        self.permissions.borrow_mut().clear();
+        // The grants may be on new tables of the same names, and a refused command never finds out.
+        self.was_invalidated.set(true);
+        for db in 0..=CHANNELS {
+            if let Some(table) = self.known(db) {
+                self.host.spawn(self.clone().recheck(db, table.id));
+            }
+        }
+    }
+
+    /// Invalidates the cached tables if `cached` is no longer the table of `db`. Until that is known, they
+    /// stay in use, because commands must go on while no coordinator answers.
+    async fn recheck(self: Rc<Self>, db: u8, cached: TableId) {
+        loop {
+            match self.host.open_table(&table_name(db), false).await {
+                Ok((current, _)) if current == cached => return,
+                Err(Error::Timeout { .. } | Error::Unavailable { .. }) => {
+                    self.host.sleep(RECHECK_DELAY).await;
+                }
+                _ => return self.invalidate(),
+            }
         }
     }
 
