@@ -108,6 +108,7 @@ impl Layers {
             }
         }
         let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys));
+        let command = without_unnamed_flags(command, &arguments);
         Ok(Self { file: file.transpose()?.unwrap_or_default(), arguments, command, variables })
     }
 
@@ -256,6 +257,21 @@ fn commands<'a>(command: &'a Command, path: &[&'a str]) -> Vec<(Vec<&'a str>, &'
     let below = command.get_subcommands();
     let below = below.flat_map(|child| commands(child, &[path, &[child.get_name()]].concat()));
     [(path.to_vec(), command)].into_iter().chain(below).collect()
+}
+
+/// Reduces each command that `line` does not name to its line in the help. A start clones the parser
+/// several times, which takes most of its time if the parser has the flags of all commands.
+fn without_unnamed_flags(root: Command, line: &[OsString]) -> Command {
+    root.mut_subcommands(|command| {
+        // `config` shows the settings of other commands.
+        if line.iter().any(|word| word == command.get_name() || word == "config") {
+            return command;
+        }
+        Command::new(command.get_name().to_owned())
+            .about(command.get_about().cloned().unwrap_or_default())
+            .display_order(command.get_display_order())
+            .hide(command.is_hide_set())
+    })
 }
 
 /// Changes the arguments of `command`, and of the commands below it that `line` names. The parser
