@@ -30,6 +30,8 @@ pub use verify::{Finding, Verified, verify};
 const FORMAT: u64 = 1;
 /// Maximum number of files that are read or removed concurrently.
 const MAX_CONCURRENT_FILES: usize = 4;
+/// The bytes that take about 100 microseconds to hash or to write.
+const PIECE_BYTES: usize = 128 << 10;
 
 /// A callback that receives the completed bytes and the total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
@@ -38,4 +40,10 @@ pub type Progress<'a> = &'a dyn Fn(u64, u64);
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Splits `bytes`, and yields the core before each piece. A server on this machine would otherwise wait
+/// for the scheduler's whole time slice, which lasts milliseconds.
+fn yielding_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.chunks(PIECE_BYTES).inspect(|_| std::thread::yield_now())
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::manifest::SavedSegment;
-use super::{Error, Location, blocking};
+use super::{Error, Location, blocking, yielding_pieces};
 
 pub(super) async fn read_segment(
     location: &Location,
@@ -29,7 +29,14 @@ pub(super) async fn check_length(location: &Location, segment: &SavedSegment) ->
 }
 
 pub(super) async fn hashed(bytes: Bytes) -> (blake3::Hash, Bytes) {
-    blocking(move || (blake3::hash(&bytes), bytes)).await
+    blocking(move || {
+        let mut hasher = blake3::Hasher::new();
+        for piece in yielding_pieces(&bytes) {
+            hasher.update(piece);
+        }
+        (hasher.finalize(), bytes)
+    })
+    .await
 }
 
 fn compare_length(

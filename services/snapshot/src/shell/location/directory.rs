@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{ListedFile, PARTIAL};
-use crate::shell::{Error, blocking};
+use crate::shell::{Error, blocking, yielding_pieces};
 
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
@@ -124,7 +124,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = File::options();
     let mut file = options.write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
+    yielding_pieces(bytes).try_for_each(|piece| file.write_all(piece))?;
     file.sync_all()
 }
 
