@@ -73,7 +73,7 @@ fn masters_divide_a_quota_without_the_coordinators() {
 
 #[test]
 fn a_front_needs_no_coordinator_after_a_quota_has_changed() {
-    let (cluster, mut redis) = spread("");
+    let (cluster, mut redis) = spread("--servers 3");
     assert_eq!(redis.ask("SET k v; SELECT 1; SET k w"), "+OK; +OK; +OK");
     cluster.json(&["table", "quota", "db1", "1MiB"]);
     await_that("the front knows the quota", || {
