@@ -24,52 +24,52 @@ const PLAIN_FAULTS: &[SeedFault] = &[
     (master::LOSE_TOMBSTONE, "", 0),
     (master::REUSE_VERSION, "", 0),
     (master::SKIP_EPOCH_RECORD, "", 9),
-    (master::ONE_ACK_IS_ENOUGH, "", 0),
+    (master::ONE_ACK_IS_ENOUGH, "", 3),
     (coordinator::ANSWER_BEFORE_SYNC, "", 13),
     (coordinator::ANSWER_WITHOUT_LEASE, "", 0),
-    (master::CLOSE_BEFORE_OPEN, "", 17),
+    (master::CLOSE_BEFORE_OPEN, "", 24),
     (master::COMPLETIONS_NOT_REPLAYED, "", 9),
-    (coordinator::FREED_EARLY, "", 2),
+    (coordinator::FREED_EARLY, "", 9),
     (master::REPLAY_LEAVES_NO_TOMBSTONE, "", 2),
 ];
 
 const EXPIRY_FAULTS: &[SeedFault] = &[
     (master::REPLAY_FORGETS_EXPIRY, "after its deadline", 1),
     (master::CLEANER_FORGETS_EXPIRY, "after its deadline", 0),
-    (master::EXPIRE_UNLOGGED, "seen again", 19),
+    (master::EXPIRE_UNLOGGED, "seen again", 22),
 ];
 
 const TRANSACTION_FAULTS: &[SeedFault] = &[
     (master::READ_IGNORES_LOCK, "transactions: ", 2),
-    (master::WRITE_IGNORES_LOCK, "transactions: ", 0),
+    (master::WRITE_IGNORES_LOCK, "transactions: ", 5),
     (master::SCAN_IGNORES_LOCKS, "transactions: ", 0),
-    (master::READS_TAKE_NO_LOCK, "transactions: ", 7),
-    (master::COMMIT_LEAVES_NO_RECORD, "transactions: ", 34),
+    (master::READS_TAKE_NO_LOCK, "transactions: ", 30),
+    (master::COMMIT_LEAVES_NO_RECORD, "transactions: ", 38),
     (ramkeep_client::mutants::SKIP_VALIDATION, "transactions: ", 0),
-    (snapshot::READER_IGNORES_LOCKS, "transactions: ", 0),
+    (snapshot::READER_IGNORES_LOCKS, "transactions: ", 2),
 ];
 
 const FRONT_FAULTS: &[SeedFault] = &[
     (resp::COLLECT_USED, "damaged", 0),
-    (resp::RENAME_UNREGISTERED, "damaged", 17),
-    (resp::BOUND_UNREGISTERED, "no owner", 7),
+    (resp::RENAME_UNREGISTERED, "damaged", 34),
+    (resp::BOUND_UNREGISTERED, "no owner", 25),
     (resp::CACHE_IGNORES_STAMPS, "damaged", 0),
-    (resp::LATE_PART_UNCHECKED, "damaged", 0),
+    (resp::LATE_PART_UNCHECKED, "damaged", 4),
     (resp::WATCH_UNCHECKED, "counter", 8),
     (resp::WATCH_IGNORES_FIELDS, "watched hash", 2),
     (resp::FIELDS_FOLLOW_FRONT, "expired early", 0),
     (resp::FIELD_EXPIRY_UNRECORDED, "has returned", 0),
-    (resp::PIPELINES_UNORDERED, "out of order", 2),
-    (resp::EVERY_READ_SETTLED, "out of order", 0),
+    (resp::PIPELINES_UNORDERED, "out of order", 9),
+    (resp::EVERY_READ_SETTLED, "out of order", 31),
 ];
 
 const WAIT_FAULTS: &[SeedFault] = &[
     (master::WAIT_MISSES_REMOVAL, "missed its wake-up", 17),
     (ramkeep_client::mutants::RENEW_ANY_VERSION, "two holders", 0),
-    (resp::SUBSCRIBE_WITHOUT_READ, "is missing", 1),
+    (resp::SUBSCRIBE_WITHOUT_READ, "is missing", 3),
     (resp::NO_PUT_BACK, "are lost", 3),
-    (resp::TURN_NOT_PASSED, "missed its wake-up", 8),
-    (resp::POP_ENDS_AT_DEADLINE, "open outcome", 3),
+    (resp::TURN_NOT_PASSED, "missed its wake-up", 12),
+    (resp::POP_ENDS_AT_DEADLINE, "open outcome", 88),
 ];
 
 /// Whether a table of this file lists the fault.
