@@ -19,6 +19,9 @@ mod frozen_0_1_2;
 #[allow(warnings, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]
 mod frozen_0_1_3;
+#[allow(warnings, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+mod frozen_0_1_4;
 mod help;
 mod items;
 mod names;

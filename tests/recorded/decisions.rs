@@ -29,7 +29,7 @@ fn line(name: &str, state: &[u8]) -> String {
     format!("{name}\t{}\t{:08x}", state.len(), crc32c(state))
 }
 
-fn read_image(file: &[u8]) -> Snapshot {
+pub(crate) fn read_image(file: &[u8]) -> Snapshot {
     postcards::decode(journal::read_image(file).unwrap().2).unwrap()
 }
 

@@ -14,12 +14,12 @@ use crate::directories::{date_to_boot, list, objects, shows};
 use crate::relay::Passed;
 use crate::second_history::{COORDINATOR, UNTIL_SYNCED, start_cluster_of};
 use crate::testbed::{SERVERS, TODAY, Testbed};
-use crate::{RELEASES, folder};
+use crate::{is_small, releases_from};
 
 const DIRECTORIES: &str = "degraded.gz";
 /// The objects of the table, as the release's own binary showed them.
 const EXPECTED: &str = "degraded.json";
-/// The position in [`RELEASES`] of the first with degraded writes.
+/// The position in [`crate::RELEASES`] of the first with degraded writes.
 const FIRST_RELEASE: usize = 3;
 const TABLE: &str = "degraded";
 
@@ -59,7 +59,7 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
 }
 
 fn releases() -> impl Iterator<Item = PathBuf> {
-    RELEASES[FIRST_RELEASE..].iter().map(|commit| folder().join("releases").join(commit))
+    releases_from(FIRST_RELEASE).filter(|release| !is_small(release))
 }
 
 /// Starts this build on the directories, as if they had been written during `boot`.

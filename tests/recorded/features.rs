@@ -35,7 +35,7 @@ fn releases() -> Vec<(PathBuf, Value)> {
         (release, serde_json::from_slice(&expected).unwrap())
     };
     let later = crate::releases().into_iter();
-    let later = later.filter(|release| !crate::is_first(release));
+    let later = later.filter(|release| !crate::is_small(release));
     later.map(with_expected).collect()
 }
 
@@ -116,7 +116,7 @@ fn observe_stream(redis: &mut Connection, key: &str) -> Vec<String> {
 }
 
 /// All keys of Redis clients.
-fn observe_redis(redis: &mut Connection) -> Value {
+pub(crate) fn observe_redis(redis: &mut Connection) -> Value {
     let mut keys = Map::new();
     for database in DATABASES {
         assert_eq!(redis.ask(&format!("SELECT {database}")), "+OK");

@@ -27,6 +27,8 @@ pub(crate) const LEASE_US: u32 = 1_000_000;
 const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
 /// The time to live of objects that are alive when the cluster is killed, and overdue in the tests.
 const SHORT_LIFE: Duration = Duration::from_secs(20);
+/// A longer mirror is left out of the recording.
+const MAX_MIRROR_BYTES: u64 = 32 << 10;
 
 /// `further` is the traffic of another cluster, which gives more examples of envelopes.
 pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
@@ -77,6 +79,14 @@ pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
     expected["gone"] = gone.into();
     expected["dropped"] = json!(["dropped-first", "dropped-second"]);
 
+    // The mirrors have the useless commands in encrypted form, which does not compress.
+    // `version_16.rs` records small ones.
+    for name in SERVERS {
+        let mirror = testbed.root().join(name).join("mirror");
+        if fs::metadata(&mirror).unwrap().len() > MAX_MIRROR_BYTES {
+            fs::remove_file(mirror).unwrap();
+        }
+    }
     for name in COORDINATORS.iter().chain(&SERVERS) {
         archive.add_folder(testbed.root(), name);
     }

@@ -28,12 +28,16 @@ mod testbed;
 mod transcripts;
 mod version_14;
 mod version_15;
+mod version_16;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The commits of 0.1.0 to 0.1.3, which name their folders.
-const RELEASES: [&str; 4] = ["d219275", "0debb9e4", "e4e134cc", "f5169a81"];
+/// The commits of 0.1.0 to 0.1.4, which name their folders.
+const RELEASES: [&str; 5] = ["d219275", "0debb9e4", "e4e134cc", "f5169a81", "d43c553b"];
+/// The releases without the clusters of `second_history.rs` and `degraded.rs`, which take megabytes.
+/// 0.1.0 lacks their features, and 0.1.4 has all its new formats in the cluster of `version_16.rs`.
+const SMALL_RELEASES: [&str; 2] = ["d219275", "d43c553b"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
@@ -50,9 +54,13 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Whether this is the folder of 0.1.0, which has no second cluster.
-fn is_first(release: &Path) -> bool {
-    release.ends_with(RELEASES[0])
+/// The folders of the releases from this position in [`RELEASES`] on.
+fn releases_from(first: usize) -> impl Iterator<Item = PathBuf> {
+    RELEASES[first..].iter().map(|commit| folder().join("releases").join(commit))
+}
+
+fn is_small(release: &Path) -> bool {
+    SMALL_RELEASES.iter().any(|commit| release.ends_with(commit))
 }
 
 #[test]
@@ -66,8 +74,11 @@ fn record_a_release() {
     messages::record(draft.path());
     decisions::record(&binary, draft.path());
     transcripts::record_client(&binary, draft.path());
-    let mut further = second_history::record(&binary, draft.path());
-    further.extend(degraded::record(&binary, draft.path()));
+    let mut further = version_16::record(&binary, draft.path());
+    if !is_small(&release) {
+        further.extend(second_history::record(&binary, draft.path()));
+        further.extend(degraded::record(&binary, draft.path()));
+    }
     history::record(&binary, draft.path(), further);
     fs::create_dir_all(folder().join("releases")).unwrap();
     fs::rename(draft.path(), release).unwrap();

@@ -11,6 +11,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
+use ramkeep_wire::mirror::MirrorReport;
 use ramkeep_wire::moves::{Pull, PullReply};
 use ramkeep_wire::order::{Order, OrderReply, ServerStatus};
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
@@ -96,6 +97,8 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::FollowReply => postcard::<FollowReply>(payload, first_word),
         Kind::QuotaSurvey => postcard::<Vec<QuotaClaim>>(payload, first_word),
         Kind::QuotaSurveyReply => postcard::<Vec<QuotaHolding>>(payload, first_word),
+        Kind::MirrorRequest => postcard::<u64>(payload, first_word),
+        Kind::MirrorResponse => postcard::<MirrorReport>(payload, first_word),
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }

@@ -29,6 +29,7 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("adoptions", adoptions),
     ("eviction and replaced tables", eviction_and_replaced_tables),
     ("degraded writes and tables together", degraded_writes_and_tables_together),
+    ("probation and retired servers", probation_and_retired_servers),
 ];
 
 #[derive(Default)]
@@ -425,4 +426,33 @@ fn degraded_writes_and_tables_together(script: &mut Script) {
     script.must(Command::PlanRecovery { master, end: LogEnd::NOTHING, parts });
     let taken = taken(&lost[..1]);
     script.must(Command::PartitionRecovered { master, attempt: 1, by: a, taken });
+}
+
+/// Servers are on probation, retired, forgotten and diverged, and tables are placed among the rest.
+fn probation_and_retired_servers(script: &mut Script) {
+    (1..=7).for_each(|id| script.server(id));
+    let version = ProtocolVersion::V16;
+    script.raise_to(version);
+    let [forgotten, drained, dead] = [1, 2, 3].map(ServerId);
+    for server in [forgotten, drained] {
+        script.must(Command::SetDraining { server, drains: true });
+    }
+    for server in [forgotten, drained, dead] {
+        script.must(Command::DeclareCrashed { server });
+        script.must(Command::Fenced { server });
+    }
+    script.must(Command::SetDraining { server: dead, drains: true });
+    script.must(Command::ForgetServer(forgotten));
+    assert!(script.state.servers().iter().all(|(id, _)| id != forgotten));
+
+    for number in 8..=9 {
+        let Command::Enlist { request, key } = enlist(number, 1) else { unreachable!() };
+        script.must(Command::EnlistAt { version, request, key });
+    }
+    let server = ServerId(8);
+    script.must(Command::EndProbation(server));
+    script.must(Command::ServerReady { server });
+    script.must(Command::ServerDiverged { address: "unix:diverged".to_owned(), server: dead });
+    script.must(Command::CheckJournals);
+    (1..=3).for_each(|number| script.must(create(number)));
 }

@@ -32,19 +32,26 @@ pub(crate) fn start_cluster(testbed: &mut Testbed, coordinator_flags: &str) {
 }
 
 pub(crate) fn start_cluster_of(testbed: &mut Testbed, servers: &[&str], coordinator_flags: &str) {
-    let settings = format!(
-        "--segment-size {SEGMENT_SIZE} --lease {LEASE_US}us --suspect-after 20s --backup-wait 30s"
-    );
-    testbed.start("coordinator-1", &format!("{settings} {coordinator_flags}"));
+    start_coordinator(testbed, coordinator_flags);
     for name in servers {
         start_server(testbed, name, "");
     }
     testbed.await_servers(servers.len());
 }
 
+pub(crate) fn start_coordinator(testbed: &mut Testbed, flags: &str) {
+    let settings = format!(
+        "--segment-size {SEGMENT_SIZE} --lease {LEASE_US}us --suspect-after 20s --backup-wait 30s"
+    );
+    testbed.start("coordinator-1", &format!("{settings} {flags}"));
+}
+
 fn start_server(testbed: &mut Testbed, name: &str, flags: &str) {
-    let sizes = format!("--memory 64MiB --frames 48 --segment-size {SEGMENT_SIZE}");
-    testbed.start(name, &format!("{sizes} --domain rack-of-{name} {flags}"));
+    testbed.start(name, &format!("{} {flags}", server_flags(name)));
+}
+
+pub(crate) fn server_flags(name: &str) -> String {
+    format!("--memory 64MiB --frames 48 --segment-size {SEGMENT_SIZE} --domain rack-of-{name}")
 }
 
 /// Returns all that the processes said.
@@ -100,7 +107,7 @@ fn ends_a_transaction(envelope: &Envelope<'_>) -> bool {
     std::iter::from_fn(|| items.next_item().unwrap()).any(|item| item.op == Op::Decide)
 }
 
-fn directories(testbed: &Testbed) -> Archive {
+pub(crate) fn directories(testbed: &Testbed) -> Archive {
     let mut archive = Archive::default();
     for name in SERVERS.into_iter().chain(["coordinator-1"]) {
         archive.add_folder(testbed.root(), name);

@@ -76,6 +76,12 @@ impl Testbed {
     /// Starts a process such as `server-2`. Its directory has that name, and its address is
     /// `unix:server-2.socket`.
     pub(crate) fn start(&mut self, name: &str, flags: &str) {
+        self.spawn(name, flags);
+        self.processes[name].line().unwrap();
+    }
+
+    /// As [`Self::start`], but does not wait. A server is not ready until it has joined a cluster.
+    pub(crate) fn spawn(&mut self, name: &str, flags: &str) {
         let (role, id) = name.split_once('-').unwrap();
         let mut command = self.binary.command();
         let mut listen = format!("{name}.socket");
@@ -92,7 +98,6 @@ impl Testbed {
         };
         command.args(flags.split_whitespace());
         let process = Supervised::start(&mut command).unwrap();
-        process.line().unwrap();
         self.processes.insert(name.to_owned(), process);
     }
 

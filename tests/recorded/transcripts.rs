@@ -31,7 +31,7 @@ const CLUSTER: &str = "cluster.gz";
 /// The examples of each variant, which differ in length.
 const EXAMPLES: usize = 3;
 /// The kinds of envelopes that the releases have.
-const KINDS: usize = 35;
+const KINDS: usize = 39;
 
 /// Commands of a client, and whether each succeeds.
 const COMMANDS: &[(&str, bool)] = &[
@@ -173,6 +173,9 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
         }
     }
     assert!(kinds.len() >= KINDS, "{kinds:?}");
+    for kind in [Kind::QuotaSurveyReply, Kind::MirrorResponse] {
+        assert!(kinds.contains(&(kind as u16)), "{kind:?}");
+    }
 }
 
 #[test]
@@ -265,6 +268,7 @@ impl Replayed {
             Kind::CoordinatorResponse => {
                 match postcards::decode::<Response>(payload).unwrap().answer {
                     Answer::Status(it) => format!("{:?}", (it.cluster, it.settings, it.tablets)),
+                    Answer::Checkups(it) => format!("{:?}", (it.excluded, it.absent)),
                     answer => format!("{:02x?}", postcards::encode(&answer)),
                 }
             }
