@@ -50,9 +50,19 @@ fn share_collections(old: &mut Connection, new: &mut Connection) {
 #[test]
 #[ignore = "builds 0.1.3 from the git history"]
 fn a_front_of_0_1_3_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_cluster() {
-    for binary in [of_commit("f5169a81"), harness::binary()] {
+    share_all_types("f5169a81");
+}
+
+#[test]
+#[ignore = "builds 0.1.4 from the git history"]
+fn a_front_of_0_1_4_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_cluster() {
+    share_all_types("d43c553b");
+}
+
+fn share_all_types(commit: &str) {
+    for binary in [of_commit(commit), harness::binary()] {
         let cluster = up(&binary, &[]);
-        let [(_old, mut old), (_new, mut new)] = fronts(&cluster, "f5169a81");
+        let [(_old, mut old), (_new, mut new)] = fronts(&cluster, commit);
         share_collections(&mut old, &mut new);
         assert_eq!(old.ask("SETRANGE text 100000 a; APPEND text b"), ":100001; :100002");
         assert_eq!(new.ask("APPEND text c; GETRANGE text -3 -1"), ":100003; abc");

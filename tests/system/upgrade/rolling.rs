@@ -68,6 +68,28 @@ test "$("$OLD" min-replicas --json | jq .min_replicas)" = 2
 test "$("$OLD" table list --json | jq -r '.tables[] | select(.together).name')" = t
 "#;
 
+/// A table that either client makes in the old cluster is spread. Its objects and its quota outlive the
+/// upgrade. Then each client uses a table that the other has made.
+const AT_VERSION_16: &str = r#"
+tablets() { "$OLD" table list --json | jq --arg name "$1" '.tables[] | select(.name == $name).tablets'; }
+"$OLD" table create spread
+ramkeep table create spread-too
+test "$(tablets spread)" -gt 1
+test "$(tablets spread-too)" -gt 1
+"$OLD" table quota spread 1MiB
+ramkeep load before --table spread --keep-versions
+"#;
+const FROM_VERSION_16: &str = r#"
+test "$("$OLD" table quota spread --json | jq .quota_bytes)" = 1048576
+"$OLD" scan spread --json | sort | cmp - before
+"$OLD" table create of-old
+ramkeep table create of-new
+ramkeep load before --table of-old --keep-versions
+"$OLD" load before --table of-new --keep-versions
+"$OLD" scan of-old --json | sort | cmp - before
+ramkeep scan of-new --json | sort | cmp - before
+"#;
+
 /// Old and new clients find the same objects and versions. So they do after an old coordinator was
 /// started by mistake.
 const AFTER: &str = r#"
@@ -91,14 +113,14 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_0() {
 #[test]
 #[ignore = "builds 0.1.1 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
-    upgrade("0debb9e4", 15_000, AT_VERSION_13, FROM_VERSION_13);
+    upgrade("0debb9e4", 14_000, AT_VERSION_13, FROM_VERSION_13);
 }
 
 #[test]
 #[ignore = "builds 0.1.2 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_2() {
     let before = [AT_VERSION_13, AT_VERSION_14].concat();
-    upgrade("e4e134cc", 20_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
+    upgrade("e4e134cc", 18_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
 }
 
 #[test]
@@ -106,14 +128,22 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_2() {
 fn the_pages_commands_upgrade_a_cluster_of_0_1_3() {
     let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15].concat();
     let after = [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15].concat();
-    upgrade("f5169a81", 25_000, &before, &after);
+    upgrade("f5169a81", 22_000, &before, &after);
 }
 
-/// Each test takes its ports among the 5,000 from `first_port` on, so they run side by side.
+#[test]
+#[ignore = "builds 0.1.4 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_4() {
+    let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15, AT_VERSION_16].concat();
+    let after = [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15, FROM_VERSION_16].concat();
+    upgrade("d43c553b", 26_000, &before, &after);
+}
+
+/// Each test takes its ports among the 4,000 from `first_port` on, so they run side by side.
 fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
     let old = of_commit(commit);
     // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
-    let ports = first_port + std::process::id() % 4_000..first_port + 5_000;
+    let ports = first_port + std::process::id() % 3_000..first_port + 4_000;
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());

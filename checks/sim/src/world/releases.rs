@@ -49,11 +49,12 @@ impl Releases {
     /// Lets the next machines get the release that this seed upgrades from.
     pub(crate) fn begin_old(&mut self, seed: u64) {
         if seed >= FIRST_SEED_OF_LATER_RELEASES {
-            self.old = match seed % 4 {
+            self.old = match seed % 5 {
                 0 => ProtocolVersion::V12,
                 1 => ProtocolVersion::V13,
                 2 => ProtocolVersion::V14,
-                _ => ProtocolVersion::V15,
+                3 => ProtocolVersion::V15,
+                _ => ProtocolVersion::V16,
             };
         }
         self.usual = self.old;
