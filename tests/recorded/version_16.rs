@@ -63,6 +63,8 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
     let [first, left, last] = members.map(Result::unwrap);
     assert!(left.leave().unwrap());
     first.set_value("lovelace").unwrap();
+    // A roster expires an hour after its last member has run.
+    table.expire(b"workers\0roster", LIFE).unwrap();
     let leader = table.election("leader").campaign("elected", LIFE).unwrap();
     let redis = &mut testbed.front();
     write_keys(redis);
