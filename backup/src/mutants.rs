@@ -34,6 +34,8 @@ planted::mutants! {
     ACK_BEFORE_SYNC = "ack-before-sync",
     /// Backup: frees an inherited replica before the new copy is synced.
     SUPERSEDE_UNSYNCED = "supersede-unsynced",
+    /// Backup: counts a checkpoint that a killed process wrote as synced.
+    TRUST_INHERITED_CHECKPOINT = "trust-inherited-checkpoint",
     /// Backup: takes more than its disk can write on battery.
     IGNORE_BATTERY = "ignore-battery",
     /// Backup: reuses a freed frame while its contents are still lent.

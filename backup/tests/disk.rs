@@ -208,7 +208,35 @@ fn a_secured_end_survives_a_power_failure_on_a_backup_that_lacked_it() {
     }
 }
 
+#[test]
+fn an_end_is_not_secured_by_the_unsynced_checkpoint_of_a_killed_process() {
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
+    machine.send(segment.grow(700), 0, OPEN);
+    machine.backup.fence(MASTER);
+    assert!(machine.begin());
+    machine.finish();
+    assert!(machine.begin());
+
+    let mut machine = machine.restart();
+    machine.backup.fence(MASTER);
+    let certificate = segment.certificate(700, false);
+    let end = LogEnd { segment: segment.id, length: 700, epoch: segment.epoch, certificate };
+    let secure = |machine: &mut Machine| {
+        let request = BackupRequest::SecureEnd { master: MASTER, end, part: None };
+        machine.backup.handle_request(NOW, Party::coordinator(PeerId(1)), request).response
+    };
+    assert!(matches!(secure(&mut machine), BackupResponse::NotYet { .. }));
+    machine.sync();
+    assert_eq!(secure(&mut machine), BackupResponse::Done);
+    assert_eq!(machine.reboot(|| false).replica(&segment).unwrap().length, 700);
+}
+
 planted::caught! {
+    ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
+        a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced,
+    ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
+        an_end_is_not_secured_by_the_unsynced_checkpoint_of_a_killed_process,
     ramkeep_backup::mutants::SECURED_UNSYNCED =>
         a_secured_end_survives_a_power_failure_on_a_backup_that_lacked_it,
 }
@@ -429,7 +457,7 @@ fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 enum Event {
     Append(usize),
     /// Begins or ends a sync.
@@ -448,37 +476,52 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// Checks that no event loses bytes that were reported as synced. The master copies its head to each
+/// new process, under a new epoch.
+fn play(events: &[Event]) {
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
+    let mut synced = 0;
+    let mut is_syncing = false;
+    machine.send(segment.grow(1), 0, OPEN);
+    for &event in events {
+        match event {
+            Event::Append(count) => drop(machine.send(segment.grow(count), 0, OPEN)),
+            Event::Disk if std::mem::take(&mut is_syncing) => machine.finish(),
+            Event::Disk => is_syncing = machine.begin(),
+            Event::Kill | Event::PowerFails(_) => {
+                machine = match event {
+                    Event::PowerFails(mut bits) => machine.reboot(|| {
+                        bits = bits.rotate_left(1);
+                        bits & 1 == 1
+                    }),
+                    _ => machine.restart(),
+                };
+                let kept = machine.replica(&segment).map_or(0, |replica| replica.length);
+                assert!(kept >= synced, "{kept} of {synced} bytes are left");
+                (is_syncing, segment.epoch.0) = (false, segment.epoch.0 + 1);
+                machine.send(&segment, 0, OPEN);
+            }
+        }
+        synced = synced.max(machine.synced(&segment));
+    }
+}
+
+#[test]
+fn a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced() {
+    use Event::{Append, Disk, Kill, PowerFails};
+    let synced_copy = [Append(1), PowerFails(0), Disk, Disk, Disk, Disk, PowerFails(0)];
+    let unsynced_checkpoint = [Kill, Disk, Disk, Disk, Kill];
+    // Only sectors of the synced copy's frame reach the disk.
+    let failure = [PowerFails(0x7000_0000_0000_0000)];
+    play(&[&synced_copy[..], &unsynced_checkpoint, &failure].concat());
+}
+
 proptest! {
-    /// The master copies its head to each new process, under a new epoch.
     #[test]
     fn what_was_reported_as_synced_outlives_kills_and_power_failures(
         events in prop::collection::vec(event(), 1..40),
     ) {
-        let mut machine = Machine::new(every(SECOND));
-        let mut segment = Segment::new(MASTER, 1);
-        let mut synced = 0;
-        let mut is_syncing = false;
-        machine.send(segment.grow(1), 0, OPEN);
-        for event in events {
-            match event {
-                Event::Append(count) => drop(machine.send(segment.grow(count), 0, OPEN)),
-                Event::Disk if std::mem::take(&mut is_syncing) => machine.finish(),
-                Event::Disk => is_syncing = machine.begin(),
-                Event::Kill | Event::PowerFails(_) => {
-                    machine = match event {
-                        Event::PowerFails(mut bits) => machine.reboot(|| {
-                            bits = bits.rotate_left(1);
-                            bits & 1 == 1
-                        }),
-                        _ => machine.restart(),
-                    };
-                    let kept = machine.replica(&segment).map_or(0, |replica| replica.length);
-                    prop_assert!(kept >= synced, "{kept} of {synced} bytes are left");
-                    (is_syncing, segment.epoch.0) = (false, segment.epoch.0 + 1);
-                    machine.send(&segment, 0, OPEN);
-                }
-            }
-            synced = synced.max(machine.synced(&segment));
-        }
+        play(&events);
     }
 }

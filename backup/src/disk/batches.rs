@@ -36,6 +36,9 @@ pub(super) struct FrameState {
     pub(super) list: ListVersion,
     /// The backup acknowledges nothing beyond this state before that is synced too.
     pub(super) is_final: bool,
+    /// An earlier process wrote the checkpoint, which only needs a sync. Another one would lose the
+    /// receive time, and cost a write for each replica at each start.
+    pub(super) has_checkpoint: bool,
 }
 
 impl FrameState {

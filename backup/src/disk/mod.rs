@@ -8,6 +8,8 @@
 //! 2. An inherited replica keeps its frame until the new copy that supersedes it is synced (SAFETY
 //!    46).
 //! 3. After a failed sync the disk's contents are unknown, so nothing more counts as synced.
+//! 4. A killed process may have left its checkpoints in the page cache only. So a replica from this
+//!    boot counts as synced only when this process has synced it (SAFETY 46).
 
 mod batches;
 mod pace;
@@ -121,7 +123,7 @@ impl Disk {
         assert!(self.syncing.replace(now).is_none(), "one sync at a time");
         let closes = self.due.take_if(|due| *due <= now).is_some();
         let mut write = |states: &[(FrameId, FrameState)]| {
-            for (frame, state) in states {
+            for (frame, state) in states.iter().filter(|(_, state)| !state.has_checkpoint) {
                 let mark = state.mark(now, wall);
                 frames.checkpoint(*frame, &state.identity, &state.certified, mark);
             }
@@ -248,6 +250,7 @@ impl Disk {
                 received: is_awaited.then_some(now),
                 list: self.list,
                 is_final: self.holds_acks() || mutants::ALL_CHECKPOINTS_FINAL.is_planted(),
+                has_checkpoint: false,
             };
             self.batches.changed(frame, state);
         }
@@ -275,27 +278,27 @@ impl Disk {
         self.sync_by(IMMEDIATELY);
     }
 
-    /// Schedules a final checkpoint for a replica that an earlier process wrote in this boot,
-    /// unless an equivalent one exists. Such a replica is immutable.
+    /// Schedules the sync of a replica that an earlier process wrote in this boot, with a final
+    /// checkpoint unless an equivalent one exists. Such a replica is immutable.
     pub(crate) fn inherit(
         &mut self,
         frame: FrameId,
         slot: &CertificateSlot,
         checkpoint: Option<CertificateSlot>,
     ) {
-        let is_same = |synced: &CertificateSlot| synced.certificate == slot.certificate;
-        let is_enough =
-            |synced: &CertificateSlot| synced.closed || synced.boot == checkpoint::FINAL;
+        let is_same = |found: &CertificateSlot| found.certificate == slot.certificate;
+        let is_enough = |found: &CertificateSlot| found.closed || found.boot == checkpoint::FINAL;
         let state = FrameState {
             identity: slot.identity(),
             certified: slot.certified(),
             received: None,
             list: ListVersion::default(),
             is_final: true,
+            has_checkpoint: checkpoint.is_some_and(|found| is_same(&found) && is_enough(&found)),
         };
-        // The earlier process may not have synced that checkpoint, so a batch follows anyway.
         self.probe();
-        if !checkpoint.is_some_and(|synced| is_same(&synced) && is_enough(&synced)) {
+        // A replica that has its checkpoint waits for the batch too (invariant 4).
+        if !(state.has_checkpoint && mutants::TRUST_INHERITED_CHECKPOINT.is_planted()) {
             self.batches.changed(frame, state);
         }
     }

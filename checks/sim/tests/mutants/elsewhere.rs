@@ -27,6 +27,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (backup::SECURED_UNSYNCED, "backup/tests/disk.rs: the replay waits for the same disks"),
     (
+        backup::TRUST_INHERITED_CHECKPOINT,
+        "backup/tests/disk.rs: a kill and a power failure must each hit a sync",
+    ),
+    (
         ramkeep_client::mutants::DECIDE_UNCONFIRMED,
         "client/src/session/commit_state.rs: the power must fail between two syncs",
     ),
