@@ -63,7 +63,7 @@ impl<S: FrameStore> Backup<S> {
     /// # Errors
     /// [`FramesError`] if the superblock is invalid or does not match the store's geometry.
     pub fn open(store: S, boot: BootId, now: Micros) -> Result<Self, FramesError> {
-        let (frames, found) = Frames::open(store, boot)?;
+        let (frames, mut found) = Frames::open(store, boot)?;
         let mut backup = Self {
             wanted_frames: frames.geometry().frames() as usize,
             storage: FrameStorage::new(frames, now),
@@ -74,6 +74,11 @@ impl<S: FrameStore> Backup<S> {
             damaged: found.damaged,
             is_sealing: false,
         };
+        // Checkpoints are numbered in this order, and of two equal copies the higher number wins. The
+        // loser must lose after a reboot too, when its header may return over other bytes (SAFETY 46).
+        if !mutants::INHERIT_IN_FRAME_ORDER.is_planted() {
+            found.replicas.sort_by_key(|(_, slot)| slot.sequence);
+        }
         for (frame, slot) in found.replicas {
             backup.replicas.inherit(&mut backup.storage, frame, slot);
         }

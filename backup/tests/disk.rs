@@ -27,7 +27,8 @@ struct Machine {
 
 impl Machine {
     fn new(options: DiskOptions) -> Self {
-        let mut store = MemoryStore::new(geometry(16));
+        // In `play`, each of 40 events may leave a copy that waits for a sync.
+        let mut store = MemoryStore::new(geometry(48));
         Frames::format(&mut store, BOOT).unwrap();
         store.put_on_disk();
         Self::start(store, BOOT, options)
@@ -232,7 +233,34 @@ fn an_end_is_not_secured_by_the_unsynced_checkpoint_of_a_killed_process() {
     assert_eq!(machine.reboot(|| false).replica(&segment).unwrap().length, 700);
 }
 
+/// A power failure can bring back the header of a freed frame, over the bytes of its next replica.
+#[test]
+fn a_freed_copy_that_returns_does_not_displace_its_equal() {
+    for mut bits in 0..64 {
+        let mut machine = Machine::new(every(SECOND));
+        let mut other = Segment::new(ServerId(MASTER.0 + 1), 1);
+        let mut segment = Segment::new(MASTER, 1);
+        // This gives the newer copy the lower frame.
+        machine.send(other.grow(100), 0, OPEN);
+        machine.send(segment.grow(100), 0, OPEN | CLOSE);
+        let mut machine = machine.restart();
+        machine.backup.free_master(other.master);
+        machine.send(&segment, 0, OPEN | CLOSE);
+
+        let mut machine = machine.restart();
+        machine.sync();
+        machine.send(&other, 0, OPEN);
+        let mut machine = machine.reboot(|| {
+            bits = u8::rotate_right(bits, 1);
+            bits >= 0x80
+        });
+        assert_eq!(machine.replica(&segment).unwrap().length, 100);
+    }
+}
+
 planted::caught! {
+    ramkeep_backup::mutants::INHERIT_IN_FRAME_ORDER =>
+        a_freed_copy_that_returns_does_not_displace_its_equal,
     ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
         a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced,
     ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
@@ -460,6 +488,9 @@ fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Append(usize),
+    Close,
+    /// Another master overwrites the next free frame, and frees it again.
+    Reuse,
     /// Begins or ends a sync.
     Disk,
     Kill,
@@ -470,23 +501,36 @@ enum Event {
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         4 => (1..200usize).prop_map(Event::Append),
-        6 => Just(Event::Disk),
-        1 => Just(Event::Kill),
-        1 => any::<u64>().prop_map(Event::PowerFails),
+        1 => Just(Event::Close),
+        2 => Just(Event::Reuse),
+        12 => Just(Event::Disk),
+        3 => Just(Event::Kill),
+        2 => any::<u64>().prop_map(Event::PowerFails),
     ]
 }
 
-/// Checks that no event loses bytes that were reported as synced. The master copies its head to each
-/// new process, under a new epoch.
+/// Checks that no event loses bytes that were reported as synced. The master copies its segment to
+/// each new process, under a new epoch while it is open.
 fn play(events: &[Event]) {
     let mut machine = Machine::new(every(SECOND));
     let mut segment = Segment::new(MASTER, 1);
     let mut synced = 0;
     let mut is_syncing = false;
+    let mut is_closed = false;
     machine.send(segment.grow(1), 0, OPEN);
     for &event in events {
         match event {
+            Event::Append(_) if is_closed => {}
             Event::Append(count) => drop(machine.send(segment.grow(count), 0, OPEN)),
+            Event::Close => {
+                is_closed = true;
+                machine.send(&segment, 0, CLOSE);
+            }
+            Event::Reuse => {
+                let other = ServerId(MASTER.0 + 1);
+                machine.send(Segment::new(other, 1).grow(10), 0, OPEN);
+                machine.backup.free_master(other);
+            }
             Event::Disk if std::mem::take(&mut is_syncing) => machine.finish(),
             Event::Disk => is_syncing = machine.begin(),
             Event::Kill | Event::PowerFails(_) => {
@@ -499,8 +543,9 @@ fn play(events: &[Event]) {
                 };
                 let kept = machine.replica(&segment).map_or(0, |replica| replica.length);
                 assert!(kept >= synced, "{kept} of {synced} bytes are left");
-                (is_syncing, segment.epoch.0) = (false, segment.epoch.0 + 1);
-                machine.send(&segment, 0, OPEN);
+                is_syncing = false;
+                segment.epoch.0 += u32::from(!is_closed);
+                machine.send(&segment, 0, if is_closed { OPEN | CLOSE } else { OPEN });
             }
         }
         synced = synced.max(machine.synced(&segment));

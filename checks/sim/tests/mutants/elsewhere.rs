@@ -26,6 +26,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/syncing.rs: a client gives up before a reboot ends",
     ),
     (backup::SECURED_UNSYNCED, "backup/tests/disk.rs: the replay waits for the same disks"),
+    (backup::INHERIT_IN_FRAME_ORDER, "backup/tests/disk.rs: it needs two equal, unsynced copies"),
     (
         backup::TRUST_INHERITED_CHECKPOINT,
         "backup/tests/disk.rs: a kill and a power failure must each hit a sync",
