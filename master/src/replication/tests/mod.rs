@@ -459,10 +459,15 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// A log position has no room for the offsets of much longer segments.
+const MAX_HEAD: u32 = 15 << 20;
+
 fn happen(world: &mut World, event: Event) {
     match event {
-        // A log position has no room for the offsets of longer segments.
-        Event::Append(n) => world.log.head().0 = (world.log.head().0 + n).min(15 << 20),
+        // The digest may have taken the head past the limit, and a log never shrinks.
+        Event::Append(n) => {
+            world.log.head().0 += n.min(MAX_HEAD.saturating_sub(world.log.head().0));
+        }
         Event::RollOver => {
             world.log.roll_over();
         }
@@ -483,6 +488,17 @@ fn happen(world: &mut World, event: Event) {
         Event::Damage(n) => world.damage(n),
         Event::Wait(us) => world.now = Micros(world.now.0 + us),
     }
+}
+
+#[test]
+fn an_append_to_a_full_head_of_the_model_keeps_its_digest() {
+    let mut world = World::new(2, 3);
+    happen(&mut world, Event::RollOver);
+    happen(&mut world, Event::Append(MAX_HEAD));
+    world.settle();
+    happen(&mut world, Event::Append(1));
+    let (length, _, digest_end, durable) = *world.log.head();
+    assert_eq!((digest_end, durable), (Some(length), length));
 }
 
 proptest! {
