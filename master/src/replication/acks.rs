@@ -28,7 +28,10 @@ impl Replication {
         if has_few {
             self.shortage.handle_few_frames(now, &self.map);
         }
-        self.map.backups.set_few_frames(from, has_few);
+        // The messages behind a refused one are refused as unknown, which says nothing about frames.
+        if has_few || ack.status == ReplicateStatus::Done {
+            self.map.backups.set_few_frames(from, has_few);
+        }
         self.apply_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);
         if self.map.backups.set_disk(now, from, disk) {

@@ -113,7 +113,12 @@ pub(super) fn copyset_replicas_leave_the_backups_that_drop_out(lines: Lines) -> 
 }
 
 pub(super) fn copyset_grows_when_its_frames_run_short(lines: Lines) -> Played {
-    let mut stage = ScenarioStage::with_frames(2, 2 * COPYSET_SIZE, lines)?;
+    // With one frame each, the heads need more than the first copyset has.
+    [1, 2].into_iter().try_for_each(|frames| fill_copyset(frames, lines))
+}
+
+fn fill_copyset(frames: u32, lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_frames(frames, 2 * COPYSET_SIZE, lines)?;
     let links = |stage: &ScenarioStage| Some(stage.world.master(stage.master)?.backups().len());
     for _ in 0..28 {
         stage.roll()?;
