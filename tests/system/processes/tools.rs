@@ -61,6 +61,15 @@ fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
 }
 
 #[test]
+fn a_benchmark_spreads_its_table_over_all_masters() {
+    let (cluster, _) = cluster_without_failover();
+    let report = bench(&cluster, "--spread --seconds 1 --depth 2").json();
+    assert_eq!(report["store"]["spread"], true);
+    assert_eq!(report["store"]["masters"], 3);
+    bench(&cluster, "--spread --together").assert_failed(2, "--together");
+}
+
+#[test]
 fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
     let (cluster, _) = cluster_without_failover();
     cluster.json(&["table", "create", "bench"]);

@@ -89,6 +89,9 @@ pub(crate) struct BenchStoreArgs {
     /// Keep the table on one master. It stays so after the run
     #[arg(long, env = "RAMKEEP_BENCH_TOGETHER")]
     pub(crate) together: bool,
+    /// Spread the table over all masters. It stays so after the run
+    #[arg(long, env = "RAMKEEP_BENCH_SPREAD", conflicts_with_all = ["together", "redis"])]
+    pub(crate) spread: bool,
     /// Let transactions wait for no disk
     #[arg(long, env = "RAMKEEP_BENCH_FAST_COMMITS")]
     pub(crate) fast_commits: bool,

@@ -4,8 +4,8 @@ use ramkeep_command_runtime::one_line;
 use serde_json::{Map, Value};
 
 /// The conditions that two results must share for a fair comparison, each with its name. Those that a
-/// saved result lacks are `None`, and a speed-up that is off is empty.
-pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 7] {
+/// saved result lacks are `None`, and a switch that is off is empty.
+pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 8] {
     let part = |name| context.get(name).unwrap_or(&Value::Null);
     [
         ("transport", transport(part("store"))),
@@ -13,8 +13,9 @@ pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option
         ("value_size", values(&part("settings")["value_size"])),
         ("copies", copies(part("store"))),
         ("machine", machine(part("machine"))),
-        ("together", speed_up(part("store"), "together")),
-        ("fast_commits", speed_up(part("store"), "fast_commits")),
+        ("together", switch(part("store"), "together")),
+        ("spread", switch(part("store"), "spread")),
+        ("fast_commits", switch(part("store"), "fast_commits")),
     ]
 }
 
@@ -25,7 +26,7 @@ pub(crate) fn in_words(context: &Map<String, Value>) -> String {
     one_line(&all.join(", ")).to_string()
 }
 
-fn speed_up(store: &Value, flag: &str) -> Option<String> {
+fn switch(store: &Value, flag: &str) -> Option<String> {
     Some(if store[flag].as_bool()? { flag.replace('_', " ") } else { String::new() })
 }
 

@@ -17,6 +17,7 @@ mod measured;
 mod mix;
 mod pacing;
 mod pictures;
+mod placement;
 mod plan;
 mod report;
 mod run;

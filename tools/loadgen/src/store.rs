@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::BenchStoreArgs;
 use crate::mix::{BenchOp, OperationMix};
+use crate::placement;
 use crate::targets::{BenchTarget, RedisTarget};
 
 /// The table that is used unless another is named.
@@ -56,6 +57,10 @@ impl PreparedStore {
             client.keep_together(&table, true).await?;
         }
         prepare_table(&client, &table, mix, is_filled, output).await?;
+        if args.spread {
+            placement::spread(&client, &table, connect.deadline, output).await?;
+        }
+        let masters = placement::masters_of(&client, &table).await.ok();
         // A user without the right to the status can still measure.
         let status = client.status().await.ok();
         let poll = args.client_poll.unwrap_or_default();
@@ -67,6 +72,8 @@ impl PreparedStore {
             "replicas": status.as_ref().map(|status| status.settings.replicas),
             "table": table,
             "together": args.together,
+            "spread": args.spread,
+            "masters": masters,
             "fast_commits": args.fast_commits,
             "transport": connect.credentials.transport.to_string(),
             "encrypt": connect.credentials.encrypt,
