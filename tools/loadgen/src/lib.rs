@@ -25,6 +25,7 @@ mod saved;
 mod series;
 mod store;
 mod targets;
+mod traffic;
 mod workload;
 
 use std::path::PathBuf;
@@ -185,7 +186,11 @@ impl BenchArgs {
         tokio::time::sleep(time.start.saturating_sub(clock::now())).await;
         // Discards the misses of the warm-up.
         load.take_misses();
-        let (cores, ()) = tokio::join!(processes.busy_cores(&time), show_live(&run, &spinner));
+        let (cores, tcp_segments, ()) = tokio::join!(
+            processes.busy_cores(&time),
+            traffic::segments_during(&time),
+            show_live(&run, &spinner)
+        );
         Ok(BenchReport {
             workload,
             measured: run.join().await?,
@@ -193,6 +198,7 @@ impl BenchArgs {
             seconds: duration.as_secs_f64(),
             rate,
             cores,
+            tcp_segments,
             repeats: 0,
         })
     }

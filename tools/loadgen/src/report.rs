@@ -23,6 +23,8 @@ pub(crate) struct BenchReport {
     pub(crate) rate: Option<f64>,
     /// The cores that each group of processes kept busy.
     pub(crate) cores: Vec<(String, f64)>,
+    /// The TCP segments with data that this machine has sent in the measured time.
+    pub(crate) tcp_segments: Option<u64>,
     /// The overloaded runs at this rate that a sweep has discarded.
     #[serde(default)]
     pub(crate) repeats: usize,
@@ -75,6 +77,7 @@ impl BenchReport {
             "open_loop": open_loop,
             "overloaded": self.is_overloaded(),
             "cpu": cpu.collect::<Value>(),
+            "tcp_segments": self.tcp_segments,
             "raw": self,
         })
     }
