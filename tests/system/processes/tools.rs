@@ -143,6 +143,7 @@ fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
 
     bench(&cluster, &format!("--redis redis://{front} --wait 3"))
         .assert_failed(5, "only 2 replicas confirmed");
+    bench(&cluster, &format!("{through_front} --wait-aof")).assert_failed(5, "--wait-aof needs");
     bench(&cluster, &format!("--svg {svg}/below.svg")).assert_failed(2, "--svg");
 }
 

@@ -26,6 +26,7 @@
 //! clients have run.
 
 mod applications;
+mod bench;
 mod blocking;
 mod channels;
 pub(crate) mod client;

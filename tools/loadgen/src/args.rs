@@ -103,13 +103,17 @@ pub(crate) struct BenchStoreArgs {
     pub(crate) client_poll: Option<PollMode>,
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
-    /// Load a Redis or a front instead, given as `redis://[USER[:PASSWORD]@]HOST[:PORT][/DB]`, or
-    /// `rediss://` for TLS. The password may also be in the variable REDISCLI_AUTH
+    /// Load a Redis, a Redis Cluster or a front instead, given as
+    /// `redis://[USER[:PASSWORD]@]HOST[:PORT][/DB]`, or `rediss://` for TLS. The password may also be
+    /// in the variable REDISCLI_AUTH
     #[arg(long, value_name = "URL")]
     pub(crate) redis: Option<String>,
     /// With --redis, a write ends when WAIT has confirmed this many replicas
     #[arg(long, value_name = "N", requires = "redis", env = "RAMKEEP_BENCH_WAIT")]
     pub(crate) wait: Option<u8>,
+    /// With --wait, use WAITAOF: those replicas must have the write on their disks
+    #[arg(long, requires = "wait", env = "RAMKEEP_BENCH_WAIT_AOF")]
+    pub(crate) wait_aof: bool,
     /// The authorities that may have signed the certificate of a Redis with TLS, or that certificate
     #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
     pub(crate) redis_authority: PathBuf,

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 /// The conditions that two results must share for a fair comparison, each with its name. Those that a
 /// saved result lacks are `None`, and a switch that is off is empty.
-pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 8] {
+pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option<String>); 9] {
     let part = |name| context.get(name).unwrap_or(&Value::Null);
     [
         ("transport", transport(part("store"))),
@@ -16,6 +16,7 @@ pub(crate) fn conditions(context: &Map<String, Value>) -> [(&'static str, Option
         ("together", switch(part("store"), "together")),
         ("spread", switch(part("store"), "spread")),
         ("fast_commits", switch(part("store"), "fast_commits")),
+        ("wait_aof", switch(part("store"), "wait_aof")),
     ]
 }
 

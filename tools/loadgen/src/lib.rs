@@ -113,7 +113,7 @@ impl BenchArgs {
         let output = Printer::new(global.json);
         let mut workload = self.load.workload()?;
         let store =
-            PreparedStore::open(&self.store, &mut workload.mix, self.load.no_fill, global).await?;
+            PreparedStore::open(&self.store, &mut workload, self.load.no_fill, global).await?;
         let processes = StoreProcesses::new(store.cluster.as_ref(), &self.store.server_pids)?;
         if !self.load.no_fill {
             let bar = ProgressBar::new(workload.keys).with_finish(ProgressFinish::AndClear);

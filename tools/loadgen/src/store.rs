@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use crate::args::BenchStoreArgs;
 use crate::mix::{BenchOp, OperationMix};
 use crate::placement;
-use crate::targets::{BenchTarget, RedisTarget};
+use crate::targets::{BenchTarget, RedisTarget, RedisWait};
+use crate::workload::Workload;
 
 /// The table that is used unless another is named.
 const DEFAULT_TABLE: &str = "bench";
@@ -33,17 +34,17 @@ pub(crate) struct PreparedStore {
 }
 
 impl PreparedStore {
-    /// Connects to the store. Replaces the ranges of `mix` if the table cannot be ordered.
+    /// Connects to the store. Replaces the ranges of `workload` if the table cannot be ordered.
     pub(crate) async fn open(
         args: &BenchStoreArgs,
-        mix: &mut OperationMix,
+        workload: &mut Workload,
         is_filled: bool,
         global: &Global,
     ) -> Result<Self, Failure> {
         let output = Printer::new(global.json);
         warn_of_ignored_flags(args, output);
         if let Some(url) = &args.redis {
-            return Self::redis(args, url, mix, output).await;
+            return Self::redis(args, url, workload, output).await;
         }
         let mut connect = args.connect.clone();
         let mut cluster = None;
@@ -56,7 +57,7 @@ impl PreparedStore {
         if args.together {
             client.keep_together(&table, true).await?;
         }
-        prepare_table(&client, &table, mix, is_filled, output).await?;
+        prepare_table(&client, &table, &mut workload.mix, is_filled, output).await?;
         if args.spread {
             placement::spread(&client, &table, connect.deadline, output).await?;
         }
@@ -89,20 +90,31 @@ impl PreparedStore {
     async fn redis(
         args: &BenchStoreArgs,
         url: &str,
-        mix: &OperationMix,
+        workload: &Workload,
         output: Printer,
     ) -> Result<Self, Failure> {
-        if mix.read == BenchOp::Range {
+        if workload.mix.read == BenchOp::Range {
             return Err(Failure::usage("--workload e needs ranges of keys, which Redis lacks"));
         }
         let authorities = args.redis_authority.clone();
         let tls = SourceTls { authorities, certificate: None, key: None };
         let server = RedisSource::from_url(url, tls, |why| output.warn("ignored", why));
         let server = server.map_err(|why| Failure::usage(format_args!("--redis: {why}")))?;
-        let wait = args.wait.filter(|replicas| *replicas > 0);
-        let redis = RedisTarget { server, wait, deadline: args.connect.deadline };
-        let mut description = redis.describe().await?;
-        description["wait"] = wait.into();
+        let replicas = args.wait.filter(|replicas| *replicas > 0);
+        if args.wait_aof && replicas.is_none() {
+            return Err(Failure::usage("--wait-aof needs a --wait of at least 1"));
+        }
+        let wait = replicas.map(|replicas| RedisWait { replicas, is_synced: args.wait_aof });
+        let mut redis = RedisTarget::new(server, wait, args.connect.deadline);
+        let mut description = redis.discover().await?;
+        if redis.is_cluster() && workload.transaction_keys > 1 {
+            return Err(Failure::usage(
+                "a Redis Cluster has no transactions across slots; use --transaction-keys 1, or a \
+                 single Redis",
+            ));
+        }
+        description["wait"] = replicas.into();
+        description["wait_aof"] = args.wait_aof.into();
         let name = match () {
             () if description["ramkeep_version"].is_string() => "front",
             () if description["valkey_version"].is_string() => "valkey",

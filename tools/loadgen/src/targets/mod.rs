@@ -3,6 +3,9 @@
 mod native;
 mod redis;
 mod redis_connection;
+mod redis_router;
+mod redis_slots;
+mod redis_wait;
 
 use fastrand::Rng;
 use ramkeep_client::Builder;
@@ -11,6 +14,7 @@ use ramkeep_command_runtime::Failure;
 use self::native::NativeClient;
 use self::redis::RedisBenchClient;
 pub use self::redis::RedisTarget;
+pub(crate) use self::redis_wait::RedisWait;
 use crate::keys::{KEY_LEN, key_text};
 use crate::workload::{BenchRequest, Workload};
 
@@ -41,7 +45,7 @@ pub enum BenchTarget {
 /// One client of a store. Many tasks can share it.
 pub(crate) enum BenchClient {
     Native(NativeClient),
-    Redis(RedisBenchClient),
+    Redis(Box<RedisBenchClient>),
 }
 
 impl BenchTarget {
@@ -50,7 +54,7 @@ impl BenchTarget {
             Self::Native { builder, table, has_fast_commits } => BenchClient::Native(
                 NativeClient::connect(builder.clone(), table, *has_fast_commits).await?,
             ),
-            Self::Redis(redis) => BenchClient::Redis(redis.connect().await?),
+            Self::Redis(redis) => BenchClient::Redis(Box::new(redis.connect().await?)),
         })
     }
 

@@ -74,15 +74,13 @@ impl PipelinedConnection {
         Ok(connection)
     }
 
-    /// Returns the last reply, or fails with the first error.
+    /// Returns the first error reply, or else the last reply. Fails if the connection does.
     pub(super) async fn call(&self, commands: EncodedCommands) -> Result<Reply, Failure> {
         let (caller, reply) = oneshot::channel();
         drop(self.calls.send(QueuedCall { commands, caller }));
-        match reply.await {
-            Ok(Reply::Error(why)) => Err(Failure::new(why).within("Redis")),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(Failure::new(self.last_error.lock()).within("the connection to Redis")),
-        }
+        reply
+            .await
+            .map_err(|_| Failure::new(self.last_error.lock()).within("the connection to Redis"))
     }
 }
 
@@ -133,11 +131,7 @@ async fn serve(
     let mut input = RedisClient::new(tokio::io::join(input, tokio::io::sink()));
     let (sent, mut in_flight) = unbounded_channel();
     let confirmed = Notify::new();
-    let mut wait = Vec::new();
-    if let Some(replicas) = target.wait {
-        let millis = target.deadline.as_millis().max(1).to_string();
-        write_request(&["WAIT", &replicas.to_string(), &millis], &mut wait);
-    }
+    let wait = target.wait.map(|wait| wait.encode(target.deadline)).unwrap_or_default();
     let send = async {
         let mut batch = Vec::new();
         let mut bytes = Vec::new();
@@ -182,17 +176,10 @@ async fn answer_batch(
             _ => drop(call.caller.send(reply)),
         }
     }
-    let Some(wanted) = target.wait else {
+    let Some(wait) = target.wait else {
         return Ok(());
     };
-    let error = match read_replies(input, 1, target.deadline).await? {
-        Reply::Integer(replicas) if replicas >= i64::from(wanted) => None,
-        Reply::Integer(replicas) => Some(format!(
-            "only {replicas} replicas confirmed a write in time, but --wait asks for {wanted}"
-        )),
-        Reply::Error(why) => Some(why),
-        _ => Some("the reply to WAIT is no number".to_owned()),
-    };
+    let error = wait.error_in(&read_replies(input, 1, target.deadline).await?);
     for (caller, reply) in unconfirmed {
         drop(caller.send(error.clone().map_or(reply, Reply::Error)));
     }
@@ -215,7 +202,9 @@ async fn read_replies(
         count -= 1;
         result = match reply {
             _ if is_error(&result) => result,
-            Reply::Array(inner) => inner.into_iter().find(is_error).unwrap_or(Reply::Null),
+            Reply::Array(inner) => {
+                inner.iter().find(|reply| is_error(reply)).cloned().unwrap_or(Reply::Array(inner))
+            }
             reply => reply,
         };
     }
