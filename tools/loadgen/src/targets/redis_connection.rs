@@ -1,7 +1,7 @@
 //! A connection to a Redis that many tasks share. Commands that are ready together go in one write.
 //!
 //! # Invariants
-//! 1. With `WAIT`, a batch ends with one such command, and none of its writes succeeds before its reply.
+//! 1. With `WAIT`, a batch ends with one confirmation, and none of its writes succeeds before that.
 //! 2. No command is sent twice. If the connection fails, its callers get the reason, and it is opened
 //!    again.
 
@@ -138,7 +138,7 @@ async fn serve(
         while queue.recv_many(&mut batch, MAX_BATCH).await > 0 {
             bytes.clear();
             batch.iter().for_each(|call| bytes.extend_from_slice(&call.commands.bytes));
-            bytes.extend_from_slice(&wait);
+            bytes.extend_from_slice(&wait.bytes);
             // Handed over first, so that replies are read while a long write blocks.
             drop(sent.send(std::mem::take(&mut batch)));
             output.write_all(&bytes).await?;
@@ -152,7 +152,7 @@ async fn serve(
     };
     let receive = async {
         while let Some(batch) = in_flight.recv().await {
-            answer_batch(target, &mut input, batch).await?;
+            answer_batch(target, &mut input, batch, wait.count).await?;
             confirmed.notify_one();
         }
         Ok(())
@@ -167,6 +167,7 @@ async fn answer_batch(
     target: &RedisTarget,
     input: &mut RedisClient<impl ByteStream>,
     batch: Vec<QueuedCall>,
+    wait_replies: usize,
 ) -> io::Result<()> {
     let mut unconfirmed = Vec::new();
     for call in batch {
@@ -179,7 +180,7 @@ async fn answer_batch(
     let Some(wait) = target.wait else {
         return Ok(());
     };
-    let error = wait.error_in(&read_replies(input, 1, target.deadline).await?);
+    let error = wait.error_in(&read_replies(input, wait_replies, target.deadline).await?);
     for (caller, reply) in unconfirmed {
         drop(caller.send(error.clone().map_or(reply, Reply::Error)));
     }

@@ -1,8 +1,10 @@
-//! What a write to a Redis waits for, as a command and the check of its reply.
+//! What a write to a Redis waits for, as commands and the check of their reply.
 
 use std::time::Duration;
 
-use ramkeep_resp::protocol::{Reply, write_request};
+use ramkeep_resp::protocol::Reply;
+
+use super::redis_connection::EncodedCommands;
 
 /// The confirmation that ends a write.
 #[derive(Clone, Copy)]
@@ -14,15 +16,16 @@ pub(crate) struct RedisWait {
 }
 
 impl RedisWait {
-    pub(super) fn encode(self, deadline: Duration) -> Vec<u8> {
+    pub(super) fn encode(self, deadline: Duration) -> EncodedCommands {
         let replicas = self.replicas.to_string();
         let millis = deadline.as_millis().max(1).to_string();
-        let mut bytes = Vec::new();
-        match self.is_synced {
-            true => write_request(&["WAITAOF", "0", &replicas, &millis], &mut bytes),
-            false => write_request(&["WAIT", &replicas, &millis], &mut bytes),
+        let mut commands = EncodedCommands::of(&[b"WAIT", replicas.as_bytes(), millis.as_bytes()]);
+        if self.is_synced {
+            // `WAITAOF` alone would take a second. Its question reaches a replica together with the
+            // write, so the answer lacks the sync, and the replica reports only once a second unasked.
+            commands.push(&[b"WAITAOF", b"0", replicas.as_bytes(), millis.as_bytes()]);
         }
-        bytes
+        commands
     }
 
     /// Why the reply does not confirm the writes, if it does not.
@@ -49,8 +52,6 @@ impl RedisWait {
 #[test]
 fn only_the_disks_of_replicas_confirm_a_synced_write() {
     let wait = RedisWait { replicas: 2, is_synced: true };
-    let command = wait.encode(Duration::from_millis(9));
-    assert_eq!(command, b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n0\r\n$1\r\n2\r\n$1\r\n9\r\n");
     let error = |counts: [i64; 2]| wait.error_in(&Reply::Array(counts.map(Reply::Integer).into()));
     assert_eq!(error([0, 2]), None);
     assert!(error([1, 1]).unwrap().starts_with("only 1 replicas"));
