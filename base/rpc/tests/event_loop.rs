@@ -15,9 +15,11 @@ use std::time::Duration;
 use common::{Echo, Raw, Server, TIMEOUT, TRANSPORTS, Way, enveloped};
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    OutboundDriver, OutboundHandler, Peer, PollMode, Router, Session, Wake, WorkerPool, clock,
+    Batch, OutboundDriver, OutboundHandler, Peer, PollMode, Router, Session, Wake, WorkerPool,
+    clock,
 };
 use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClusterId, Micros, Party};
 
@@ -202,5 +204,49 @@ async fn a_peer_that_dies_while_its_replies_wait_for_room_leaves_no_session() {
             }
         };
         tokio::time::timeout(TIMEOUT, story).await.unwrap();
+    }
+}
+
+/// Answers each request at a deadline, and never wakes its connection.
+#[derive(Default)]
+struct LateEcho {
+    held: Vec<u8>,
+    until: Option<Micros>,
+}
+
+impl Session for LateEcho {
+    fn handle_batch(
+        &mut self,
+        now: Micros,
+        batch: &mut Batch<'_>,
+        _: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        self.until = Some(now + Duration::from_micros(300));
+        Echo { largest_out: Arc::default() }.handle_batch(now, batch, &mut self.held)
+    }
+
+    fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool {
+        self.until.take_if(|until| *until <= now).map(|_| out.append(&mut self.held)).is_some()
+    }
+
+    fn holds(&self) -> bool {
+        self.until.is_some()
+    }
+
+    fn deadline(&self) -> Option<Micros> {
+        self.until
+    }
+}
+
+#[test]
+fn each_session_is_polled_at_its_deadline() {
+    for mode in MODES {
+        let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::<LateEcho>::default() };
+        let server =
+            Server::routed(mode, Router::new().route(&[Kind::StatusRequest], Arc::new(open)));
+        let mut peers: Vec<_> = (0..30).map(|_| Raw::open(&server.address)).collect();
+        echo(&mut peers[0], 40);
+        peers.iter_mut().for_each(|raw| ask(raw, b"all at once"));
+        peers.iter_mut().for_each(|raw| assert_eq!(raw.receive().unwrap().1, b"all at once"));
     }
 }

@@ -79,6 +79,11 @@ pub trait Session: Send {
         false
     }
 
+    /// When a session that holds replies must be polled, even without a wake.
+    fn deadline(&self) -> Option<Micros> {
+        None
+    }
+
     /// Bytes of held replies. A session that holds only few need not count them.
     fn held(&self) -> usize {
         0

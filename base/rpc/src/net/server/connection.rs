@@ -426,6 +426,11 @@ impl EventSource for Connection {
         NextTurn::When { bytes: reads && !left, writable: self.out.unsent() > 0 }
     }
 
+    fn deadline(&self) -> Option<Micros> {
+        // Behind unsent bytes no reply could leave, and a writable socket gives the next turn.
+        self.dispatch.deadline().filter(|_| self.out.unsent() == 0)
+    }
+
     fn leave(mut self: Box<Self>) {
         self.drop_requests();
         let reason = self.ending.take().map_or(CloseReason::Evicted, |reason| *reason);

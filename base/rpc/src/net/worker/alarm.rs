@@ -13,25 +13,27 @@ const TIMER_MICROS: u64 = 1_000;
 /// A timerfd. A timeout of `epoll_wait` would set a timer for each sleep.
 pub(super) struct LoopAlarm {
     pub(super) fd: OwnedFd,
-    rings: Micros,
+    rings: Option<Micros>,
 }
 
 impl LoopAlarm {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             fd: time::timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?,
-            rings: Micros::NEVER,
+            rings: None,
         })
     }
 
-    /// Sets the timer. This costs no system call if the time is unchanged.
-    pub(super) fn set(&mut self, due: Micros) {
-        if std::mem::replace(&mut self.rings, due) == due {
+    /// Sets the timer to about `due`, or to exactly an earlier `deadline`. This costs no system call if the
+    /// time is unchanged.
+    pub(super) fn set(&mut self, due: Micros, deadline: Option<Micros>) {
+        let rounded = due.0.checked_next_multiple_of(TIMER_MICROS).map(Micros);
+        let at = rounded.into_iter().chain(deadline).min();
+        if std::mem::replace(&mut self.rings, at) == at {
             return;
         }
         // The time zero turns the timer off.
-        let at = due.0.checked_next_multiple_of(TIMER_MICROS);
-        let at = at.and_then(|at| Duration::from_micros(at).try_into().ok());
+        let at = at.and_then(|at| Duration::from_micros(at.0).try_into().ok());
         let setting =
             Itimerspec { it_interval: Timespec::default(), it_value: at.unwrap_or_default() };
         time::timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &setting)

@@ -11,6 +11,10 @@
 //! round 2   servers and timers │ clients 17..20 │ clients that became ready since
 //! ```
 //!
+//! A connection whose replies wait for backups may have a *deadline*, which a round of fifty clients
+//! would miss. While there is one, each group of clients is followed by a few *urgent* rounds, which
+//! are only for servers, timers and such connections.
+//!
 //! # Invariants
 //! 1. A source has at most one turn in a round.
 //! 2. Rings that a source waits for are polled, or their doorbell is armed.
@@ -22,10 +26,12 @@
 //!    groups at most. So a busy server still sends heartbeats. Clients keep their order.
 //! 7. A round ends with the turn in which its clients reach [`MAX_WORK`], also within a group.
 
+use std::collections::VecDeque;
 use std::io;
 use std::mem::{MaybeUninit, replace, take};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ramkeep_memory::Awaited;
 use ramkeep_wire::Micros;
@@ -38,7 +44,7 @@ use super::alarm::LoopAlarm;
 use super::inbox::{LoopInbox, LoopMessage};
 use super::{EventSource, NextTurn};
 use crate::net::clock;
-use crate::net::polling::{MAX_EMPTY_POLLS, PollMode, PollPolicy, pause};
+use crate::net::polling::{MAX_EMPTY_POLLS, PollMode, PollPolicy, is_core_busy, pause};
 use crate::net::transport::socket::Socket;
 use crate::net::transport::stream::Stream;
 use crate::protocol::service::PrefetchStep;
@@ -50,6 +56,8 @@ const EPOLL_MICROS: u64 = 50;
 const SOCKETS_HOT_MICROS: u64 = 200;
 /// The time limit of a round, in microseconds. The remaining sources begin the next round.
 const ROUND_MICROS: u64 = 10_000;
+/// The time of rounds is published in steps of this size, because the workers' counters share a cache line.
+const BUSY_STEP_MICROS: u64 = 1_000;
 /// The limit on bytes from clients in a round: less than an outbound connection sends in a turn.
 /// Otherwise many writers outrun replication, and the worker does little but refuse their writes.
 const ROUND_BYTES: usize = 128 << 10;
@@ -63,6 +71,9 @@ const MAX_CHECKS: usize = 16;
 /// Sources that take each step of their turns together. The code of a step then stays in the cache,
 /// and their lookups wait for memory at the same time. Each may borrow buffers meanwhile.
 const GROUP: usize = 8;
+/// Urgent rounds between two groups of clients: to send to the backups, to wait, to take each of two
+/// acknowledgements, and to reply.
+const URGENT_ROUNDS: u32 = 5;
 /// The key of the loop's own descriptors, which only end its sleep.
 const NO_SOURCE: usize = usize::MAX;
 const ARRIVALS: EventFlags = EventFlags::IN.union(EventFlags::RDHUP).union(EventFlags::ET);
@@ -72,6 +83,7 @@ struct LoopEntry {
     source: Box<dyn EventSource>,
     wake: Wake,
     next: NextTurn,
+    deadline: Option<Micros>,
     /// Empty polls of its rings or its lone socket since its last turn.
     empty_polls: u32,
     has_rings: bool,
@@ -121,6 +133,8 @@ pub(super) struct EventLoop {
     ready: Vec<usize>,
     /// The last round was cut short.
     ended_early: bool,
+    /// The rounds that are left before the next group of clients.
+    urgent_rounds: u32,
     /// The keys of the sources whose rings are polled.
     polled: Vec<usize>,
     /// The socket that received last, and how often in a row.
@@ -136,6 +150,8 @@ pub(super) struct EventLoop {
     /// The keys of the sources that wait for a deadline. `first_due` is no later than any of them.
     timed: Vec<usize>,
     first_due: Micros,
+    /// The deadlines of sources with their keys, the first in front. Most are withdrawn before they are due.
+    deadlines: VecDeque<(Micros, usize)>,
     alarm: LoopAlarm,
     inbox: Arc<LoopInbox>,
     messages: Vec<LoopMessage>,
@@ -152,6 +168,7 @@ impl EventLoop {
             entries: Slab::new(),
             ready: Vec::new(),
             ended_early: false,
+            urgent_rounds: 0,
             polled: Vec::new(),
             arrivals: (NO_SOURCE, 0),
             lone: None,
@@ -162,17 +179,19 @@ impl EventLoop {
             sockets_hot_until: 0,
             timed: Vec::new(),
             first_due: Micros::NEVER,
+            deadlines: VecDeque::new(),
             alarm,
             inbox,
             messages: Vec::new(),
         })
     }
 
-    /// Runs until [`LoopMessage::Stop`].
-    pub(super) fn run(mut self, mode: PollMode) {
+    /// Runs until [`LoopMessage::Stop`]. Adds the time of its rounds to `busy_us`.
+    pub(super) fn run(mut self, mode: PollMode, busy_us: &AtomicU64) {
         let mut now = clock::now();
         let mut policy = PollPolicy::new(mode, now);
         let mut round = Vec::new();
+        let mut uncounted_us = 0;
         while !self.inbox.has_messages() || self.drain_inbox() {
             self.poll_once(now, policy.should_poll(now));
             if self.ready.is_empty() {
@@ -186,7 +205,11 @@ impl EventLoop {
             }
             policy.traffic(now);
             self.run_round(&mut round, now.0 + ROUND_MICROS);
-            now = clock::now();
+            let began = replace(&mut now, clock::now());
+            uncounted_us += now.0 - began.0;
+            if uncounted_us >= BUSY_STEP_MICROS {
+                busy_us.fetch_add(take(&mut uncounted_us), Ordering::Relaxed);
+            }
             policy.start(now);
             policy.record_load(self.polled.len(), take(&mut self.received));
             policy.record_arrival_size(take(&mut self.largest));
@@ -196,8 +219,13 @@ impl EventLoop {
     /// Gives the ready sources their turns, until the microsecond `until`. `round` is empty.
     #[inline]
     fn run_round(&mut self, round: &mut Vec<usize>, until: u64) {
-        std::mem::swap(round, &mut self.ready);
-        // At least one client has its turn in each round.
+        let is_urgent = self.urgent_rounds > 0;
+        if is_urgent {
+            self.begin_urgent_round(round);
+        } else {
+            std::mem::swap(round, &mut self.ready);
+        }
+        // At least one client has its turn in each round that is not urgent.
         let mut at_least = 0;
         if take(&mut self.ended_early) {
             let is_client = |key: &usize| self.entries[*key].is_client;
@@ -213,7 +241,11 @@ impl EventLoop {
             let (began, given) = self.give_turns(keys, &mut work);
             done += given;
             let is_long = began.0 >= until || client_bytes >= ROUND_BYTES || work >= MAX_WORK;
-            if is_long && done > at_least {
+            let hurries = !is_urgent && !self.deadlines.is_empty() && done < round.len();
+            if (is_long || hurries) && done > at_least {
+                if hurries {
+                    self.urgent_rounds = URGENT_ROUNDS;
+                }
                 // The rest goes before the sources that have had their turn, or it could starve.
                 self.ready.splice(..0, round[done..].iter().copied());
                 self.ended_early = true;
@@ -221,6 +253,18 @@ impl EventLoop {
             }
         }
         round.clear();
+    }
+
+    /// Takes the ready sources that have a deadline, and those for which these wait.
+    fn begin_urgent_round(&mut self, round: &mut Vec<usize>) {
+        self.urgent_rounds -= 1;
+        self.next_epoll = 0;
+        let is_urgent = |entry: &LoopEntry| !entry.is_client || entry.deadline.is_some();
+        round.extend(self.ready.extract_if(.., |key| is_urgent(&self.entries[*key])));
+        // The server that has to answer may be waiting for this core.
+        if round.is_empty() && !is_core_busy(clock::now()) {
+            pause();
+        }
     }
 
     /// Handles all messages in the inbox. Returns false if the loop must stop.
@@ -250,6 +294,7 @@ impl EventLoop {
             source,
             wake,
             next: NextTurn::Soon,
+            deadline: None,
             empty_polls: 0,
             is_ready: false,
             is_polled: false,
@@ -389,7 +434,23 @@ impl EventLoop {
     }
 
     #[inline]
+    fn fire_deadlines(&mut self, now: Micros) {
+        while let Some(&(due, key)) = self.deadlines.front() {
+            if let Some(entry) =
+                self.entries.get_mut(key).filter(|entry| entry.deadline == Some(due))
+            {
+                if now < due {
+                    return;
+                }
+                entry.make_ready(key, &mut self.ready);
+            }
+            self.deadlines.pop_front();
+        }
+    }
+
+    #[inline]
     fn fire_timers(&mut self, now: Micros) {
+        self.fire_deadlines(now);
         if now < self.first_due {
             return;
         }
@@ -416,7 +477,7 @@ impl EventLoop {
         // Arming may find bytes, so `ready` is checked only afterwards.
         self.poll_rings(true);
         if self.ready.is_empty() && self.inbox.set_sleeping(true) {
-            self.alarm.set(self.first_due);
+            self.alarm.set(self.first_due, self.deadlines.front().map(|(due, _)| *due));
             self.check_epoll(None);
             self.inbox.set_sleeping(false);
         }
@@ -476,6 +537,11 @@ impl EventLoop {
     fn finish_turn(&mut self, key: usize, now: Micros) {
         let entry = &mut self.entries[key];
         entry.next = entry.source.finish(now);
+        let known = replace(&mut entry.deadline, entry.source.deadline());
+        if let Some(due) = entry.deadline.filter(|_| entry.deadline != known) {
+            let at = self.deadlines.partition_point(|(other, _)| *other <= due);
+            self.deadlines.insert(at, (due, key));
+        }
         entry.is_ready = false;
         entry.empty_polls = 0;
         if entry.has_ended {
@@ -586,7 +652,7 @@ mod tests {
         let due = None;
         let key = events.add(Box::new(RepeatedCall { call, due }), Wake::new());
         events.give_turns(&[key], &mut 0);
-        events.alarm.set(events.first_due);
+        events.alarm.set(events.first_due, None);
         events.poll_once(Micros(1), false);
         assert_eq!(events.ready, [key]);
     }

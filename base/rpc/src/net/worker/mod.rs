@@ -51,6 +51,12 @@ pub(crate) trait EventSource: Send {
     /// Sends, and returns when the next turn is due. A wake always gives a turn.
     fn finish(&mut self, now: Micros) -> NextTurn;
 
+    /// The time of a further turn, in addition to those that [`Self::finish`] has asked for. Unlike
+    /// [`NextTurn::At`], it is not rounded up.
+    fn deadline(&self) -> Option<Micros> {
+        None
+    }
+
     /// Called after [`NextTurn::Never`], when the loop no longer watches the socket.
     fn leave(self: Box<Self>) {}
 }

@@ -7,7 +7,7 @@
 //! 1. A connection stays with its worker, and its requests run to completion there.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::{fmt, io};
 
@@ -26,6 +26,7 @@ use crate::protocol::wake::Wake;
 pub struct WorkerHandle {
     pub(crate) runtime: Handle,
     inbox: Arc<LoopInbox>,
+    busy_us: Arc<[AtomicU64]>,
 }
 
 impl fmt::Debug for WorkerHandle {
@@ -41,6 +42,12 @@ impl WorkerHandle {
             socket.stream().leave_runtime();
         }
         self.inbox.post(LoopMessage::Add(Box::new(source), wake));
+    }
+
+    /// The microseconds that each worker of the pool has worked so far, without polling and sleeping.
+    #[must_use]
+    pub fn busy_us_of_pool(&self) -> Vec<u64> {
+        self.busy_us.iter().map(|micros| micros.load(Ordering::Relaxed)).collect()
     }
 
     /// Runs `call` on the worker: at once, after each wake, and at the time that it returned last,
@@ -77,16 +84,18 @@ impl WorkerPool {
         let stop = pool.stop.clone();
         let connect = move || runtime.block_on(stop.notified());
         pool.spawn("ramkeep-connect".to_owned(), connect)?;
-        for index in 0..count.max(1) {
+        let busy_us: Arc<[AtomicU64]> = (0..count.max(1)).map(|_| AtomicU64::new(0)).collect();
+        for index in 0..busy_us.len() {
+            let counters = busy_us.clone();
             let runtime = handle.clone();
             let inbox = LoopInbox::new()?;
             let events = EventLoop::new(inbox.clone())?;
             pool.spawn(format!("ramkeep-worker-{index}"), move || {
                 let _entered = runtime.enter();
-                events.run(mode);
+                events.run(mode, &counters[index]);
             })?;
             let runtime = handle.clone();
-            pool.workers.push(WorkerHandle { runtime, inbox });
+            pool.workers.push(WorkerHandle { runtime, inbox, busy_us: busy_us.clone() });
         }
         Ok(pool)
     }

@@ -107,6 +107,12 @@ impl Dispatch {
         open.any(|session| session.holds())
     }
 
+    /// The first [`Session::deadline`].
+    #[must_use]
+    pub fn deadline(&self) -> Option<Micros> {
+        self.sessions.by_service.iter().flatten().filter_map(|session| session.deadline()).min()
+    }
+
     /// Bytes of replies that sessions hold.
     #[must_use]
     pub fn held(&self) -> usize {
