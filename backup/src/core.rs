@@ -217,6 +217,12 @@ impl<S: FrameStore> Backup<S> {
         self.storage.frames.count() < self.wanted_frames
     }
 
+    /// Whether each acknowledgement waits for the disk.
+    #[must_use]
+    pub fn syncs_each_write(&self) -> bool {
+        self.disk().is_some_and(Disk::holds_acks)
+    }
+
     /// Number of free frames.
     #[must_use]
     pub fn free_frames(&self) -> usize {

@@ -44,4 +44,6 @@ pub use follower::{FollowedLog, Follower};
 pub use read::ReadAnswer;
 pub use replay::{FinishedReplay, Replay, ReplayStep};
 pub(crate) use replay::{IndexGrowth, ReplayLead};
-pub use session::{DataSession, DirectReplies, MAX_SCANS, OperationBatch, TurnReport};
+pub use session::{
+    DataSession, DirectReplies, MAX_DEFERRAL, MAX_SCANS, OperationBatch, TurnReport,
+};

@@ -333,7 +333,9 @@ impl ServerNode {
         let replays = (!self.replays.replayers.is_empty()).then_some(self.replays.next);
         let threads =
             [replays, self.cleaning.next, self.standing_by.next, self.mirror.next_timeout()];
-        let all = [self.core.next_timeout(), connections, self.sends_at];
+        let deferred =
+            self.clients.values().filter_map(|(client, _)| client.session().deferred_until());
+        let all = [self.core.next_timeout(), connections, self.sends_at, deferred.min()];
         let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
         next.into_iter().chain(disk).min()
@@ -689,7 +691,8 @@ impl ServerNode {
     fn release(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         for (inbound, (client, wake)) in &mut self.clients {
-            if !wake.take() || !client.session().has_pending_replies() {
+            let is_due = client.session().deferred_until().is_some_and(|until| until <= now);
+            if !(wake.take() || is_due) || !client.session().has_pending_replies() {
                 continue;
             }
             let mut out = Vec::new();

@@ -22,6 +22,7 @@ mod recovery;
 mod refusals;
 mod replication;
 mod rescue;
+mod responses;
 mod sickness;
 mod snapshots;
 mod stage;

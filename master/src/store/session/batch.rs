@@ -91,6 +91,11 @@ impl<'s> OperationBatch<'s> {
         self.direct = Some(direct);
     }
 
+    /// Whether a large value was sent. The rest of it must then stay at the front of the output.
+    pub fn has_sent_directly(&self) -> bool {
+        self.output.has_sent
+    }
+
     /// Supplies all bytes of the next envelope, whose checksum was verified.
     #[inline]
     pub fn set_verified(&mut self, envelope: &'s [u8]) {

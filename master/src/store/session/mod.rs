@@ -5,6 +5,7 @@ mod adopted;
 mod batch;
 mod commit;
 mod decided;
+mod deferred;
 mod locked;
 mod peer;
 mod plain;
@@ -23,11 +24,13 @@ use crate::lease::MasterLease;
 use crate::state::{Sampler, WaitInbox, WallClock};
 use crate::store::engine::Store;
 use decided::DecidedChanges;
+use deferred::{DeferredReplies, is_worth_deferring};
 use peer::DataPeer;
 use replies::{HeldReplies, ReplySink};
 use scan::Scans;
 
 pub use batch::OperationBatch;
+pub use deferred::MAX_DEFERRAL;
 pub use replies::DirectReplies;
 pub use scan::MAX_SCANS;
 
@@ -56,6 +59,7 @@ pub struct DataSession {
     held: HeldReplies,
     /// The replies to transactions that wait for the backups' disks. They block no other replies.
     syncing: HeldReplies,
+    deferred: DeferredReplies,
     decided: DecidedChanges,
     scans: Scans,
     waits: Arc<WaitInbox>,
@@ -75,6 +79,7 @@ impl DataSession {
             lease: ClientLease::NONE,
             held: HeldReplies::default(),
             syncing: HeldReplies::for_disks(),
+            deferred: DeferredReplies::default(),
             decided: DecidedChanges::default(),
             scans: Scans::default(),
             waits: WaitInbox::new(|| {}),
@@ -139,6 +144,27 @@ impl DataSession {
         out.len() > start
     }
 
+    /// Takes the replies of a batch back from `out`, if they should leave with those of its writes.
+    /// `out` must have nothing else, and backups must be answering within [`MAX_DEFERRAL`].
+    #[inline]
+    pub fn defer_replies(&mut self, now: Micros, reads: u32, mutations: u32, out: &mut Vec<u8>) {
+        if !self.held.is_empty() && is_worth_deferring(reads, mutations) {
+            self.deferred.defer(now, out);
+        }
+    }
+
+    /// Appends the deferred replies to `out`, if that has others or their time is over.
+    #[inline]
+    pub fn release_deferred(&mut self, clock: impl Fn() -> Micros, out: &mut Vec<u8>) {
+        self.deferred.release(clock, out);
+    }
+
+    /// When [`release_deferred`](Self::release_deferred) must be called at the latest.
+    #[inline]
+    pub fn deferred_until(&self) -> Option<Micros> {
+        self.deferred.until()
+    }
+
     /// Pauses or resumes the scans. The caller calls [`release`](Self::release) after a pause.
     #[inline]
     pub fn pause_scans(&mut self, is_paused: bool) {
@@ -150,6 +176,7 @@ impl DataSession {
         !self.held.is_empty()
             || !self.syncing.is_empty()
             || !self.scans.is_empty()
+            || self.deferred_until().is_some()
             || self.has_ended_waits()
     }
 
@@ -175,7 +202,7 @@ impl DataSession {
 
     /// Bytes of the replies that wait.
     pub fn pending_bytes(&self) -> usize {
-        self.held.len() + self.syncing.len()
+        self.held.len() + self.syncing.len() + self.deferred.len()
     }
 
     /// Whether held replies have reached their limit, so that reading should pause.

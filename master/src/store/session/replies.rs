@@ -323,6 +323,8 @@ pub(super) struct ReplySink<'s> {
     pub(super) held: &'s mut HeldReplies,
     /// Whether a mutation has appended without backups to wait for.
     has_unreplicated: bool,
+    /// Whether bytes have bypassed the output, which may then begin within an envelope.
+    pub(super) has_sent: bool,
     max_output_bytes: usize,
     /// The status of the last answer.
     pub(super) status: Status,
@@ -339,6 +341,7 @@ impl<'s> ReplySink<'s> {
             replies: Replies::new(out),
             held,
             has_unreplicated: false,
+            has_sent: false,
             status: Status::Ok,
             max_output_bytes,
         }
@@ -391,6 +394,7 @@ impl<'s> ReplySink<'s> {
         envelope::seal_front(&mut out[start..], Some(TailSum::of(item.value)));
         let before = out.len() + item.value.len();
         (direct.send)(out, item.value);
+        self.has_sent = true;
         // Sent bytes still count, or a fast reader could make one batch very long.
         self.max_output_bytes = self.max_output_bytes.saturating_sub(before - out.len());
         true

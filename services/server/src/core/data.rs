@@ -11,7 +11,7 @@
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
 //! 2. The lease is checked against a clock that is read after all lookups (SAFETY 1).
 //! 3. A connection that holds replies is registered to be woken, or wakes itself. Whoever pauses its
-//!    scans wakes it afterwards.
+//!    scans wakes it afterwards. Its caller releases it again by [`DataSession::deferred_until`].
 //! 4. A turn ends when its batch has spent its budget of work. An unfinished envelope is offered again,
 //!    and its items that have run are skipped.
 
@@ -53,6 +53,8 @@ pub struct DataConnection<C> {
     syncing: BatchTimer,
     /// The items of the next envelope that have run in earlier turns.
     done: usize,
+    /// Whether each write is synced before it is durable. Then no read waits for one.
+    writes_await_disks: bool,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -70,6 +72,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         accepted: Micros,
         wake: Wake,
         timer: Wake,
+        writes_await_disks: bool,
     ) -> Self {
         let name = ClientName {
             address: address.to_owned(),
@@ -92,6 +95,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             syncing: BatchTimer::new(Arc::clone(&batches.client)),
             batches,
             done: 0,
+            writes_await_disks,
         }
     }
 
@@ -143,10 +147,34 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> Result<(), Refusal> {
+        let was_idle = self.plane.master().is_lease_suspended();
+        self.run_batches(arrived, batch, out, clock, wall)?;
+        if self.session.has_pending_replies() {
+            self.release(out, clock, wall);
+        }
+        if was_idle || self.plane.master().store().is_quota_survey_due() {
+            self.timer.wake();
+        }
+        match self.session.is_outdated(self.plane.master().store()) {
+            // Clients of every release connect again after this refusal.
+            true => Err(Refusal::Busy),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs the operations, and starts their replication.
+    #[inline]
+    fn run_batches(
+        &mut self,
+        arrived: Micros,
+        batch: &mut Batch<'_>,
+        out: &mut Vec<u8>,
+        clock: &impl Fn() -> Micros,
+        wall: WallClock<'_>,
+    ) -> Result<(), Refusal> {
         let master = self.plane.master();
         let session = &mut self.session;
         let max_output_bytes = batch.max_output_bytes();
-        let was_idle = master.is_lease_suspended();
         let mut mutated = false;
         let mut ended = Micros(0);
         let mut assist_bytes = 0;
@@ -158,6 +186,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             let held = session.held_replies();
             let syncing = session.syncing_replies();
             let time = || self.plane.time().correct(clock(), wall.0());
+            let was_empty = out.is_empty();
             let mut operations = session.begin(master.store(), WallClock(&time), out);
             if let Some(send) = &send {
                 operations.send_directly(DirectReplies { lease, send });
@@ -168,6 +197,8 @@ impl<C: LinkCarrier> DataConnection<C> {
                 assist_bytes += help;
             }
             let (reads, mutations, table) = operations.counts();
+            let may_defer =
+                !self.writes_await_disks && was_empty && !operations.has_sent_directly();
             operations.end(|| {
                 ended = clock();
                 master.lease(ended)
@@ -184,6 +215,9 @@ impl<C: LinkCarrier> DataConnection<C> {
             }
             self.batches.add(&self.plane.meters, timed);
             outcome.map_err(|error| Refusal::Malformed(error.to_string()))?;
+            if may_defer && held > 0 && self.batches.are_backups_prompt(&self.plane.meters, ran) {
+                session.defer_replies(ran, reads, mutations, out);
+            }
         }
         if std::mem::take(&mut session.turn.needs_replication) || mutated {
             self.plane.send_writes(ended);
@@ -193,17 +227,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if assist_bytes > 0 && master.help(assist_bytes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
-        if self.session.has_pending_replies() {
-            self.release(out, clock, wall);
-        }
-        if was_idle || self.plane.master().store().is_quota_survey_due() {
-            self.timer.wake();
-        }
-        match self.session.is_outdated(self.plane.master().store()) {
-            // Clients of every release connect again after this refusal.
-            true => Err(Refusal::Busy),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     /// Appends the held replies that are ready, and returns whether there were any. If replies
@@ -235,6 +259,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if std::mem::take(&mut self.session.turn.needs_replication) {
             self.plane.pump(clock());
         }
+        self.session.release_deferred(clock, out);
         released || out.len() > before
     }
 

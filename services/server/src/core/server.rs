@@ -309,7 +309,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         };
         let why = "this server has no master, so it takes no data requests";
         let plane = plane.ok_or_else(|| Refusal::Malformed(why.into()))?;
-        Ok(DataConnection::new(plane, peer, address, accepted, wake, timer))
+        // Acknowledgements do not say whether they have waited for a sync, but servers are set up alike.
+        let writes_await_disks =
+            self.backup().is_some_and(|backup| backup.lock().syncs_each_write());
+        Ok(DataConnection::new(plane, peer, address, accepted, wake, timer, writes_await_disks))
     }
 
     #[must_use]

@@ -6,13 +6,17 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-use ramkeep_master::store::Store;
+use ramkeep_master::store::{MAX_DEFERRAL, Store};
 use ramkeep_wire::Micros;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, Latencies, MAX_REPORTED_TABLES, TrafficReport};
 use ramkeep_wire::standby::FailoverReport;
 
 use super::clients::{ClientMeter, Clients, TimedBatch};
+
+/// After a write that became durable within [`MAX_DEFERRAL`], backups count as *prompt* for this long.
+const PROMPT_FOR: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 struct Histogram {
@@ -48,6 +52,8 @@ pub(super) struct Meters {
     replicating: Histogram,
     pub(super) clients: Clients,
     pub(super) lease_waits: AtomicU64,
+    /// Until this microsecond, backups count as prompt.
+    prompt_until: AtomicU64,
 }
 
 impl Meters {
@@ -99,6 +105,14 @@ impl BatchTimer {
         }
     }
 
+    /// Whether writes are dense, and become durable so soon that reads may wait for them. That is not so
+    /// while a backup is distant or hangs.
+    #[inline]
+    pub(super) fn are_backups_prompt(&self, meters: &Meters, now: Micros) -> bool {
+        now.0 < meters.prompt_until.load(Relaxed)
+            && self.held.front().is_none_or(|oldest| now < oldest.ran + MAX_DEFERRAL)
+    }
+
     /// Records that `replies` held replies were sent.
     #[inline]
     pub(super) fn release(&mut self, meters: &Meters, now: Micros, mut replies: usize) {
@@ -108,6 +122,9 @@ impl BatchTimer {
             meters.writes.add(batch.arrived, now, batch.mutations);
             meters.executing.add(batch.arrived, batch.ran, batch.mutations);
             meters.replicating.add(batch.ran, now, batch.mutations);
+            if batch.mutations > 0 && now < batch.ran + MAX_DEFERRAL {
+                meters.prompt_until.store((now + PROMPT_FOR).0, Relaxed);
+            }
             meters.clients.answered(&self.client, &batch, now);
         }
         if let Some(first) = self.held.front_mut() {

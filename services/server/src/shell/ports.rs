@@ -139,6 +139,10 @@ impl Session for DataPort {
         self.connection.session().has_pending_replies()
     }
 
+    fn deadline(&self) -> Option<Micros> {
+        self.connection.session().deferred_until()
+    }
+
     fn held(&self) -> usize {
         self.connection.session().pending_bytes()
     }
