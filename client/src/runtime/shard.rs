@@ -81,6 +81,8 @@ pub(crate) struct ShardState {
     pub(super) alarm: Micros,
     pub(super) window: PollWindow,
     pub(super) rhythm: CallRhythm,
+    /// The concurrent calls that have begun since the last send.
+    pub(super) unsent_calls: usize,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
     pub(super) location: DriverLocation,
@@ -205,6 +207,7 @@ impl Shard {
             alarm: Micros::NEVER,
             window: PollWindow::SHORTEST,
             rhythm: CallRhythm::default(),
+            unsent_calls: 0,
             stopping: false,
             location: DriverLocation::Runtime,
             liveness: DriverLiveness::Running,
@@ -279,6 +282,7 @@ impl Shard {
 
     /// Sends the queued operations. Wakes the driver if a connection is missing.
     pub(crate) fn pump(&self, state: &mut ShardGuard<'_>, mut now: Micros) {
+        state.unsent_calls = 0;
         let mut is_first = true;
         while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
             // Sending takes a while, and the time decides what is too late to be sent.

@@ -149,6 +149,10 @@ impl Shard {
     /// when the other tasks have added their operations.
     fn take_turn(&self, state: &mut ShardGuard<'_>, turn: &Turn, now: Micros) -> TurnStage {
         if state.session.lone_calls() < LIKELY_ALONE || !state.queue.is_empty() {
+            state.unsent_calls += 1;
+            if is_half_of_a_wave(state) {
+                self.pump(state, now);
+            }
             state.wake_driver();
             return TurnStage::Asleep;
         }
@@ -201,6 +205,16 @@ impl Shard {
     pub(super) fn stops_polling(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
         self.mode == PollMode::Adaptive && state.window.closes(now)
     }
+}
+
+/// Whether the queued calls should leave without the others.
+///
+/// Say that one response wakes 64 tasks. If the driver sent their next calls together, the server would
+/// idle while they run, and they while it works. So the 32nd task sends, and the driver sends the rest.
+/// From then on, each side works on one half.
+fn is_half_of_a_wave(state: &ShardState) -> bool {
+    let open = state.session.open_calls();
+    (open / 2..=open * 2 / 3).contains(&state.unsent_calls) && state.session.has_useful_batches()
 }
 
 /// Whether a task of a multi-thread runtime is calling. Each of its yields wakes an idle worker,

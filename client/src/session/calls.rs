@@ -109,6 +109,11 @@ impl OpenCalls {
         self.waiting
     }
 
+    #[cfg(feature = "shell")]
+    pub(super) fn count(&self) -> usize {
+        self.all.len() - self.free.len()
+    }
+
     pub(super) fn lone_calls(&self) -> u32 {
         self.lone
     }

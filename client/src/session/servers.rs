@@ -59,6 +59,14 @@ impl ServerQueues {
         ready.map(|known| known.queue.len()).sum()
     }
 
+    /// Whether the servers with unsent operations have enough for a useful batch, on average.
+    #[cfg(feature = "shell")]
+    pub(super) fn has_useful_batches(&self) -> bool {
+        /// A smaller batch costs less to run than to send.
+        const USEFUL_BATCH: usize = 32;
+        self.unsent() >= USEFUL_BATCH * self.ready.len().max(1)
+    }
+
     /// Why the connection to the server failed, unless the server has answered since.
     pub(super) fn last_error(&self, server: ServerId) -> Option<&str> {
         self.servers.get(&server)?.last_error.as_deref()

@@ -32,6 +32,18 @@ impl<L: Clone> ClientSession<L> {
         self.dispatcher.servers().unsent()
     }
 
+    /// Whether the unsent operations are worth their messages, although more are about to follow.
+    #[cfg(feature = "shell")]
+    pub(crate) fn has_useful_batches(&self) -> bool {
+        self.dispatcher.servers().has_useful_batches()
+    }
+
+    /// The number of open calls, including those whose callers have yet to take their results.
+    #[cfg(feature = "shell")]
+    pub(crate) fn open_calls(&self) -> usize {
+        self.calls.count()
+    }
+
     /// The first connection after `after` with an outstanding response.
     #[must_use]
     pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {
