@@ -55,7 +55,7 @@ const LOAD_STEP: usize = 1 << 20;
 
 /// From this size on, a write to a disk is a system call. Through the mapping, each of its pages would
 /// take a fault, and the next sync would protect each again.
-const MIN_UNMAPPED_WRITE: usize = 16 << 10;
+const MIN_UNMAPPED_WRITE: usize = 2 << 10;
 
 /// The advice that gathers pages into huge ones, since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
