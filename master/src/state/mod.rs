@@ -49,8 +49,7 @@ pub(crate) use adoption::{
 };
 pub(crate) use answer::RefusedOp;
 pub(crate) use cleaner_pace::{
-    ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, WHILE_PAUSED, WHILE_WRITING, free_target,
-    surplus_segments,
+    ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, free_target, surplus_in_pause,
 };
 pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
 pub(crate) use counts::{BatchCounts, OperationCounts};

@@ -6,7 +6,7 @@ use ramkeep_wire::{Micros, SplitMix64};
 
 use super::cleaning::change;
 use super::shrinking::{recovered_keys, rest, segments, shrink};
-use crate::rig::{TABLE, all_is_durable, put, store};
+use crate::rig::{Connection, TABLE, all_is_durable, put, store, value_of};
 
 /// Large beside a digest.
 const SEGMENT: u32 = 64 << 10;
@@ -75,6 +75,52 @@ fn under_overwrites_a_log_stays_a_third_above_its_live_data() {
     assert!(longest <= live_segments(&store) * 4 / 3 + IN_TRANSIT, "{longest}");
     let work = store.stats().cleaning;
     assert!(work.relocated < work.written * 3 / 2, "{work:?}");
+}
+
+/// Overwrites while no time passes. Returns the greatest length of the log, and the percentage of the
+/// written bytes that the cleaner copies once the log has grown.
+fn overwrite_heavily(store: &Store, room_in_segments: usize) -> (usize, u64) {
+    store.writer().set_log_room(room_in_segments as u64 * u64::from(SEGMENT));
+    let mut random = SplitMix64(1);
+    let mut longest = 0;
+    let [first, last] = [3 * KEYS, 2 * KEYS].map(|count| {
+        for _ in 0..count {
+            let key = (random.below(KEYS.into()) as u32).to_le_bytes();
+            // Only the writes of clients count as heavy.
+            Connection::default().write(store, &key, VALUE);
+            store.writer().update_write_rate(Micros(0));
+            all_is_durable(store);
+            shrink(store);
+            longest = longest.max(segments(store));
+        }
+        store.stats().cleaning
+    });
+    (longest, (last.relocated - first.relocated) * 100 / (last.written - first.written))
+}
+
+#[test]
+fn heavy_overwrites_let_a_log_grow_and_copy_little_until_they_end() {
+    let store = filled(true);
+    let live = live_segments(&store);
+    let (longest, copied_percent) = overwrite_heavily(&store, BUDGET as usize);
+    assert!((2 * live..=live * 9 / 4 + IN_TRANSIT).contains(&longest), "{longest}");
+    assert!(copied_percent <= 30, "{copied_percent}");
+    for key in 0..100 {
+        change(&store, TABLE, key, Some(VALUE));
+        store.writer().update_write_rate(Micros(u64::from(key) * 100_000));
+        assert_eq!(store.writer().assist_bytes(), 0, "light writers do not pay for the heavy ones");
+    }
+    shrink(&store);
+    assert!(segments(&store) <= live * 4 / 3 + IN_TRANSIT, "{:?}", store.stats());
+    assert!((0..KEYS).all(|key| value_of(&store, &key.to_le_bytes()).as_deref() == Some(VALUE)));
+}
+
+#[test]
+fn heavy_overwrites_keep_a_log_within_the_room_of_its_backups() {
+    let store = filled(true);
+    let room = live_segments(&store) * 7 / 4;
+    let (longest, _) = overwrite_heavily(&store, room);
+    assert!((room * 7 / 8..=room).contains(&longest), "{longest} of {room}");
 }
 
 #[test]

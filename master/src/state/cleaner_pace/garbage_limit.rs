@@ -20,37 +20,99 @@
 //! last two minimums are 16 and 24 segments. The limits do not apply during replays and snapshots,
 //! or with `--prefault`.
 //!
+//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 9/8 and 5/4 of
+//! the live bytes, as far as the backups have room.
+//!
 //! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
 //! load falls. Writes count as paused after a second without any, or after a minute below 1/64 of a
 //! segment a second. An idle master packs five segments a second, and one with clients a segment in
 //! two seconds.
 
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+
 use crate::log::Log;
 
-/// The limit under writes. Uniform overwrites then copy about one byte per written byte.
-pub(crate) const WHILE_WRITING: GarbageLimit =
-    GarbageLimit { part: 3, segments: 16, bytes: 32 << 20 };
 /// The limit while writes pause. Cleaning down to it is called *packing*.
-pub(crate) const WHILE_PAUSED: GarbageLimit =
-    GarbageLimit { part: 8, segments: 1, bytes: u64::MAX };
+const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, bytes: u64::MAX };
+/// The limit under writes. Uniform overwrites then copy about one byte per written byte.
+const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
 /// The limit beyond which writers assist, because the cleaner's thread is falling behind.
-pub(super) const ASSIST_THRESHOLD: GarbageLimit =
-    GarbageLimit { part: 2, segments: 24, bytes: 48 << 20 };
+const ASSIST_THRESHOLD: GarbageLimit = GarbageLimit { part: (1, 2), segments: 24, bytes: 48 << 20 };
+/// These two under heavy writes. Uniform overwrites then copy about a fifth of a byte per written byte.
+const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (9, 8), segments: 48, bytes: 96 << 20 };
+const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (5, 4), segments: 56, bytes: 112 << 20 };
 
-/// The dead bytes that a log may hold: `1 / part` of its live bytes, but at least `segments`
+/// How long the cleaner keeps its high limit after heavy writes, so that a short dip copies nothing.
+const HEAVY_LIMIT_LASTS: Duration = Duration::from_secs(5);
+/// How long writers keep theirs. The cleaner's thread shortens the log meanwhile, without their help.
+const HEAVY_ASSIST_LASTS: Duration = Duration::from_secs(120);
+
+/// The dead bytes that a log may hold: the fraction `part` of its live bytes, but at least `segments`
 /// segments or `bytes` bytes, whichever is smaller.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GarbageLimit {
-    part: u64,
+struct GarbageLimit {
+    part: (u64, u64),
     segments: u64,
     bytes: u64,
 }
 
-/// The segments beyond the `live` bytes and `limit`. The head does not count, and neither do the
-/// segments that are about to leave.
-pub(crate) fn surplus_segments(log: &Log, live: u64, limit: GarbageLimit) -> u64 {
-    let size = log.segment_size() as u64;
-    let dead = (live / limit.part).max(limit.bytes.min(limit.segments * size));
+impl GarbageLimit {
+    /// The bytes that a log with `live` bytes may have.
+    fn log_bytes(self, log: &Log, live: u64) -> u64 {
+        let (numerator, denominator) = self.part;
+        let least = self.bytes.min(self.segments * log.segment_size() as u64);
+        live + (live * numerator / denominator).max(least)
+    }
+}
+
+/// Chooses between the usual limits and those for heavy writes.
+#[derive(Debug, Default)]
+pub(crate) struct GarbageLimits {
+    /// The bytes of log for which the backups have room, as the leader has said.
+    pub(crate) log_room: u64,
+    now: Micros,
+    /// When writes were last heavy.
+    heavy_at: Option<Micros>,
+}
+
+impl GarbageLimits {
+    pub(super) fn update(&mut self, now: Micros, are_writes_heavy: bool) {
+        self.now = now;
+        if are_writes_heavy {
+            self.heavy_at = Some(now);
+        }
+    }
+
+    /// The segments that the cleaner should free while clients write.
+    pub(crate) fn surplus_under_writes(&self, log: &Log, live: u64) -> u64 {
+        // The cleaner must begin before the writers do, also where the room limits both.
+        let room = self.room_within(HEAVY_LIMIT_LASTS) / 8 * 7;
+        let heavy = HEAVY_WRITING.log_bytes(log, live).min(room);
+        surplus_segments(log, WHILE_WRITING.log_bytes(log, live).max(heavy))
+    }
+
+    /// The segments that writers should help to free.
+    pub(super) fn surplus_for_writers(&self, log: &Log, live: u64) -> u64 {
+        let heavy = HEAVY_ASSIST.log_bytes(log, live).min(self.room_within(HEAVY_ASSIST_LASTS));
+        surplus_segments(log, ASSIST_THRESHOLD.log_bytes(log, live).max(heavy))
+    }
+
+    /// The room for heavy writes, if there were any in the last `period`.
+    fn room_within(&self, period: Duration) -> u64 {
+        if self.heavy_at.is_some_and(|at| self.now.since(at) < period) { self.log_room } else { 0 }
+    }
+}
+
+/// The segments that the cleaner should free while writes pause.
+pub(crate) fn surplus_in_pause(log: &Log, live: u64) -> u64 {
+    surplus_segments(log, WHILE_PAUSED.log_bytes(log, live))
+}
+
+/// The segments beyond `max_bytes`. The head does not count, and neither do the segments that are
+/// about to leave.
+fn surplus_segments(log: &Log, max_bytes: u64) -> u64 {
     let staying = log.segment_count().saturating_sub(1 + log.waiting_sources());
-    (staying as u64).saturating_sub((live + dead) / size)
+    (staying as u64).saturating_sub(max_bytes / log.segment_size() as u64)
 }

@@ -17,10 +17,10 @@ use ramkeep_wire::coordinator::CleaningStats;
 
 use crate::log::Log;
 use crate::state::memory::Account;
-use garbage_limit::ASSIST_THRESHOLD;
+use garbage_limit::GarbageLimits;
 use write_rate::WriteRate;
 
-pub(crate) use garbage_limit::{WHILE_PAUSED, WHILE_WRITING, surplus_segments};
+pub(crate) use garbage_limit::surplus_in_pause;
 
 /// The cleaner keeps `1 / FREE_DIVISOR` of the reclaimable segments free, at most `MAX_FREE`. In a
 /// full log it keeps twice that part, up to `STEADY_FREE`: with fewer, writers wait whenever a
@@ -35,7 +35,7 @@ pub(crate) const ASSIST_PER_BYTE: u64 = 16;
 /// Maximum bytes that a writer cleans at a time: about half a millisecond of work.
 pub(crate) const MAX_ASSIST_BYTES: u64 = 256 << 10;
 
-/// Maximum bytes that writers clean per written byte. Each segment beyond [`ASSIST_THRESHOLD`] adds
+/// Maximum bytes that writers clean per written byte. Each segment beyond their limit of garbage adds
 /// one. The maximum keeps up with the writes if sources are three quarters live.
 const MAX_ASSIST_PER_BYTE: u64 = 4;
 
@@ -49,10 +49,12 @@ pub(crate) struct CleanerPace {
     /// Whether the resident memory grows and shrinks with the live data.
     pub(crate) is_elastic: bool,
     pub(crate) write_rate: WriteRate,
+    pub(crate) garbage: GarbageLimits,
     /// Bytes that writers clean for each byte that they write, to keep an elastic log short.
     assist_rate: u64,
     /// The total bytes that the mutations of clients have appended.
     client_bytes: u64,
+    mutations: u64,
     /// The recent peak number of segments needed in RAM.
     resident: RecentPeak,
     live_bytes: RecentPeak<LIVE_PEAK_SECONDS>,
@@ -66,16 +68,17 @@ impl CleanerPace {
     #[inline]
     pub(crate) fn record_mutation(&mut self, bytes: u64) {
         self.client_bytes += bytes;
+        self.mutations += 1;
     }
 
     /// Updates the rates from the total bytes `written` to a log that has `live` bytes.
     pub(crate) fn update(&mut self, now: Micros, log: &Log, written: u64, live: u64) {
         self.write_rate.record_written(now, written, log.segment_size() as u64);
-        self.write_rate.record_client_writes(now, self.client_bytes);
+        self.write_rate.record_client_writes(now, self.client_bytes, self.mutations);
         if self.is_elastic {
+            self.garbage.update(now, self.write_rate.is_heavy());
             let peak = self.live_bytes.record(now.since(Micros(0)), live as usize) as u64;
-            self.assist_rate =
-                surplus_segments(log, peak, ASSIST_THRESHOLD).min(MAX_ASSIST_PER_BYTE);
+            self.assist_rate = self.garbage.surplus_for_writers(log, peak).min(MAX_ASSIST_PER_BYTE);
         }
     }
 

@@ -13,6 +13,12 @@ const FAST_PERIOD: Duration = Duration::from_millis(100);
 /// Writes are *light* below 512 KiB a second, which work with long pauses keeps up with.
 const LIGHT_BYTES: u64 = 128 << 10;
 const LIGHT_PERIOD: Duration = Duration::from_millis(250);
+/// Writes are *heavy* from 20 MiB of work a second on, where cleaning takes a large part of a master and
+/// its backups. The cost of a small object hardly depends on its bytes, so each also counts as a fixed
+/// amount. That makes 17,000 writes of 100 bytes, or 160 of 128 KiB.
+const HEAVY_WORK: u64 = 10 << 20;
+const HEAVY_PERIOD: Duration = Duration::from_millis(500);
+const WORK_PER_MUTATION: u64 = 1 << 10;
 
 /// The start of a period over which the growth of a count is measured.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,6 +52,8 @@ pub(crate) struct WriteRate {
     is_fast: bool,
     trickle: PeriodStart,
     is_light: bool,
+    work: PeriodStart,
+    is_heavy: bool,
     /// Counts filled segments, the cleaner's too.
     short: PeriodStart,
     /// The segments that were filled in the last short period.
@@ -63,8 +71,8 @@ impl WriteRate {
         self.is_writing = self.activity.record(now.since(Micros(0)), written, segment_size);
     }
 
-    /// Updates the fast and light states from the total bytes that clients have `written` until `now`.
-    pub(super) fn record_client_writes(&mut self, now: Micros, written: u64) {
+    /// Updates the fast, light and heavy states from the total bytes and mutations of clients until `now`.
+    pub(super) fn record_client_writes(&mut self, now: Micros, written: u64, mutations: u64) {
         let present = PeriodStart { time: now, count: written };
         if let Some(is_busy) = self.burst.renew(present, FAST_BYTES, FAST_PERIOD) {
             self.is_fast = is_busy;
@@ -72,6 +80,14 @@ impl WriteRate {
         if let Some(is_busy) = self.trickle.renew(present, LIGHT_BYTES, LIGHT_PERIOD) {
             self.is_light = !is_busy;
         }
+        let work = PeriodStart { time: now, count: written + mutations * WORK_PER_MUTATION };
+        if let Some(is_busy) = self.work.renew(work, HEAVY_WORK, HEAVY_PERIOD) {
+            self.is_heavy = is_busy;
+        }
+    }
+
+    pub(super) fn is_heavy(&self) -> bool {
+        self.is_heavy
     }
 
     pub(crate) fn is_light(&self) -> bool {

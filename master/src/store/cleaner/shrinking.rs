@@ -11,7 +11,7 @@ use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Cleaned, Cleaner, CleanerChoice, MAX_WAITING_SOURCES, is_dead};
 use crate::log::{Log, OpenSegment};
-use crate::state::{WHILE_PAUSED, WHILE_WRITING, surplus_segments};
+use crate::state::surplus_in_pause;
 use crate::store::engine::Writer;
 
 /// Maximum utilization of a sparse segment, in sixteenths.
@@ -88,14 +88,14 @@ impl Cleaner {
         limit: usize,
     ) -> Option<CleanerChoice> {
         let live = writer.pace().is_elastic.then(|| writer.live_log_bytes())?;
-        if surplus_segments(writer.log(), live, WHILE_WRITING) > 0 {
+        if writer.pace().garbage.surplus_under_writes(writer.log(), live) > 0 {
             return self.choose_best(writer, limit);
         }
         // Under writes, entries keep dying. Packing would copy what would soon be free anyway.
         if writer.pace().write_rate.is_writing() {
             return None;
         }
-        if surplus_segments(writer.log(), live, WHILE_PAUSED) == 0 {
+        if surplus_in_pause(writer.log(), live) == 0 {
             return (writer.log().held_sources() > 0).then_some(CleanerChoice::Seal);
         }
         match self.choose_best(writer, MAX_WAITING_SOURCES)? {

@@ -124,6 +124,11 @@ impl Writer {
         self.pace.update(now, &self.log, self.account.cleaning.written, self.live_log_bytes());
     }
 
+    /// Sets the bytes of this log for which backups have room, and up to which heavy writes may grow it.
+    pub fn set_log_room(&mut self, bytes: u64) {
+        self.pace.garbage.log_room = bytes;
+    }
+
     /// Whether writers would soon wait if background work paused between its slices.
     pub fn is_maintenance_urgent(&self) -> bool {
         self.deadlines.is_urgent
