@@ -18,6 +18,7 @@ use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::{Balancing, Move};
 use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
+use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion,
     ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
@@ -268,6 +269,13 @@ pub enum Command {
     CheckJournals,
     /// Removes a server that was drained and stopped from the server list.
     ForgetServer(ServerId),
+    /// Creates a table on the master with the fewest tablets. It is like [`Command::CreateTable`] while
+    /// balancing is off, and after [`Command::SpreadTable`] of its name.
+    CreateOnOneMaster { name: String, by: Principal },
+    /// Spreads the table of this name on request. The table need not exist yet.
+    SpreadTable { name: String, by: Principal },
+    /// Changes the placement of tables. One that begins to spread no longer lies together with others.
+    SetPlacement { tables: Vec<TableId>, placement: Placement },
 }
 
 impl Command {
@@ -317,6 +325,9 @@ impl Command {
             | Self::EndProbation(_)
             | Self::CheckJournals
             | Self::ForgetServer(_) => ProtocolVersion::V16,
+            Self::CreateOnOneMaster { .. }
+            | Self::SpreadTable { .. }
+            | Self::SetPlacement { .. } => ProtocolVersion::V17,
             _ => ProtocolVersion::V12,
         }
     }

@@ -74,6 +74,8 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::moves::PullWindow>("PullWindow");
     all.add::<ramkeep_wire::moves::Recalled>("Recalled");
     all.add::<ramkeep_wire::moves::Balancing>("Balancing");
+    all.add::<ramkeep_wire::placement::Placement>("Placement");
+    all.add::<ramkeep_wire::placement::SpreadCause>("SpreadCause");
     all.add::<ramkeep_wire::standby::Listing>("Listing");
     all.add::<ramkeep_wire::standby::FollowReply>("FollowReply");
     all.add::<ramkeep_wire::standby::Readiness>("Readiness");

@@ -39,6 +39,7 @@ pub mod mutants;
 mod named;
 pub mod order;
 mod pace;
+pub mod placement;
 pub mod postcards;
 pub mod quota;
 mod random;

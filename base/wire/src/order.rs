@@ -16,6 +16,7 @@ use crate::ids::{
 };
 use crate::mirror::{MirrorPart, MirrorProgress};
 use crate::moves::{Move, Recalled};
+use crate::placement::{GrowthLimits, MasterLoad};
 use crate::standby::{Absorbing, AdoptedLog};
 
 /// A tablet that a master is given.
@@ -209,6 +210,10 @@ pub enum OrderCommand {
     Mirror(MirrorPart),
     /// Report on links, disk and clock. Needs cluster version 16.
     Checkup(Checkup),
+    /// [`OrderCommand::Count`], with the time and the tables of the operations. Needs cluster version 17.
+    ReportLoad,
+    /// Follow these limits until the next such order. Needs cluster version 17.
+    LimitGrowth(GrowthLimits),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -308,6 +313,8 @@ pub enum OrderReply {
     Diverged,
     /// To `Checkup`.
     Vitals(Vitals),
+    /// To `ReportLoad`.
+    Load(MasterLoad),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

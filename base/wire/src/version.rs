@@ -25,11 +25,13 @@ impl ProtocolVersion {
     /// Adds what a rescue asks of the servers, field deadlines that follow the servers' clocks, and
     /// quotas whose shares follow the data.
     pub const V16: Self = Self(16);
+    /// Adds tables that begin on one master, and the reports of load by which they spread.
+    pub const V17: Self = Self(17);
 
     /// The oldest version that this build speaks.
     pub const OLDEST: Self = Self::V12;
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V16;
+    pub const NEWEST: Self = Self::V17;
 
     /// The version that the header of a hello or welcome names in its correlation.
     #[must_use]

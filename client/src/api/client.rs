@@ -107,12 +107,12 @@ impl Client {
         }
     }
 
-    /// Keeps the table of this name on one master with all other such tables, or lets it spread again.
+    /// Keeps the table of this name on one master with all other such tables, or spreads it over all masters.
     /// Transactions within these tables commit in one phase. Call it before [`Client::create_table`], or
-    /// else the table is gathered by moves.
+    /// else moves gather or spread the table in the background.
     ///
-    /// This is a hint, on which no result depends. It needs balancing, and the cluster spreads a table for
-    /// good when it outgrows its master.
+    /// This is a hint, on which no result depends. Keeping tables together needs balancing, and the
+    /// cluster spreads a table for good when it outgrows or saturates its master.
     ///
     /// # Errors
     /// [`Error::Denied`], [`Error::LimitReached`], [`Error::NeedsUpgrade`], and those of any request.
@@ -127,7 +127,24 @@ impl Client {
         self.ask(Request::SetTogether { name: name.to_owned(), is_together }).await.map(drop)
     }
 
-    /// Makes a table, or finds the one of that name.
+    /// Like [`Client::create_table`], but a new table lies on all masters from its first key. A table that
+    /// exists spreads in the background. This saves the moves of a table that will be large or very busy.
+    ///
+    /// # Errors
+    /// As [`Client::create_table`]. It needs the right to administer the table even if that exists.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the table may still be made, or be spread once it is made.
+    pub async fn create_spread_table(&self, name: &str) -> Result<Table, Error> {
+        match self.keep_together(name, false).await {
+            // A cluster of such a version spreads every table.
+            Ok(()) | Err(Error::NeedsUpgrade { .. }) => self.create_table(name).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a table, or finds the one of that name. A new table begins on one master, and spreads over
+    /// all when it is too large or too busy for one.
     ///
     /// # Errors
     /// [`Error::InvalidTableName`], [`Error::LimitReached`], and those of any request.

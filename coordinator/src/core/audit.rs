@@ -126,6 +126,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Checkups
         | Request::Recheck
         | Request::Together
+        | Request::Placements
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }
         | Request::Leaving { .. }

@@ -26,6 +26,7 @@ mod damaged;
 mod detector;
 mod effects;
 mod fences;
+mod growth;
 mod heartbeats;
 mod interface;
 mod leases;

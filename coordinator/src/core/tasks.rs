@@ -59,6 +59,8 @@ impl OrderTask {
             | OrderCommand::Offer { .. }
             | OrderCommand::OfferHot { .. }
             | OrderCommand::Count
+            | OrderCommand::LimitGrowth(_)
+            | OrderCommand::ReportLoad
             | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
             | OrderCommand::NextMove(_)

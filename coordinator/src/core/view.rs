@@ -33,6 +33,8 @@ pub(super) struct LeaderPolicy {
 pub(super) struct LeaderView<'a> {
     pub(super) now: Micros,
     pub(super) state: &'a State,
+    /// The last decision in `state`.
+    pub(super) applied: Slot,
     pub(super) policy: LeaderPolicy,
     pub(super) node: &'a paxos::Node,
     pub(super) detector: &'a FailureDetector,

@@ -22,6 +22,7 @@ use ramkeep_wire::coordinator::{Enlist, Refused, Settings, Tablet};
 use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::moves::Move;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
     Ballot, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion, Secrets, ServerId,
     TableId,
@@ -30,7 +31,7 @@ use ramkeep_wire::{
 use super::access::{self, check_admin};
 use super::{
     Adoption, Changed, Constants, DivergedServers, Server, ShortHead, State, grant, indexes,
-    invalid, merges, replacing,
+    invalid, merges, replacing, together,
 };
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::mutants;
@@ -75,11 +76,8 @@ impl State {
                 self.results.expire(client);
                 Ok(Applied::Done)
             }
-            Command::CreateTable { name, by } => {
-                // This refusal is not stored, because the leader retries once the name is free.
-                let kept = !self.tables.is_dropping(name);
-                self.run_once(by, kept, |state| state.create_table(name, by))
-            }
+            Command::CreateTable { name, by } => self.create_once(name, by, false),
+            Command::CreateOnOneMaster { name, by } => self.create_once(name, by, true),
             Command::DropTable { name, by } => {
                 self.run_once(by, true, |state| state.drop_table(name, by))
             }
@@ -93,8 +91,10 @@ impl State {
             | Command::RenameTables { .. }
             | Command::MergeTablets { .. }
             | Command::SetQuota { .. }
-            | Command::SetEviction { .. }
-            | Command::SetTogether { .. } => self.apply_to_tables(command),
+            | Command::SetEviction { .. } => self.apply_to_tables(command),
+            Command::SetTogether { .. }
+            | Command::SpreadTable { .. }
+            | Command::SetPlacement { .. } => self.apply_to_placements(command),
             Command::RaiseVersion { .. }
             | Command::DeclareCrashed { .. }
             | Command::Fenced { .. }
@@ -418,16 +418,56 @@ impl State {
                 changed =
                     indexes::set(indexes, *table, name, sorted_by.as_ref(), by, access, tables)?;
             }
-            Command::SetTogether { name, is_together, by } => {
-                together.set(name, *is_together, by, access, tables)?;
-            }
             _ => unreachable!("this command is not about tables"),
         }
         self.announce(changed);
         Ok(Applied::Done)
     }
 
-    fn create_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
+    fn apply_to_placements(&mut self, command: &Command) -> CommandOutcome {
+        let Self { tables, access, together, placements, .. } = self;
+        let table_of = |name| {
+            let record = tables.by_name(name).filter(|record| record.dropping.is_none());
+            record.map(|record| record.table.table)
+        };
+        match command {
+            Command::SetTogether { name, is_together, by } => {
+                together.set(name, *is_together, by, access, tables)?;
+                if *is_together {
+                    placements.cancel_spread(name, table_of(name));
+                }
+            }
+            Command::SpreadTable { name, by } => {
+                together.set(name, false, by, access, tables)?;
+                placements.request_spread(name, table_of(name));
+            }
+            Command::SetPlacement { tables: placed, placement } => {
+                for record in placed.iter().filter_map(|table| tables.kept(*table).ok()) {
+                    placements.set(record.table.table, *placement);
+                    if matches!(placement, Placement::Spreading(_)) {
+                        together.forget(&record.table.name);
+                    }
+                }
+            }
+            _ => unreachable!("this command is not about placements"),
+        }
+        Ok(Applied::Done)
+    }
+
+    fn create_once(&mut self, name: &str, by: &Principal, on_one_master: bool) -> CommandOutcome {
+        let placement =
+            self.placements.for_new(name, on_one_master && together::is_in_force(&self.moves));
+        // This refusal is not stored, because the leader retries once the name is free.
+        let kept = !self.tables.is_dropping(name);
+        self.run_once(by, kept, |state| state.create_table(name, by, placement))
+    }
+
+    fn create_table(
+        &mut self,
+        name: &str,
+        by: &Principal,
+        placement: Option<Placement>,
+    ) -> CommandOutcome {
         // A program may make sure at each start that its table exists, so this needs no right.
         if let Some(table) = self.tables.existing_or_free(name)? {
             return Ok(Applied::Table(table));
@@ -435,7 +475,14 @@ impl State {
         check_admin(&self.access, by, None, "make tables")?;
         let mut owners = self.tables.least_loaded_masters(&self.eligible_masters());
         self.together.place(name, &mut owners, &self.tables, &self.moves);
+        if placement == Some(Placement::OneMaster) {
+            owners.truncate(1);
+        }
         let table = self.tables.create(name, &owners)?;
+        if let Some(placement) = placement {
+            self.placements.forget_request(name);
+            self.placements.set(table, placement);
+        }
         self.announce(Changed::Map);
         Ok(Applied::Table(table))
     }
@@ -457,6 +504,11 @@ impl State {
     fn replace_tables(&mut self, names: &[(TableId, String)]) -> CommandOutcome {
         if let Some(replaced) = replacing::promise_names(names, &mut self.tables, &mut self.moves)?
         {
+            for (name, successor) in self.tables.successors.iter() {
+                if let Some(old) = self.tables.by_name(name) {
+                    self.placements.inherit_request(old.table.table, *successor);
+                }
+            }
             replaced.into_iter().for_each(|old| self.begin_drop(old));
             self.tables.finish_replacing();
             self.announce(Changed::Map);
@@ -467,6 +519,7 @@ impl State {
 
     /// Marks a table as dropping until its owners confirm. The caller has ended its moves.
     fn begin_drop(&mut self, table: TableId) {
+        self.placements.forget(table);
         for owner in self.tables.begin_drop(table) {
             // A fenced owner will never confirm, and serves nothing.
             if self.servers.by_id(owner).is_none_or(|server| server.fenced) {

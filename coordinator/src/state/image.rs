@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! version 12            | State |
-//! later       | version | State | part 1 | part 2 | ... | part 8 |
+//! later       | version | State | part 1 | part 2 | ... | part 9 |
 //! ```
 //!
 //! Empty parts at the end are left out. A cluster whose newest feature in use is an adoption writes
@@ -37,7 +37,7 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 8] {
+    fn later_parts(&self) -> [Vec<u8>; 9] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
@@ -47,6 +47,7 @@ impl State {
             encode(&self.lineage),
             encode(&self.diverged),
             encode(&self.standing),
+            encode(&self.placements),
         ]
     }
 
@@ -72,6 +73,7 @@ impl State {
         state.lineage = take_part(&mut rest)?;
         state.diverged = take_part(&mut rest)?;
         state.standing = take_part(&mut rest)?;
+        state.placements = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

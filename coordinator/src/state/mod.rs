@@ -26,6 +26,7 @@ mod indexes;
 mod losses;
 mod merges;
 mod moves;
+mod placements;
 mod recoveries;
 mod replacing;
 mod servers;
@@ -60,6 +61,7 @@ pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;
 pub(crate) use moves::{MOVE_WHOLE, check_found_move, check_ranges};
+pub use placements::Placements;
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
@@ -114,6 +116,8 @@ pub struct State {
     diverged: DivergedServers,
     #[serde(skip)]
     standing: standing::Standing,
+    #[serde(skip)]
+    placements: Placements,
 }
 
 impl State {
@@ -279,6 +283,16 @@ impl State {
         self.together.iter(&self.tables, &self.moves)
     }
 
+    /// Whether a table is to lie together with others, also if balancing is off at present.
+    pub(crate) fn has_together_mark(&self, table: TableId) -> bool {
+        self.table(table).is_some_and(|record| self.together.has(&record.table.name))
+    }
+
+    #[must_use]
+    pub fn placements(&self) -> &Placements {
+        &self.placements
+    }
+
     /// The fewest backups with which a write is acknowledged.
     #[must_use]
     pub fn min_replicas(&self) -> u8 {
@@ -367,6 +381,9 @@ impl State {
         self.tables.check_invariants(&self.servers);
         self.recoveries.check_invariants(&self.tables);
         self.moves.check_invariants(&self.tables);
+        for (table, _) in self.placements.iter() {
+            assert!(self.tables.kept(table).is_ok(), "the dropped {table:?} has a placement");
+        }
     }
 }
 

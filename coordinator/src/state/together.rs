@@ -86,11 +86,15 @@ impl Together {
         Ok(())
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains(name)
+    }
+
     pub(super) fn forget(&mut self, name: &str) {
         self.0.remove(name);
     }
 }
 
-fn is_in_force(moves: &Moves) -> bool {
+pub(super) fn is_in_force(moves: &Moves) -> bool {
     moves.balancing() == Some(Balancing::On)
 }

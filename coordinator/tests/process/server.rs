@@ -60,6 +60,8 @@ impl Session for Orders {
                 | OrderCommand::Offer { .. }
                 | OrderCommand::OfferHot { .. }
                 | OrderCommand::Count
+                | OrderCommand::LimitGrowth(_)
+                | OrderCommand::ReportLoad
                 | OrderCommand::CountCopies
                 | OrderCommand::TakeOver(..)
                 | OrderCommand::RecoverWith(..)

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
-use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
+use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
-use crate::moves::{offer, offer_adopted, offer_hot, weigh};
+use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
 use crate::replication::count_copies;
@@ -31,7 +32,9 @@ impl Master {
             // first.
             OrderCommand::ChangeServers(_) => OrderReply::NotReady,
             // The server answers these.
-            OrderCommand::Mirror(_) | OrderCommand::Checkup(_) => OrderReply::NotReady,
+            OrderCommand::Mirror(_) | OrderCommand::Checkup(_) | OrderCommand::ReportLoad => {
+                OrderReply::NotReady
+            }
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
@@ -67,23 +70,41 @@ impl Master {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
             OrderCommand::OfferAdopted => OrderReply::Offered(offer_adopted(&self.store)),
-            OrderCommand::Count => {
-                OrderReply::Counted(self.store.operations().map(|counted| counted.2).sum())
-            }
+            OrderCommand::Count => OrderReply::Counted(self.served_operations()),
+            OrderCommand::LimitGrowth(limits) => self.limit_growth(limits),
             OrderCommand::CountCopies => {
                 OrderReply::Copies(count_copies(&control.replication.map, &control.list))
             }
-            OrderCommand::Merge(spans) => {
-                let (tablets, at) =
-                    self.store.merge(&spans, control.replication.syncing.oldest_leaving());
-                OrderReply::Merged { tablets, at }
-            }
+            OrderCommand::Merge(spans) => self.merge(&control, &spans),
             OrderCommand::NextMove(after) => {
                 OrderReply::NextMove(self.mover.lock().next_after(after))
             }
             OrderCommand::Recall(id) => self.recall_move(&mut control, id),
             OrderCommand::DropTables(tables) => self.drop_when_closed(&tables),
         }
+    }
+
+    /// The load of this master, whose workers are as busy as the server has measured.
+    #[must_use]
+    pub fn load(&self, busy_percent: u8) -> MasterLoad {
+        let tables = sampled_tables(&self.store);
+        MasterLoad { operations: self.served_operations(), busy_percent, tables }
+    }
+
+    fn merge(&self, control: &ControlPlane, spans: &[TabletGrant]) -> OrderReply {
+        let (tablets, at) = self.store.merge(spans, control.replication.syncing.oldest_leaving());
+        OrderReply::Merged { tablets, at }
+    }
+
+    fn limit_growth(&self, limits: GrowthLimits) -> OrderReply {
+        let mut writer = self.store.writer();
+        writer.set_log_room(limits.log_room);
+        writer.moves_mut().limit_growth(limits);
+        OrderReply::Done
+    }
+
+    fn served_operations(&self) -> u64 {
+        self.store.operations().map(|counted| counted.2).sum()
     }
 
     fn drop_when_closed(&self, tables: &[TableId]) -> OrderReply {
@@ -200,8 +221,8 @@ impl Master {
                 replication.crashed(entry.server);
             }
         }
-        let can_shed = list.is_balancing && self.other_masters(list).next().is_some();
-        self.store.writer().moves_mut().set_can_shed(can_shed);
+        let is_balanced = list.is_balancing && self.other_masters(list).next().is_some();
+        self.store.writer().moves_mut().set_balanced(is_balanced);
         self.set_recovery_headroom(list, replication.map.target.minimum());
         replication.map.set_recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);

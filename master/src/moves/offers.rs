@@ -1,9 +1,10 @@
 //! Estimates the data in ranges of key hashes. The hash spreads a table's keys evenly.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{LastReport, OrderReply, TabletGrant};
+use ramkeep_wire::placement::TableSamples;
 use ramkeep_wire::{KeyHash, TableId};
 
 use crate::state::width;
@@ -61,6 +62,19 @@ pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
     OrderReply::Weighed { rest: stats.live.saturating_sub(tables.iter().sum()), tables }
 }
 
+/// The master's latest sampled operations, by table.
+pub(crate) fn sampled_tables(store: &Store) -> Vec<TableSamples> {
+    let mut samples = store.samples.lock().locations();
+    samples.iter_mut().for_each(|(table, _)| *table = table.base());
+    samples.sort_unstable();
+    let count = |of_table: &[(TableId, KeyHash)]| TableSamples {
+        table: of_table[0].0,
+        samples: of_table.len() as u16,
+        of_hottest_key: of_table.chunk_by(PartialEq::eq).map(<[_]>::len).max().unwrap_or(0) as u16,
+    };
+    samples.chunk_by(|sample, next| sample.0 == next.0).map(count).collect()
+}
+
 fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
     let densities = densities(store);
     let live = store.stats().live as f64;
@@ -79,6 +93,7 @@ pub(crate) fn offer(
     kept: &[TableId],
 ) -> Vec<TabletGrant> {
     let mut all = sized_tablets(store);
+    let kept = BTreeSet::from_iter(kept);
     all.retain(|(_, range)| !kept.contains(&range.table));
     // Adopted ranges move away first while adopted data does not fit.
     let offered = choose(&adopted_among(store, &all), bytes, may_split);

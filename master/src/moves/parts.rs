@@ -66,6 +66,9 @@ pub(crate) fn read_outflow(
     } else {
         reading.changes(size)
     };
+    if let Some(inflow) = writer.moves_mut().inflow_mut() {
+        inflow.record_sent(part.len());
+    }
     let is_walked = outflow.cursor.is_none();
     let behind = outflow.behind;
     writer.moves_mut().outflow = Some(outflow);

@@ -175,6 +175,7 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Checkups
             | Request::Recheck
             | Request::Together
+            | Request::Placements
             | Request::Failures
             | Request::Moves
             | Request::Indexes

@@ -13,10 +13,11 @@ use crate::checkup::CheckupReport;
 use crate::clients::EndedClients;
 use crate::copies::{CopyCount, Redundancy};
 use crate::ids::MoveId;
-use crate::ids::{Ballot, ClusterId, ServerId};
+use crate::ids::{Ballot, ClusterId, ServerId, TableId};
 use crate::indexes::Indexes;
 use crate::lease::{ClientLease, Secrets};
 use crate::moves::MovesReport;
+use crate::placement::Placement;
 use crate::version::ProtocolVersion;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +127,8 @@ pub enum Answer {
     Diverged,
     /// To `Checkups`.
     Checkups(CheckupReport),
+    /// To `Placements`, by id.
+    Placements(Vec<(TableId, Placement)>),
 }
 
 impl Answer {
@@ -147,6 +150,7 @@ impl Answer {
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
             Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
             Self::Diverged | Self::Checkups(_) => ProtocolVersion::V16,
+            Self::Placements(_) => ProtocolVersion::V17,
             _ => ProtocolVersion::V12,
         }
     }

@@ -240,6 +240,8 @@ pub enum Request {
     /// Make every server and coordinator show anew that its disk and its links work. It is answered at
     /// once, and `Checkups` has the result.
     Recheck,
+    /// Which tables lie on one master, and why others do not.
+    Placements,
 }
 
 impl Request {
@@ -274,6 +276,7 @@ impl Request {
             | Self::SetTogether { .. }
             | Self::Together => ProtocolVersion::V15,
             Self::EnlistAfter { .. } | Self::Checkups | Self::Recheck => ProtocolVersion::V16,
+            Self::Placements => ProtocolVersion::V17,
             _ => ProtocolVersion::V12,
         }
     }
@@ -325,6 +328,7 @@ impl Request {
             | Self::Copies
             | Self::Failures
             | Self::Redundancy
+            | Self::Placements
             | Self::Together
             | Self::Checkups
             | Self::Recheck

@@ -114,6 +114,11 @@ impl BlockingClient {
         block_on(self.0.create_table(name)).map(BlockingTable)
     }
 
+    /// Waits for [`Client::create_spread_table`].
+    pub fn create_spread_table(&self, name: &str) -> Result<BlockingTable, Error> {
+        block_on(self.0.create_spread_table(name)).map(BlockingTable)
+    }
+
     /// Waits for [`Client::create_ordered_table`].
     pub fn create_ordered_table(&self, name: &str) -> Result<BlockingTable, Error> {
         block_on(self.0.create_ordered_table(name)).map(BlockingTable)

@@ -11,6 +11,7 @@ use crate::consensus::{self, Unreadable, time};
 use crate::core::audit::describe_loss;
 use crate::core::effects::Origin;
 use crate::core::leases::LeaseTimers;
+use crate::core::moves::placement;
 use crate::core::publishing::Publication;
 use crate::core::waiting::WaitCondition;
 use crate::core::{CoreOutput, DiskJob};
@@ -213,6 +214,9 @@ impl Coordinator {
 
     /// Handles the outcome of a command that this peer proposed.
     fn decided(&mut self, command: &Command, origin: Origin, outcome: CommandOutcome) {
+        if outcome.is_ok() {
+            self.leader.planner.applied(self.now, command);
+        }
         match origin {
             Origin::Own | Origin::Expire(_) => {}
             Origin::Move(id) => self.leader.moves.decided(self.now, id),
@@ -245,7 +249,12 @@ impl Coordinator {
             (Err(why), _) => self.reply_decided(token, Answer::Refused(why)),
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),
             (Ok(Applied::Client(client)), _) => self.answer_lease(token, client),
-            (Ok(Applied::Move(id)), _) => self.reply_decided(token, Answer::MoveBegun(id)),
+            (Ok(Applied::Move(id)), _) => {
+                if let Some(placed) = placement::after_manual_move(&self.state, id) {
+                    self.propose(&placed, Origin::Own);
+                }
+                self.reply_decided(token, Answer::MoveBegun(id));
+            }
             (Ok(Applied::Table(table)), _) => self.wait(token, WaitCondition::Gone(table)),
             (Ok(Applied::Done), Command::AcceptLoss(AcceptedLoss { master, loss })) => {
                 let loss = describe_loss(loss);

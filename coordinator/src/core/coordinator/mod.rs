@@ -24,6 +24,7 @@ use super::damaged::DamageReports;
 use super::detector::FailureDetector;
 use super::effects::Origin;
 use super::fences::Fences;
+use super::growth::GrowthOrders;
 use super::heartbeats::PendingReports;
 use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
@@ -71,6 +72,7 @@ struct LeaderState {
     handbacks: Handbacks,
     move_search: MoveSearch,
     planner: Planner,
+    growth: GrowthOrders,
     standbys: Standbys,
     damaged: DamageReports,
     /// The versions of servers, tables and recoveries at the last reconciliation. `None` forces
@@ -345,6 +347,7 @@ impl Coordinator {
             if state.diverged().is_empty() { &self.leader.diverged } else { state.diverged() };
         let node = self.node();
         LeaderView {
+            applied: self.applied,
             now,
             state,
             policy,

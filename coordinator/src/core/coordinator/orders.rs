@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::order::{OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
+use ramkeep_wire::placement::MasterLoad;
 use ramkeep_wire::{Ballot, ListVersion, LogPosition, Micros, ServerId, TableId};
 
 use super::{Coordinator, LeaderState};
@@ -180,7 +181,20 @@ impl Coordinator {
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
             }
+            (OrderCommand::LimitGrowth(limits), OrderReply::Done) => {
+                self.leader.growth.confirm(server, *limits);
+            }
             (command, reply) => self.move_order_answered(server, command, reply),
+        }
+    }
+
+    /// Sends a master its limits of growth, if they have changed.
+    pub(super) fn limit_growth(&mut self, master: ServerId) {
+        let mut growth = std::mem::take(&mut self.leader.growth);
+        let limits = growth.poll(&self.view(), master, &self.leader.planner.placer);
+        self.leader.growth = growth;
+        if let Some(limits) = limits {
+            self.order(master, OrderCommand::LimitGrowth(limits));
         }
     }
 
@@ -205,10 +219,14 @@ impl Coordinator {
                 effects.extend(Handbacks::offered(&self.view(), server, ranges));
             }
             (OrderCommand::Weigh(asked), OrderReply::Weighed { tables, rest }) => {
-                self.leader.planner.gathering.weighed(server, asked, tables, rest);
+                self.dirty |= self.leader.planner.weighed(now, server, asked, tables, rest);
             }
             (OrderCommand::Count, OrderReply::Counted(served)) => {
-                self.leader.planner.counted(now, server, served);
+                let load = MasterLoad { operations: served, ..MasterLoad::default() };
+                self.leader.planner.counted(now, server, load);
+            }
+            (OrderCommand::ReportLoad, OrderReply::Load(load)) => {
+                self.leader.planner.counted(now, server, load);
             }
             (OrderCommand::Merge(_), OrderReply::Merged { tablets, at }) => {
                 merged(&self.state, server, tablets, at, &mut effects);

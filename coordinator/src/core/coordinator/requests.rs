@@ -13,6 +13,7 @@ use super::Coordinator;
 use crate::command::{Command, Principal};
 use crate::core::claims::{Enlisting, claimed};
 use crate::core::effects::Origin;
+use crate::core::moves::placement;
 use crate::core::request_checks::{check_request, check_sender, is_lease_authentic};
 use crate::core::upgrade::{check_server_version, enlistment};
 use crate::core::waiting::WaitCondition;
@@ -86,6 +87,7 @@ impl Coordinator {
             Request::Copies => self.answer_copies(token),
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
+            Request::Placements => self.placements(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Checkups => self.reply(token, Answer::Checkups(self.checkups())),
             Request::Recheck => self.recheck(token),
@@ -173,9 +175,12 @@ impl Coordinator {
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
             Request::SetMinReplicas(backups) => Command::SetMinReplicas(backups),
-            Request::SetTogether { name, is_together } => {
-                Command::SetTogether { name, is_together, by: Principal { user, once: None } }
-            }
+            Request::SetTogether { name, is_together } => placement::on_request(
+                &self.state,
+                name,
+                is_together,
+                Principal { user, once: None },
+            ),
             Request::SetBalancing(true) => Command::SetBalancing(Balancing::On),
             Request::SetBalancing(false) => Command::SetBalancing(Balancing::Off),
             Request::BalanceOnce if self.view().needs_default_balancing() => {
@@ -184,7 +189,7 @@ impl Coordinator {
             Request::BalanceOnce => Command::SetBalancing(Balancing::Once),
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
-                let command = Command::CreateTable { name: name.clone(), by: by.clone() };
+                let command = placement::creation(&self.view(), name.clone(), by.clone());
                 return self.propose(&command, Origin::Create(token, name, by));
             }
             _ => return self.refuse(token, Refused::Invalid("this needs no command".into())),
@@ -254,6 +259,9 @@ impl Coordinator {
             self.leader.planner.record_fresh_report(server);
             if self.leader.copies.poll(now, &self.state, &report) {
                 self.order(server, OrderCommand::CountCopies);
+            }
+            if report.master.is_some() {
+                self.limit_growth(server);
             }
             // The detector stores the report below, so ask before that.
             let is_first = self.leader.detector.heartbeat(server).is_none();
@@ -343,6 +351,10 @@ impl Coordinator {
             list.access = list.access.of(&user);
         }
         self.reply(token, Answer::Servers(list));
+    }
+
+    fn placements(&mut self, token: u64) {
+        self.reply(token, Answer::Placements(self.state.placements().iter().collect()));
     }
 
     fn tables_together(&mut self, token: u64) {

@@ -50,7 +50,7 @@ pub(super) struct MasterFill {
 }
 
 impl MasterFill {
-    fn capacity(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         self.stats.live + self.stats.room
     }
 
@@ -58,6 +58,11 @@ impl MasterFill {
     pub(super) fn headroom(&self) -> u64 {
         self.stats.room.saturating_sub(self.capacity() / HEADROOM_DIVISOR) / 2
     }
+}
+
+/// How far a master may be from a share of this many bytes.
+pub(super) fn slack_of_share(share: u64, segment_size: u32) -> u64 {
+    MIN_SLACK_BYTES.min(segment_size.into()).max(share / SLACK_DIVISOR)
 }
 
 /// Leaves out the masters that keep failing, unless they are full or a drain needs their room.
@@ -95,7 +100,7 @@ pub(super) struct Shares<'a> {
     masters: &'a [MasterFill],
     live: u128,
     capacity: u128,
-    min_slack: u64,
+    segment_size: u32,
     /// The number of times that the slack is multiplied by 1.5.
     widenings: u32,
     /// The bytes by which reports may differ only because they were taken at different times.
@@ -111,7 +116,7 @@ impl<'a> Shares<'a> {
             masters,
             live: masters.iter().map(|master| u128::from(master.stats.live)).sum(),
             capacity: staying().map(|master| u128::from(master.capacity())).sum(),
-            min_slack: MIN_SLACK_BYTES.min(segment_size.into()),
+            segment_size,
             widenings: 0,
             // Use the second largest change: if one master grows alone, that is no skew.
             skew: changes.iter().rev().nth(1).copied().unwrap_or(0),
@@ -136,7 +141,7 @@ impl<'a> Shares<'a> {
     }
 
     fn usual_slack(&self, master: &MasterFill) -> u64 {
-        self.min_slack.max(self.share(master) / SLACK_DIVISOR)
+        slack_of_share(self.share(master), self.segment_size)
     }
 
     fn deficit(&self, master: &MasterFill) -> u64 {

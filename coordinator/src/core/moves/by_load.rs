@@ -33,6 +33,8 @@ struct MasterCount {
     operations: u64,
     /// Operations per second since the previous count.
     rate: Option<u64>,
+    /// The thousandths of these that are in tables which stay on one master. No range of those moves.
+    kept_per_mille: u64,
 }
 
 /// The masters' operations since the last move.
@@ -60,12 +62,18 @@ impl Traffic {
         is_due
     }
 
-    pub(super) fn counted(&mut self, now: Micros, server: ServerId, operations: u64) {
+    pub(super) fn counted(
+        &mut self,
+        now: Micros,
+        server: ServerId,
+        operations: u64,
+        kept_per_mille: u64,
+    ) {
         let rate = self.counts.get(&server).and_then(|last| {
             let served = operations.saturating_sub(last.operations);
             served.saturating_mul(1_000_000).checked_div(now.0.saturating_sub(last.at.0))
         });
-        self.counts.insert(server, MasterCount { at: now, operations, rate });
+        self.counts.insert(server, MasterCount { at: now, operations, rate, kept_per_mille });
     }
 
     /// The rates that are not stale, given the `interval` between counts.
@@ -75,8 +83,9 @@ impl Traffic {
         fresh.filter_map(|(server, count)| Some((*server, count.rate?))).collect()
     }
 
-    pub(super) fn rate_of(&self, server: ServerId) -> Option<u64> {
-        self.counts.get(&server)?.rate
+    fn movable_rate(&self, server: ServerId) -> Option<u64> {
+        let count = self.counts.get(&server)?;
+        Some(count.rate?.saturating_mul(1_000 - count.kept_per_mille) / 1_000)
     }
 
     pub(super) fn has_hot_master(&self) -> bool {
@@ -87,7 +96,7 @@ impl Traffic {
     /// for each count.
     pub(super) fn next_move(&mut self, shares: &Shares<'_>) -> Option<(WantedMove, u16)> {
         let last = self.hottest.take();
-        let rate = |master: &MasterFill| self.rate_of(master.server);
+        let rate = |master: &MasterFill| self.movable_rate(master.server);
         let rated: Option<Vec<_>> =
             shares.staying().map(|master| Some((rate(master)?, master))).collect();
         // Without the rates of all masters the mean would be wrong.
@@ -101,8 +110,9 @@ impl Traffic {
         }
         let counts = last.filter(|(server, _)| *server == source.server).map_or(0, |last| last.1);
         self.hottest = Some((source.server, counts.saturating_add(1)));
+        let all_of_source = self.counts.get(&source.server)?.rate?;
         let per_mille =
-            u128::from((max_rate - mean).min(mean - min_rate)) * 1_000 / u128::from(max_rate);
+            u128::from((max_rate - mean).min(mean - min_rate)) * 1_000 / u128::from(all_of_source);
         self.has_hot_master().then(|| (shares.largest_even_move(source, target), per_mille as u16))
     }
 }
@@ -120,7 +130,7 @@ mod tests {
         let after = |(second, rates): (u64, &[u64; 3])| {
             for (id, rate) in rates.iter().enumerate() {
                 served[id] += rate;
-                traffic.counted(Micros(second * 1_000_000), ServerId(id as u64), served[id]);
+                traffic.counted(Micros(second * 1_000_000), ServerId(id as u64), served[id], 0);
             }
             let (wanted, per_mille) = traffic.next_move(&shares(&fills))?;
             assert_eq!(wanted.bytes, 5 << 19, "half of the slack");

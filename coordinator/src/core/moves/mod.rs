@@ -18,9 +18,9 @@
 
 mod by_bytes;
 mod by_load;
-mod gathering;
 mod handback;
 mod merging;
+pub(super) mod placement;
 mod planner;
 mod relief;
 mod search;

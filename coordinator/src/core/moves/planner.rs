@@ -27,19 +27,24 @@ use paxos::Slot;
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
-use ramkeep_wire::{ListVersion, Micros, MoveId, ServerId};
+use ramkeep_wire::placement::MasterLoad;
+use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId, TableId};
 
 use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
 use super::by_load::Traffic;
-use super::gathering::{self, Gathering, SATURATED_RATE};
 use super::merging::MergeRound;
+use super::placement::TablePlacer;
 use super::relief;
 use super::settling::Settling;
 use crate::command::{Command, CommandOutcome};
 use crate::core::effects::{LeaderEffect, Origin};
+use crate::core::growth::smallest_backup;
 use crate::core::view::LeaderView;
 use crate::limits::{COUNT_HEARTBEATS, MOVE_BACKOFF, PLAN_HEARTBEATS};
 use crate::state::{MOVE_WHOLE, State};
+
+/// The bytes by which kept tables grow between two checks if they are filled at full speed.
+const FAST_GROWTH: u64 = 8 << 20;
 
 /// The leader's state between two checks of the balance.
 #[derive(Debug, Default)]
@@ -65,7 +70,7 @@ pub(in crate::core) struct Planner {
     traffic: Traffic,
     settling: Settling,
     merging: MergeRound,
-    pub(in crate::core) gathering: Gathering,
+    pub(in crate::core) placer: TablePlacer,
 }
 
 /// Where the next offer by bytes may split a master's data.
@@ -126,18 +131,33 @@ impl Planner {
         let masters = report.iter().flat_map(|report| [report.what.from, report.what.to]);
         self.awaited.extend(masters);
         self.awaited.retain(|master| view.state.live_server(*master).is_ok());
-        let was_gathering = self.gathering.move_closed(view.now, report);
+        let was_placing = self.placer.move_closed(view.now, report);
         match report.and_then(|report| Some((report.what.from, report.why.clone()?))) {
-            Some(_) if was_gathering => {}
+            Some(_) if was_placing => {}
             Some((from, why)) => {
                 self.plan_failed(view.now, from, format!("move {id} was aborted: {why}"));
             }
             None => self.failure = None,
         }
         self.next_check = view.now + view.state.heartbeat_interval() * PLAN_HEARTBEATS;
+        if self.placer.kept.is_any_spreading() {
+            self.next_check = view.now;
+        }
         // Rates and sizes from before the move describe other owners.
         self.traffic = Traffic::default();
         self.live.clear();
+    }
+
+    /// Brings the next check forward if a command may begin or end a spread, which races with the
+    /// table's writers.
+    pub(in crate::core) fn applied(&mut self, now: Micros, command: &Command) {
+        if let Command::SpreadTable { .. }
+        | Command::SetPlacement { .. }
+        | Command::SetEviction { .. } = command
+        {
+            self.placer.retry_at_once();
+            self.next_check = now;
+        }
     }
 
     /// Records that a server has sent a heartbeat since its last move.
@@ -162,7 +182,8 @@ impl Planner {
     /// When the next check of the balance is due.
     pub(in crate::core) fn due(&self, view: &LeaderView<'_>) -> Option<Micros> {
         let is_free = view.state.moves().open().next().is_none();
-        let plans = is_free && (wants_moves(view) || view.needs_default_balancing());
+        let places = self.placer.kept.needs_checks(view.state, view.applied);
+        let plans = places || (is_free && (wants_moves(view) || view.needs_default_balancing()));
         plans.then_some(self.next_check)
     }
 
@@ -175,16 +196,20 @@ impl Planner {
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }
+        self.placer.follow(view.state, view.applied);
         if view.state.tables().unsettled().next().is_none() {
-            self.gathering.refresh(view.state, effects);
+            self.placer.kept.request_sizes(view, effects);
         }
         let fills = self.fills(view);
         // Followers of a busy leader always lack the newest slot, so ask for that of the last check.
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
         self.list = view.state.list_version();
+        if let Some(command) = self.next_spread(view) {
+            return effects.push(LeaderEffect::Propose(command, Origin::Own));
+        }
         let Ok(fills) = fills else { return };
-        if self.awaits_any(&fills) {
+        if self.awaits_any(&fills) || view.state.moves().open().next().is_some() {
             return;
         }
         // Such a standby cannot copy what it has adopted, so that data lacks a copy until it has
@@ -193,11 +218,14 @@ impl Planner {
             return self.relieve(view, from, &fills, effects);
         }
         // A drain comes first, and needs no sizes of tables.
-        if !fills.iter().any(|master| master.drains && master.has_tablets) {
-            if self.gathering.unweighed(view.state).is_some() {
+        if view.state.moves().is_balancing()
+            && !fills.iter().any(|master| master.drains && master.has_tablets)
+        {
+            if self.placer.kept.unweighed().is_some() {
                 return;
             }
-            if let Some(command) = self.gathering.next_command(view.now, view.state, &fills) {
+            let wanted = self.placer.wanted_move(view.state, &fills);
+            if let Some(command) = wanted.and_then(|begin| self.placer.paced(view.now, begin)) {
                 return effects.push(LeaderEffect::Propose(command, Origin::Own));
             }
         }
@@ -210,6 +238,15 @@ impl Planner {
             }
             Ok(None) | Err(_) => self.failure = None,
         }
+    }
+
+    /// The next command that spreads a table. It waits for no drain and no standby's copying, during
+    /// which the table could fill its master.
+    fn next_spread(&mut self, view: &LeaderView<'_>) -> Option<Command> {
+        let fills =
+            self.reported_fills(view).ok().filter(|_| view.standbys.overfull().is_none())?;
+        let step = self.placer.continue_spread(view.now, view.state, &fills);
+        step.or_else(|| self.placer.spread_by_size(view.state, &fills, smallest_backup(view)))
     }
 
     fn may_begin(&self, view: &LeaderView<'_>) -> bool {
@@ -248,7 +285,7 @@ impl Planner {
             let drains = view.state.moves().draining().contains(&wanted.from);
             let bytes =
                 if split == SplitPolicy::Nowhere && drains { u64::MAX } else { wanted.bytes };
-            let kept = gathering::table_ids(view.state);
+            let kept = self.placer.kept.on(wanted.from);
             let offer = if drains || kept.is_empty() {
                 OrderCommand::Offer { bytes, may_split }
             } else {
@@ -274,6 +311,9 @@ impl Planner {
         if !self.traffic.is_count_due(now, interval, shares) {
             return;
         }
+        if let Some(command) = self.placer.spread_by_load(view.state) {
+            return effects.push(LeaderEffect::Propose(command, Origin::Own));
+        }
         match self.traffic.next_move(shares) {
             Some((wanted, per_mille)) if self.may_begin(view) => {
                 self.wanted = vec![wanted];
@@ -284,24 +324,51 @@ impl Planner {
             Some(_) => {}
             None => self.failure = None,
         }
+        let has_loads = view.state.cluster_version() >= ProtocolVersion::V17;
         for master in shares.staying() {
-            effects.push(LeaderEffect::Order(master.server, OrderCommand::Count));
+            let order = if has_loads { OrderCommand::ReportLoad } else { OrderCommand::Count };
+            effects.push(LeaderEffect::Order(master.server, order));
         }
     }
 
-    /// Records a master's total count of operations.
-    pub(in crate::core) fn counted(&mut self, now: Micros, server: ServerId, operations: u64) {
-        self.traffic.counted(now, server, operations);
+    /// Records the sizes of a master's kept tables. If they grow fast, the next check is due at once,
+    /// because all that they take meanwhile may have to move. Returns whether it is.
+    pub(in crate::core) fn weighed(
+        &mut self,
+        now: Micros,
+        server: ServerId,
+        asked: &[TableId],
+        bytes: Vec<u64>,
+        rest: u64,
+    ) -> bool {
+        let grows_fast = self.placer.kept.weighed(server, asked, bytes, rest) >= FAST_GROWTH;
+        if grows_fast {
+            self.next_check = now;
+        }
+        grows_fast
+    }
+
+    /// Records a master's load.
+    pub(in crate::core) fn counted(&mut self, now: Micros, server: ServerId, load: MasterLoad) {
+        let kept = load.samples(|table| self.placer.kept.is_on(server, table));
+        let kept_per_mille = kept * 1_000 / load.samples(|_| true).max(1);
+        self.traffic.counted(now, server, load.operations, kept_per_mille);
+        self.placer.saturation.record(server, load);
     }
 
     /// The ready masters that may give or get data, or why they cannot be compared.
     fn fills(&self, view: &LeaderView<'_>) -> Result<Vec<MasterFill>, String> {
+        let fills = self.reported_fills(view)?;
+        match view.state.adoptions().next().filter(|_| view.standbys.overfull().is_none()) {
+            Some((by, _)) => Err(format!("server {by} is copying the data of a crashed master")),
+            None => Ok(fills),
+        }
+    }
+
+    /// The same, although a standby's live bytes lack what it has yet to copy.
+    fn reported_fills(&self, view: &LeaderView<'_>) -> Result<Vec<MasterFill>, String> {
         if view.state.tables().unsettled().next().is_some() {
             return Err("a table is being recovered, made or dropped".to_owned());
-        } else if let Some((by, _)) = view.state.adoptions().next()
-            && view.standbys.overfull().is_none()
-        {
-            return Err(format!("server {by} is copying the data of a crashed master"));
         } else if view.state.moves().searches_after().is_some() {
             return Err("the leader asks for the moves that a rescue has lost".to_owned());
         } else if view.detector.holds_crashes(view.now) {
@@ -314,11 +381,9 @@ impl Planner {
         let fill = |(server, _)| {
             let stats = view.detector.heartbeat(server).and_then(|report| report.master);
             let mut stats = stats.ok_or_else(|| format!("server {server} has not reported yet"))?;
-            let keeps_them = view.state.tables_together().next().is_some()
-                && !draining.contains(&server)
-                && view.standbys.overfull().is_none();
+            let keeps_them = !draining.contains(&server) && view.standbys.overfull().is_none();
             stats.live =
-                self.gathering.rest_of(server).filter(|_| keeps_them).unwrap_or(stats.live);
+                self.placer.kept.rest_of(server).filter(|_| keeps_them).unwrap_or(stats.live);
             let before = self.live.get(&server);
             Ok(MasterFill {
                 server,
@@ -362,16 +427,7 @@ impl Planner {
             };
             return self.plan_failed(now, from, format!("server {from} {lack}"));
         }
-        if self.is_for_load
-            && let Some(table) =
-                state.tables_together().find(|table| table.table == ranges[0].table)
-        {
-            if self.traffic.rate_of(from) >= Some(SATURATED_RATE) {
-                effects.push(LeaderEffect::Propose(
-                    gathering::spread(table, "it saturates its master"),
-                    Origin::Own,
-                ));
-            }
+        if self.is_for_load && self.placer.kept.is_on(from, ranges[0].table) {
             return;
         }
         // The balance is evaluated from scratch after a takeover.
@@ -423,26 +479,27 @@ impl Planner {
         };
         let failure = || self.failure.as_ref().map(|failure| failure.why.clone());
         let unweighed = || {
-            let server =
-                self.gathering.unweighed(view.state).filter(|_| decided.draining().is_empty())?;
+            let server = self.placer.kept.unweighed().filter(|_| decided.draining().is_empty())?;
             Some(format!("server {server} has not reported the sizes of its tables yet"))
         };
         let is_free = decided.open().next().is_none();
         let are_near =
             fills.as_ref().is_ok_and(|all| !self.awaits_any(all) && shares(all).are_near());
+        let is_placed = fills.as_ref().is_ok_and(|all| self.placer.is_at_rest(view, all));
         let obstacle = match next(decided.is_balancing()) {
             _ if !wants_moves(view) || !is_free => None,
             Err(why) => Some(why),
             Ok(Some(_)) => self.lagging.clone().or_else(failure).or_else(unweighed),
             Ok(None) => failure().filter(|_| self.traffic.has_hot_master()),
         };
+        let obstacle = obstacle.or_else(|| self.placer.obstacle().filter(|_| is_free));
         let obstacles = Vec::from_iter(obstacle.into_iter().chain(drain_obstacle));
         let default = if view.needs_default_balancing() { Balancing::On } else { Balancing::Off };
         MovesReport {
             moves,
             draining: decided.draining().iter().copied().collect(),
             balancing: decided.balancing().unwrap_or(default),
-            is_even: is_free && are_near && next(true) == Ok(None),
+            is_even: is_free && are_near && is_placed && next(true) == Ok(None),
             rates: self.traffic.rates(view.now, view.state.heartbeat_interval() * COUNT_HEARTBEATS),
             obstacle: (!obstacles.is_empty()).then(|| obstacles.join("; ")),
         }

@@ -1,5 +1,6 @@
 //! What the writer remembers of the ranges that leave it by a move (`docs/design/moves.md`).
 
+mod inflow;
 mod outflow;
 mod shedding;
 
@@ -8,10 +9,12 @@ use std::time::Duration;
 
 use ramkeep_wire::entry::Completion;
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::placement::GrowthLimits;
 use ramkeep_wire::{EndedClients, KeyHash, LogPosition, Micros, SegmentId, TableId, Version};
 
 use crate::mutants;
 use crate::state::tablets::{OwnedTablet, Tablets, overlap};
+use inflow::InflowLimit;
 use shedding::Shedding;
 
 pub(crate) use outflow::{MAX_BACKLOG, Outflow};
@@ -26,6 +29,11 @@ pub(crate) struct OutgoingMoves {
     /// entries of them.
     discarded: BTreeSet<TabletGrant>,
     shedding: Shedding,
+    /// Whether balancing would move data away if this master were full, and whether a table would spread.
+    is_balanced: bool,
+    may_spread: bool,
+    /// Set while a table spreads from this master.
+    inflow: Option<InflowLimit>,
 }
 
 impl OutgoingMoves {
@@ -34,8 +42,10 @@ impl OutgoingMoves {
         self.shedding.handle_tick(now, timeout, self.outflow.is_some());
     }
 
-    /// Sets whether the leader would move data away if this master were full.
-    pub(crate) fn set_can_shed(&mut self, can_shed: bool) {
+    /// Sets whether balancing would move data away if this master were full.
+    pub(crate) fn set_balanced(&mut self, is_balanced: bool) {
+        self.is_balanced = is_balanced;
+        let can_shed = is_balanced || self.may_spread;
         self.shedding = if can_shed { Shedding::Possible } else { Shedding::Impossible };
     }
 
@@ -57,6 +67,21 @@ impl OutgoingMoves {
         self.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
         self.shedding.renew();
         are_served
+    }
+
+    /// Takes what the leader says about the tables that spread from this master.
+    pub(crate) fn limit_growth(&mut self, limits: GrowthLimits) {
+        self.inflow = limits.slows_inserts.then(|| self.inflow.take().unwrap_or_default());
+        if std::mem::replace(&mut self.may_spread, limits.may_spread) != limits.may_spread
+            && !self.is_balanced
+        {
+            self.set_balanced(false);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn inflow_mut(&mut self) -> Option<&mut InflowLimit> {
+        self.inflow.as_mut()
     }
 
     pub(crate) fn is_active(&self) -> bool {

@@ -14,7 +14,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Whether a move may soon give this master room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Shedding {
-    /// The leader does not balance, or there is no other master.
+    /// The leader would move nothing, or there is no other master.
     #[default]
     Impossible,
     Possible,

@@ -116,6 +116,12 @@ impl Store {
     pub fn index_report(&self) -> IndexReport {
         self.writer().indexes.report()
     }
+
+    /// Charges a connection for the [inflow](crate::store::TurnReport::inflow) of its turn. Returns until
+    /// when it should pause.
+    pub fn charge_inflow(&self, now: Micros, bytes: i64) -> Option<Micros> {
+        self.writer().moves_mut().inflow_mut()?.charge(now, bytes)
+    }
 }
 
 impl Writer {

@@ -46,6 +46,8 @@ pub struct TurnReport {
     pub has_cleaned: bool,
     /// Whether the worker has slept for a lock.
     pub has_parked: bool,
+    /// By how much it has changed the live bytes while a table spreads from this master.
+    pub inflow: i64,
 }
 
 /// The data operations of one connection.

@@ -35,7 +35,7 @@ impl<H: FrontHost> HostTable<H> {
             && matches!(host.open_table(name, false).await, Err(Error::TableNotFound))
             && let Err(error) = host.keep_together(name).await
         {
-            tracing::warn!(name, %error, "a new table is spread over all masters; see `ramkeep table together`");
+            tracing::warn!(name, %error, "a new table does not lie together with the others; see `ramkeep table together`");
         }
         Self::open_unplaced(host, name, creates).await
     }

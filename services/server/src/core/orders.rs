@@ -87,6 +87,9 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                         let coordinators = self.outbox.leader.conversation().peers().members();
                         OrderReply::Vitals(enlisted.vitals(now, wall, checkup, coordinators))
                     }
+                    (Ok(()), OrderCommand::ReportLoad) if let Some(plane) = &enlisted.plane => {
+                        OrderReply::Load(plane.master().load(self.busy_percent))
+                    }
                     (Ok(()), _) => enlisted.handle_order(now, order),
                 };
                 let reply = postcards::encode(&reply);
@@ -301,6 +304,8 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Offer { .. }
         | OrderCommand::OfferHot { .. }
         | OrderCommand::Count
+        | OrderCommand::LimitGrowth(_)
+        | OrderCommand::ReportLoad
         | OrderCommand::CountCopies
         | OrderCommand::Absorb(_)
         | OrderCommand::Merge(_)

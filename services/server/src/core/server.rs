@@ -48,6 +48,7 @@ pub struct ServerCore<S, C> {
     mirror: Mirror,
     /// The resident memory of this process, in bytes.
     resident: u64,
+    pub(super) busy_percent: u8,
     /// The version of the last server list that was given to `identity`.
     known: ListVersion,
     /// The foreign cluster that was last reported at the coordinators' addresses.
@@ -75,6 +76,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             phase: ServerPhase::NotStarted,
             mirror: Mirror::default(),
             resident: 0,
+            busy_percent: 0,
             known: ListVersion(0),
             reported_foreign: None,
         }
@@ -243,6 +245,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Sets the resident memory that heartbeats report.
     pub fn set_resident(&mut self, bytes: u64) {
         self.resident = bytes;
+    }
+
+    /// Sets the part of the last second that the busiest worker has spent on requests.
+    pub fn set_busy_percent(&mut self, percent: u8) {
+        self.busy_percent = percent;
     }
 
     /// When [`ServerCore::handle_tick`] is next due.

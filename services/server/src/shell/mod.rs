@@ -5,6 +5,7 @@
 //! 1. The core's outputs are performed in order, under its lock, and without blocking.
 //! 2. Data requests and acknowledgements of replication do not touch the core's lock.
 
+mod busy;
 mod cleaning;
 mod memory;
 mod mirroring;

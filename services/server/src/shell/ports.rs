@@ -25,9 +25,12 @@ impl ServerShell {
         let shell = self.clone();
         let data = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
             match shell.open_data(peer, wake.clone()) {
-                Ok(connection) => {
-                    Box::new(DataPort { connection, bulk: BulkTurns::new(&shell, wake), work: 0 })
-                }
+                Ok(connection) => Box::new(DataPort {
+                    connection,
+                    bulk: BulkTurns::new(&shell, wake),
+                    work: 0,
+                    resumes_at: None,
+                }),
                 Err(refusal) => Box::new(RefusingPort(refusal)),
             }
         };
@@ -87,6 +90,8 @@ struct DataPort {
     bulk: BulkTurns,
     /// The work that the event loop has not asked for yet.
     work: u64,
+    /// Set while its requests wait, because they add data faster than a move takes it away.
+    resumes_at: Option<Micros>,
 }
 
 impl DataPort {
@@ -101,6 +106,12 @@ impl DataPort {
         self.connection.pause_scans(self.bulk.pace.is_paused(began));
         let (result, turn) = self.connection.turn(|connection| act(connection, out));
         self.work += turn.work;
+        if turn.inflow != 0
+            && let Some(plane) = self.bulk.shell.plane()
+        {
+            self.resumes_at =
+                self.resumes_at.max(plane.master().store().charge_inflow(began, turn.inflow));
+        }
         if turn.has_scanned {
             self.bulk.end_turn(StallCause::Scan, began, out.len().saturating_sub(before));
         } else {
@@ -122,6 +133,9 @@ impl Session for DataPort {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
+        if self.resumes_at.is_some() {
+            return Ok(());
+        }
         self.measure(out, |data, out| {
             data.handle(now, batch, out, &clock::now, WallClock(&clock::wall))
         })
@@ -131,16 +145,17 @@ impl Session for DataPort {
         self.connection.prefetch_key(step, received);
     }
 
-    fn poll(&mut self, _: Micros, out: &mut Vec<u8>) -> bool {
+    fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool {
+        self.resumes_at.take_if(|at| *at <= now);
         self.measure(out, |data, out| data.release(out, &clock::now, WallClock(&clock::wall)))
     }
 
     fn holds(&self) -> bool {
-        self.connection.session().has_pending_replies()
+        self.connection.session().has_pending_replies() || self.resumes_at.is_some()
     }
 
     fn deadline(&self) -> Option<Micros> {
-        self.connection.session().deferred_until()
+        self.connection.session().deferred_until().into_iter().chain(self.resumes_at).min()
     }
 
     fn held(&self) -> usize {

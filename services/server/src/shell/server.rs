@@ -21,6 +21,7 @@ use ramkeep_wire::report::{StallCause, WorkerReport};
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::sync::{SetOnce, mpsc};
 
+use super::busy::BusyMeter;
 use super::pauses::PausedConnections;
 use super::stalls::Stalls;
 use super::threads::{Background, ParkedThreads};
@@ -30,8 +31,8 @@ use crate::core::{
     ServerCore, ServerEnd, ServerOutput,
 };
 
-/// How often the resident memory of the process is measured.
-const RESIDENT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the resident memory and the load of the workers are measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
@@ -169,10 +170,12 @@ impl ServerShell {
     pub async fn run(self: Arc<Self>, addresses: Vec<String>) -> ServerEnd {
         self.with_core(|core, now| core.start(now, addresses));
         let shell = self.clone();
-        let mut next_resident = Micros(0);
+        let mut next_measurement = Micros(0);
+        let mut busy = BusyMeter::default();
         let (ends, mut ended) = mpsc::channel(1);
         self.worker.repeat(self.timer.clone(), move || {
-            let due = shell.measure(StallCause::Control, |_| shell.tick(&mut next_resident));
+            let due = shell
+                .measure(StallCause::Control, |_| shell.tick(&mut next_measurement, &mut busy));
             let Some(end) = shell.ended.lock().take() else {
                 return Some(due);
             };
@@ -194,12 +197,15 @@ impl ServerShell {
     }
 
     /// Ticks the core, and returns when the next tick is due.
-    fn tick(&self, next_resident: &mut Micros) -> Micros {
+    fn tick(&self, next_measurement: &mut Micros, busy: &mut BusyMeter) -> Micros {
         self.sleeps_until.store(0, Ordering::Release);
         let due = self.with_core(|core, now| {
-            if now >= *next_resident {
-                *next_resident = now + RESIDENT_INTERVAL;
+            if now >= *next_measurement {
+                *next_measurement = now + MEASURE_INTERVAL;
                 core.set_resident(memory::memory_of(std::process::id(), "VmRSS").unwrap_or(0));
+                let percent =
+                    busy.measure(now, self.worker.busy_us_of_pool(), self.stalls.bulk_us());
+                core.set_busy_percent(percent);
             }
             core.handle_tick(now);
             let due = core.next_timeout().unwrap_or(Micros::NEVER);

@@ -11,6 +11,8 @@ use crate::core::SLICE;
 /// The position of `minflt` in `/proc/PID/stat` after the thread's name. `majflt` is two further.
 const MINOR_FAULTS_FIELD: usize = 7;
 
+const BULK_CAUSES: [StallCause; 3] = [StallCause::Scan, StallCause::Move, StallCause::Snapshot];
+
 /// The microseconds of each [`StallCause`].
 #[derive(Debug, Default)]
 pub(super) struct Stalls([AtomicU64; StallCause::ALL.len()]);
@@ -19,10 +21,14 @@ impl Stalls {
     /// Records a turn of a worker. Bulk work always counts, and other work if it exceeds a slice.
     #[inline]
     pub(super) fn record(&self, cause: StallCause, took: Duration) {
-        let is_bulk = matches!(cause, StallCause::Scan | StallCause::Move | StallCause::Snapshot);
-        if is_bulk || took > SLICE {
+        if BULK_CAUSES.contains(&cause) || took > SLICE {
             self.0[cause as usize].fetch_add(took.as_micros() as u64, Relaxed);
         }
+    }
+
+    /// The microseconds of all bulk work.
+    pub(super) fn bulk_us(&self) -> u64 {
+        BULK_CAUSES.iter().map(|cause| self.0[*cause as usize].load(Relaxed)).sum()
     }
 
     /// Reads `/proc`, so do not call it on a worker.
