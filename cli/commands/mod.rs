@@ -15,6 +15,7 @@ mod manual;
 mod min_replicas;
 mod moves;
 mod objects;
+mod placement;
 mod process_tree;
 mod quota;
 mod recovery;

@@ -1,22 +1,19 @@
 //! `ramkeep table`: make, drop and list tables.
 
-use std::collections::BTreeSet;
-
 use clap::{Args, Subcommand};
-use ramkeep_client::{Client, Error, Table, TableInfo};
+use ramkeep_client::{Client, Error, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::coordinators::refusal;
 use ramkeep_command_runtime::shortages::with_shortage;
-use ramkeep_command_runtime::{
-    Columns, ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer,
-};
+use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::limits::MAX_INDEXES;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::evict::EvictArgs;
 use super::index::build_or_roll_back;
+use super::placement;
 use super::quota::QuotaArgs;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -28,7 +25,7 @@ pub(crate) enum TableArgs {
     /// Waits for the transactions that have its keys locked. If one of its servers is down, a
     /// transaction that was committing may be lost in other tables, or stay there in part.
     Drop(TableNameArgs),
-    /// Show all tables
+    /// Show all tables, where they lie, and why
     List(ConnectArgs),
     /// Show or set the bytes of keys and values that a table may hold
     ///
@@ -43,7 +40,10 @@ pub(crate) enum TableArgs {
     ///
     /// This needs balancing. The cluster spreads a table again when it outgrows that master.
     Together(TableNameArgs),
-    /// Let balancing spread a table that was kept together
+    /// Spread a table over all masters
+    ///
+    /// A table begins on one master, and spreads by itself when it is too large or too busy for one.
+    /// The command waits a few seconds for the moves, which is enough for a small table.
     Spread(TableNameArgs),
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
     match args {
         TableArgs::Create(args) => create(args, output).await,
         TableArgs::Drop(named) => drop_table(named, output).await,
-        TableArgs::List(connect) => show(connect, output).await,
+        TableArgs::List(connect) => placement::list(connect, output).await,
         TableArgs::Quota(quota) => quota.run(output).await,
         TableArgs::Evict(evict) => evict.run(output).await,
         TableArgs::Together(named) => place(named, true, output).await,
@@ -158,53 +158,15 @@ async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failur
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }
 
-async fn tables_together(connect: &ConnectArgs) -> Result<Vec<String>, Failure> {
-    let coordinators = CoordinatorClient::of(connect)?;
-    // This response tells the cluster version.
-    coordinators.status().await?;
-    coordinators.tables_together().await
-}
-
 async fn place(named: &TableNameArgs, is_together: bool, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
     let client = connect.client().await?;
-    explained(connect, name, client.table(name).await).await?;
+    let table = explained(connect, name, client.table(name).await).await?;
     explained(connect, name, client.keep_together(name, is_together).await).await?;
-    let text = match is_together {
-        false => format!("table {name} may spread over all masters"),
-        true if tables_together(connect).await?.contains(name) => {
-            format!("table {name} is kept together while it fits; `ramkeep table list` shows that")
-        }
-        true => format!("table {name} is kept together once balancing is on"),
+    let text = if is_together {
+        placement::describe_together(connect, name).await?
+    } else {
+        placement::await_spread(connect, &table).await?
     };
     Ok(output.line(text, &json!({ "name": name, "together": is_together }))?)
-}
-
-async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
-    let client = connect.client().await?;
-    let tables = connect.explain("", client.tables().await).await?;
-    let together = tables_together(connect).await?;
-    let mut columns = Columns::new([">id", ">tablets", "name"]);
-    for TableInfo { id, name, tablets } in &tables {
-        columns.row([id.to_string(), tablets.to_string(), name.clone()]);
-    }
-    let json = |TableInfo { id, name, tablets }: &TableInfo| {
-        let is_together = together.contains(name);
-        json!({ "id": id.0, "name": name, "tablets": tablets, "together": is_together })
-    };
-    let json: Vec<Value> = tables.iter().map(json).collect();
-    let mut text = if tables.is_empty() { "no tables".to_owned() } else { columns.to_string() };
-    if !together.is_empty() {
-        let map = connect.explain("", client.tablet_map().await).await?;
-        let tablets = map
-            .iter()
-            .filter(|table| together.contains(&table.name))
-            .flat_map(|table| &table.tablets);
-        let place = match BTreeSet::from_iter(tablets.map(|tablet| tablet.owner)).len() {
-            ..=1 => "together on one master".to_owned(),
-            masters => format!("to be gathered from {masters} masters, when one has room"),
-        };
-        text += &format!("{place}: {}", together.join(", "));
-    }
-    Ok(output.line(text.trim_end(), &json!({ "tables": json }))?)
 }

@@ -1,5 +1,6 @@
 //! Sends a command's requests to the coordinators.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_coordinator_client::shell::{Coordinators as Group, Direct};
@@ -10,7 +11,8 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::copies::{CopyCount, Redundancy};
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{ListVersion, MapVersion, ProtocolVersion, ServerId};
+use ramkeep_wire::placement::Placement;
+use ramkeep_wire::{ListVersion, MapVersion, ProtocolVersion, ServerId, TableId};
 
 use crate::connect::{ConnectArgs, LEADER_SEARCH_TIMEOUT, find_leader, parse};
 use crate::failure::{Failure, FailureKind};
@@ -140,6 +142,17 @@ impl CoordinatorClient {
         }
         match self.ask(&Request::Together).await?.answer {
             Answer::Together(names) => Ok(names),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// The placements of tables. A table without one was spread from its creation.
+    pub async fn placements(&self) -> Result<BTreeMap<TableId, Placement>, Failure> {
+        if self.cluster_version() < Request::Placements.since() {
+            return Ok(BTreeMap::new());
+        }
+        match self.ask(&Request::Placements).await?.answer {
+            Answer::Placements(placements) => Ok(placements.into_iter().collect()),
             other => Err(Failure::unexpected(&other)),
         }
     }
