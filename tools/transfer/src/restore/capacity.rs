@@ -15,9 +15,21 @@ use crate::snapshots::count;
 /// Interval between polls of free capacity. Masters free a dropped table's memory gradually.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The masters that the restored tables need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MastersNeeded {
+    /// Any master has room for twice all tables, so the leader may place them as usual.
+    Any,
+    /// The tables must be spread from the start. Masters may get too full for the moves of the last ones.
+    All,
+}
+
 /// Fails if a master lacks the capacity for an even share of the objects, and is not freeing
 /// memory.
-pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<(), Failure> {
+pub(super) async fn check(
+    target: &TargetCluster<'_>,
+    usage: Usage,
+) -> Result<MastersNeeded, Failure> {
     let _step = target.observer.step("waiting for the masters to free memory");
     let restored =
         MasterStats { live: usage.log_bytes, objects: usage.objects, ..MasterStats::default() };
@@ -26,11 +38,12 @@ pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<()
         let capacities = capacities(target, restored.takes() - restored.live).await?;
         // Without a master, the creation of the first table reports the error.
         let Some(&least) = capacities.iter().min() else {
-            return Ok(());
+            return Ok(MastersNeeded::Any);
         };
         let share = restored.takes() / capacities.len() as u64;
         if share <= least {
-            return Ok(());
+            let is_small = restored.takes() <= least / 2;
+            return Ok(if is_small { MastersNeeded::Any } else { MastersNeeded::All });
         }
         // Waiting helps only while the capacity grows from one poll to the next.
         if before.replace(least).is_some_and(|before| least <= before) {

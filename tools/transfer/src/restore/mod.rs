@@ -44,6 +44,7 @@ use ramkeep_snapshot::shell::{
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::limits::is_table_name;
 
+use self::capacity::MastersNeeded;
 use self::choice::Alternatives;
 use self::fronts::{RestoredCollections, is_front_table};
 pub use self::objects::RestoreTotals;
@@ -127,13 +128,13 @@ impl RestoreOptions {
         let fill = async {
             // This comes first, because the leftovers may hold the memory that is needed.
             staging.drop_leftovers(&existing).await?;
-            capacity::check(&target, contents.usage()).await?;
+            let masters = capacity::check(&target, contents.usage()).await?;
             if restores_all_rights {
                 rights::restore_for_cluster(&target, &manifest).await?;
             } else {
                 rights::compare_for_cluster(&target, &manifest).await?;
             }
-            fill_tables(&target, &staging, &contents).await
+            fill_tables(&target, &staging, &contents, masters).await
         };
         let (tables, written, collections) = match unless_stopped(&mut stops, fill).await {
             Ok(filled) => filled,
@@ -244,8 +245,9 @@ async fn fill_tables<'a>(
     target: &TargetCluster<'_>,
     staging: &Staging<'a>,
     contents: &Contents<'_>,
+    masters: MastersNeeded,
 ) -> Result<(Vec<StagedTable<'a>>, RestoreTotals, RestoredCollections), Failure> {
-    let tables = staging.create().await?;
+    let tables = staging.create(masters).await?;
     indexes::restore(target, &tables).await?;
     let mut collections = RestoredCollections::new(&tables);
     let written = objects::write(target, contents, &tables, &mut collections).await?;

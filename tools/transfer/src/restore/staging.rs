@@ -15,6 +15,7 @@ use ramkeep_snapshot::shell::{StagingName, is_staging};
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{MAX_RENAMED, Request};
 
+use super::capacity::MastersNeeded;
 use super::{TargetCluster, WantedTable};
 use crate::{StopRequests, unless_stopped};
 
@@ -89,12 +90,18 @@ impl<'a> Staging<'a> {
     }
 
     /// Makes the empty tables, in the order of the wanted ones.
-    pub(super) async fn create(&self) -> Result<Vec<StagedTable<'a>>, Failure> {
+    pub(super) async fn create(
+        &self,
+        masters: MastersNeeded,
+    ) -> Result<Vec<StagedTable<'a>>, Failure> {
         let _step = self.target.observer.step("making the tables");
         let create = |(index, wanted): (usize, &'a WantedTable<'a>)| async move {
             let target = self.target;
             let name = self.name(index).to_string();
-            let created = target.client.create_table(&name).await;
+            let created = match masters {
+                MastersNeeded::Any => target.client.create_table(&name).await,
+                MastersNeeded::All => target.client.create_spread_table(&name).await,
+            };
             let table = target.explain(wanted.name, created).await?;
             Ok(StagedTable { wanted, table })
         };
