@@ -79,7 +79,7 @@ mod tests {
                 let lock = locks.lock("gate", 10 * MINUTE).await?;
                 assert!(!is_held.replace(true));
                 tokens.borrow_mut().push(lock.token());
-                // Three crashes replace every server, so one of them hits the lock's.
+                // This is the only table, so each crash hits the lock's server.
                 if turn == 2 {
                     cluster.crash_server().await?;
                 }

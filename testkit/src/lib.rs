@@ -91,8 +91,11 @@ impl Cluster {
         vec![self.coordinator.clone()]
     }
 
-    /// Adds an empty server, and crashes the oldest one. Returns at once after the crash, so the
-    /// next operations meet the failover.
+    /// Adds an empty server, and crashes the oldest one that has a part of a table, or else the oldest.
+    /// Returns at once after the crash, so the next operations meet the failover.
+    ///
+    /// A small table lies on one master, so one crash may hit only some of several tables. Three
+    /// crashes hit all. [`Client::create_spread_table`] gives each server a part of a table.
     ///
     /// No acknowledged write is lost, however often this is called: it first waits until the
     /// cluster has repaired the previous crash.

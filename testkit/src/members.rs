@@ -105,14 +105,21 @@ impl Members {
         Ok(client.with_deadline(ramkeep_client::limits::DEFAULT_DEADLINE))
     }
 
-    /// Adds a server, then crashes the oldest one without notifying the cluster.
+    /// Adds a server, then crashes the oldest one that has a tablet, without notifying the cluster.
     pub(crate) async fn crash_server(&mut self, client: &Client) -> Result<(), Error> {
         self.add_server().await?;
         // With a fourth server ready, each master still has two backups after the crash.
-        self.wait_until_healthy(&client.with_deadline(READY_TIMEOUT)).await?;
+        let client = client.with_deadline(READY_TIMEOUT);
+        self.wait_until_healthy(&client).await?;
+        // A small table lies on one master, and the crash of another would cause no failover.
+        let map = client.tablet_map().await?;
+        let is_owner = |server: &EmbeddedServer| {
+            map.iter().flat_map(|table| &table.tablets).any(|tablet| tablet.owner == server.id)
+        };
+        let at = self.servers.iter().position(is_owner).unwrap_or(0);
         // Dropping the server is its crash.
-        let oldest = self.servers.pop_front().expect("one was just added");
-        self.crashed = Some(oldest.id);
+        let victim = self.servers.remove(at).expect("one was just added");
+        self.crashed = Some(victim.id);
         Ok(())
     }
 

@@ -23,7 +23,7 @@ fn nothing_is_lost_when_every_server_crashes_in_turn() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let client = cluster.blocking_client();
     let client = client.with_deadline(std::time::Duration::from_secs(60));
-    let table = client.create_table("t")?;
+    let table = client.create_spread_table("t")?;
     let owners = || -> Result<Vec<_>, Error> {
         let tablets = client.tablet_map()?.remove(0).tablets;
         Ok(tablets.iter().map(|tablet| tablet.owner).collect())
@@ -32,6 +32,7 @@ fn nothing_is_lost_when_every_server_crashes_in_turn() -> Result<(), Error> {
     let items: Vec<_> = (0..100).map(|n| ([n], vec![n; 100_000])).collect();
     assert!(table.multi_write(&items).iter().all(Result::is_ok));
     let first = owners()?;
+    assert_eq!(first.len(), 3);
     for round in 1..=3 {
         cluster.crash_server_blocking()?;
         assert_eq!(table.increment("rounds", 1)?, round);
@@ -40,6 +41,23 @@ fn nothing_is_lost_when_every_server_crashes_in_turn() -> Result<(), Error> {
         assert!(table.read(key)?.is_some_and(|found| found.value == value));
     }
     assert!(owners()?.iter().all(|owner| !first.contains(owner)));
+    Ok(())
+}
+
+#[test]
+fn a_crash_hits_the_only_table_although_an_older_server_runs() -> Result<(), Error> {
+    let cluster = Cluster::start_blocking()?;
+    let client = cluster.blocking_client().with_deadline(std::time::Duration::from_secs(60));
+    // This one takes the oldest server.
+    client.create_table("dropped")?;
+    let table = client.create_table("t")?;
+    client.drop_table("dropped")?;
+    let owner = || client.tablet_map().map(|map| map[0].tablets[0].owner);
+    table.increment("n", 1)?;
+    let first = owner()?;
+    cluster.crash_server_blocking()?;
+    assert_eq!(table.increment("n", 1)?, 2);
+    assert_ne!(owner()?, first);
     Ok(())
 }
 
