@@ -102,6 +102,8 @@ async fn await_lists(
 
 async fn measure() -> BenchResult<()> {
     let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
+    // On one master, the table would lie on server 1 already, and nothing would move there.
+    Client::connect(&cluster.up.coordinators).await?.create_spread_table("services").await?;
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         let (seen, watcher) = watch::channel(GroupSighting::default());

@@ -22,7 +22,7 @@ pub struct BenchCluster {
 
 impl BenchCluster {
     /// Starts `ramkeep up` with these flags, and waits until the cluster is ready. Turns balancing
-    /// off, so that no move disturbs a measurement.
+    /// off, so that no move disturbs a measurement, and each table is spread from its first key.
     ///
     /// # Errors
     /// If there is no such program, or it ends before that.

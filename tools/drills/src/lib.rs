@@ -17,7 +17,7 @@
 //! - `crash` with `--during-recovery`, `--coordinator` or `--partition-size` turns standbys off,
 //!   and so does `corrupt`.
 //! - Only `machine`, `network`, `rolling`, `scale`, `upgrade` and `bank --together` leave balancing
-//!   on.
+//!   on. The table of the verified workload is spread in all drills, so that each fault hits keys.
 //! - `power` and `disk` use ext4 on loop devices, which have no cache of their own to lose. The
 //!   kernel logs write errors for these devices.
 //! - `expiry` assumes that nobody sets the clock meanwhile.

@@ -148,7 +148,7 @@ impl<'a> SickCase<'a> {
     async fn play(&mut self, args: &MachineArgs, told: &str, seed: u64) -> Result<Report, Failure> {
         self.unlink_faketime_files();
         let access = self.site.access.clone();
-        let expiring = access.connect().await?.create_table("expiring").await?;
+        let expiring = access.connect().await?.create_spread_table("expiring").await?;
         let keys = Vec::from_iter((0..EXPIRING_KEYS).map(|number| number.to_string()));
         for key in &keys {
             expiring.write_for(key, b"kept", TIME_TO_LIVE).await?;

@@ -65,7 +65,7 @@ impl VersionChecks {
         let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         Ok(Self {
             access: access.clone(),
-            table: client.create_table(TABLE).await?,
+            table: client.create_spread_table(TABLE).await?,
             old,
             newest,
             sum: 0,

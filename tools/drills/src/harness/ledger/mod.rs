@@ -116,7 +116,7 @@ impl LedgerLoad {
 
 async fn plan_writers(access: &ClusterAccess, bytes: u64) -> Result<Vec<LedgerWriter>, Failure> {
     let client = access.connect().await?;
-    let table = client.create_table(TABLE).await?.id();
+    let table = client.create_spread_table(TABLE).await?.id();
     let map = client.tablet_map().await?;
     let mut writers: BTreeMap<_, LedgerWriter> = BTreeMap::new();
     for number in 0..=(bytes as f64 / mean(&SIZES)) as u64 {

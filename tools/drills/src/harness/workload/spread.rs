@@ -39,7 +39,12 @@ impl Spread {
             let first_table = data.first_table.clone();
             makers.spawn(async move {
                 for number in (first..tables).step_by(CREATE_TASKS as usize) {
-                    maker.create_table(&name(&first_table, number)).await?;
+                    let name = name(&first_table, number);
+                    // Every master needs a part of the first table, so that each fault hits keys.
+                    match number {
+                        0 => maker.create_spread_table(&name).await?,
+                        _ => maker.create_table(&name).await?,
+                    };
                 }
                 Ok::<_, ramkeep_client::Error>(())
             });
