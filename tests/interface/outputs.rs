@@ -252,6 +252,10 @@ fn json_fields_and_metrics_are_as_listed() {
     reader.read_password();
 
     let (mut up, servers) = reader.start();
+    // Without balancing a table begins spread, so each master that is killed has a tablet.
+    for line in ["balance off", "table create t", "balance on"] {
+        reader.run(line);
+    }
     for (command, arguments) in HEALTHY.lines().filter_map(|line| line.split_once(':')) {
         reader.read(command.trim(), arguments);
     }

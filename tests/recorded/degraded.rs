@@ -38,6 +38,7 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
     let mut testbed = Testbed::new(binary, COORDINATOR);
     let relay = testbed.listen_in();
     start_cluster_of(&mut testbed, servers(), "--new-cluster");
+    testbed.create_spread_table(TABLE);
     load(&testbed, 0..40, "three copies");
     testbed.kill(servers()[2]);
     load(&testbed, 20..60, "two copies");

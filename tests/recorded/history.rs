@@ -54,6 +54,8 @@ pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
     let mut archive = Archive::default();
     let mut gone = Vec::new();
 
+    // Two masters must clean their logs, and the one that is killed must have objects.
+    testbed.create_spread_table("both");
     write_objects(&testbed, "first", &mut gone);
     administer(&testbed, "first");
     let fullest = cause_cleaning(&testbed);

@@ -24,7 +24,7 @@ fn after_power_failure() -> Testbed {
     testbed.start("coordinator-1", &format!("{SETTINGS} --new-cluster"));
     SERVERS.iter().for_each(|name| testbed.start(name, MEMORY));
     testbed.await_servers(SERVERS.len());
-    testbed.json("table create t");
+    testbed.create_spread_table("t");
     testbed.kill_all();
     for name in SERVERS {
         date_to_boot(&testbed.root().join(name), BootId([0xb0; 16]));

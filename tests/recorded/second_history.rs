@@ -85,7 +85,7 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
     start_cluster(&mut testbed, "");
     let redis = &mut testbed.front();
     // A database that a front creates lies on one master, where a commit has only one phase.
-    testbed.json(&format!("table create db{IN_DOUBT}"));
+    testbed.create_spread_table(&format!("db{IN_DOUBT}"));
     let select = format!("SELECT {IN_DOUBT}; SET key-0 0");
     assert_eq!(redis.ask(&select), "+OK; +OK");
     relay.withhold(ends_a_transaction);
@@ -129,6 +129,9 @@ fn save(testbed: &Testbed) -> Archive {
 }
 
 fn write_tables(testbed: &Testbed) {
+    // The drain and the takeover must meet indexes and an order.
+    testbed.create_spread_table("flights");
+    testbed.create_spread_table("ordered");
     let origins = ["EWR", "JFK", "LGA"];
     let row = |at: usize| format!("F{at},{},{}\n", at * 97 % 1_100, origins[at % 3]);
     let rows = "key,number,origin\n".to_owned() + &String::from_iter((0..16).map(row));
@@ -208,7 +211,7 @@ fn cause_takeover(testbed: &mut Testbed) {
     };
     restart(testbed, "--standby-from 0");
     // The new master gets a tablet of a new table. Its standby needs a closed segment.
-    testbed.json("table create adopted");
+    testbed.create_spread_table("adopted");
     let mut keys = (0..32).cycle().map(|number| number.to_string());
     let is_ready = || {
         testbed.lines(&["put", "adopted", &keys.next()?, "-"], &vec![0; 400 << 10]);

@@ -153,6 +153,13 @@ impl Testbed {
         self.lines(&words, &[]).remove(0)
     }
 
+    /// Creates a table of which every master has a part. Without balancing, that takes no moves.
+    pub(crate) fn create_spread_table(&self, name: &str) {
+        self.json("balance off");
+        self.json(&format!("table create {name}"));
+        self.json("balance on");
+    }
+
     /// Raises the cluster to the newest version, as soon as its recoveries have ended.
     pub(crate) fn finish_upgrade(&self) {
         let is_finished = || self.succeeds("upgrade finish").then_some(());

@@ -104,6 +104,7 @@ fn rescue(testbed: &Testbed, cluster: &Value) -> Value {
 }
 
 fn write_rows(testbed: &Testbed) {
+    testbed.create_spread_table("rows");
     let load = ["load", "-", "--format", "lines", "--table", "rows"];
     testbed.lines(&load, "row\n".repeat(12).as_bytes());
     testbed.json("table quota rows 64KiB");

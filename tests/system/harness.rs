@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
+use ramkeep_client::blocking::BlockingClient;
 pub(crate) use ramkeep_cluster::blocking::is_gone;
-use ramkeep_cluster::blocking::{self, Supervised, eventually, relay_log};
+use ramkeep_cluster::blocking::{self, Supervised, WAIT_TIMEOUT, eventually, relay_log};
 use ramkeep_cluster::{Binary, Up};
 use ramkeep_rpc::{Identity, Link, PollMode};
 use ramkeep_wire::hello::Refusal;
@@ -192,6 +193,28 @@ impl Cluster {
         let mut arguments = arguments.to_vec();
         arguments.push("--json");
         self.run(&arguments).json()
+    }
+
+    /// Creates a table of which every master has a part, so that a fault of any server hits it.
+    pub(crate) fn create_spread_table(&self, name: &str) {
+        let client = BlockingClient::connect(&self.addresses).unwrap();
+        client.with_deadline(WAIT_TIMEOUT).create_spread_table(name).unwrap();
+    }
+
+    /// A table's entry in `table list`.
+    pub(crate) fn listed_table(&self, name: &str) -> Value {
+        let listed = self.json(&["table", "list", "--deadline", "30s"]);
+        let tables = listed["tables"].as_array().unwrap();
+        tables.iter().find(|table| table["name"] == name).unwrap().clone()
+    }
+
+    /// The servers of `up` that have a part of this table.
+    pub(crate) fn owners_of(&self, table: &str) -> Vec<&Member> {
+        let listed = self.listed_table(table);
+        let ids = listed["servers"].as_array().unwrap();
+        let mut servers = self.of_role("server");
+        servers.retain(|server| ids.contains(&Value::from(server.id)));
+        servers
     }
 
     /// Sends a signal to `up` itself and waits for its end.

@@ -54,6 +54,10 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   assert.equal(await page.locator("#servers tbody tr").count(), 4);
   await shows("#standbys", "Standby of server 1, 2, 3, 4: none: it has less data than --standby-from");
 
+  // Without balancing a table begins spread, so the server that is killed has data.
+  run("balance", "off");
+  run("table", "create", "bench");
+  run("balance", "on");
   start("bench", "--workload=b", "--keys=80000", "--value-size=1000", "--rate=20000", "--seconds=300");
   await shows("#tables", /bench7\d(\.\d)? MiB/);
   await shows("#rate", /^[\d.]+ k$/);

@@ -91,7 +91,8 @@ fn follow(cluster: &Cluster, block: &str) {
     for step in block.strip_prefix("$ ").unwrap().split("\n$ ") {
         let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
         if line == "kill -9 PID" {
-            cluster.of_role("server")[0].kill();
+            let listed = cluster.json(&["table", "list"]);
+            cluster.owners_of(listed["tables"][0]["name"].as_str().unwrap())[0].kill();
             continue;
         }
         let arguments = line.strip_prefix("ramkeep ").unwrap().split(' ');

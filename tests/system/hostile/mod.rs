@@ -68,7 +68,7 @@ struct Target {
 impl Target {
     fn start() -> Self {
         let cluster = Cluster::start(&["--servers", "2", "--backups", "1", "--replicas", "2"]);
-        assert_eq!(cluster.run(&["table", "create", "t"]).code(), 0);
+        cluster.create_spread_table("t");
         let put = cluster.run_with(&["put", "t", "big", "-"], &vec![b'x'; MAX_VALUE]);
         assert_eq!(put.code(), 0, "{put:?}");
         let resident = cluster.members.iter().map(resident).collect();

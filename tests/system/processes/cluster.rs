@@ -71,7 +71,7 @@ fn a_condition_that_does_not_hold_is_a_failure_and_changes_nothing() {
 #[test]
 fn status_shows_every_process_table_and_tablet() {
     let cluster = Cluster::start(&["--servers", "2", "--backups", "1"]);
-    cluster.json(&["table", "create", "t"]);
+    cluster.create_spread_table("t");
     for key in 0..50 {
         cluster.json(&["put", "t", &format!("key {key}"), "value"]);
     }

@@ -29,7 +29,7 @@ fn kill_everything(mut cluster: Cluster) {
 fn a_cluster_started_again_with_the_files_of_a_killed_one_has_all_that_it_had() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path(), &[]);
-    cluster.json(&["table", "create", "t"]);
+    cluster.create_spread_table("t");
     for key in ["a", "b", "c"] {
         cluster.json(&["put", "t", key, "1"]);
     }
@@ -95,6 +95,7 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     let file = data.path().join("rows.jsonl");
     std::fs::write(&file, rows(ROWS)).unwrap();
     let file = file.to_str().unwrap();
+    cluster.create_spread_table("t");
     cluster.json(&["load", file, "--table", "t", "--key", "k"]);
     let tablets = cluster.json(&["status"])["tablets"].clone();
     let servers: Vec<Member> = cluster.of_role("server").into_iter().cloned().collect();

@@ -86,7 +86,7 @@ fn raise_file_limit() {
 #[ignore = "slow"]
 fn ten_thousand_silent_connections_keep_nobody_out() {
     let cluster = Cluster::start(&["--servers", "2", "--replicas", "1"]);
-    assert_eq!(cluster.run(&["table", "create", "t"]).code(), 0);
+    cluster.create_spread_table("t");
     raise_file_limit();
     let each = CROWD / 2;
     let leader = cluster.json(&["status"])["leader"].as_u64();

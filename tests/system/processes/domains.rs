@@ -18,7 +18,7 @@ async fn a_whole_domain_of_three_is_lost_and_no_object() {
     // All data is written while this machine is the only domain.
     let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1"]);
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     for key in 0..KEYS {
         table.write(key.to_string(), [7; 4_000]).await.unwrap();
     }

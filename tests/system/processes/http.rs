@@ -101,7 +101,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     let all = cluster();
     let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
-    let table = client.create_table(r#"a "b" \ c"#).await.unwrap();
+    let table = client.create_spread_table(r#"a "b" \ c"#).await.unwrap();
     for key in 0..40 {
         table.write(key.to_string(), "v").await.unwrap();
     }
@@ -141,7 +141,7 @@ fn a_process_stays_ready_by_itself_when_another_fails() {
 async fn bulk_work_beside_reads_ends_whole_and_is_counted_by_its_cause() {
     let all = cluster();
     let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     // The checksum of the first is derived from its envelope. Snapshots and moves verify it.
     for key in 0..400 {
         let size = if key == 0 { 500_000 } else { 2_000 };

@@ -84,7 +84,7 @@ fn an_index_whose_master_does_not_answer_is_listed_as_waiting() {
 fn a_cluster_that_refuses_all_writes_starts_again() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path());
-    let table = connect(&cluster).create_table("t").unwrap();
+    let table = connect(&cluster).create_spread_table("t").unwrap();
     let batches = (0..).step_by(BATCH).map(|first| {
         let objects = keys(first..first + BATCH).into_iter().map(|key| (key, "v"));
         table.multi_write(&Vec::from_iter(objects)).iter().flatten().count()
@@ -100,7 +100,7 @@ fn a_cluster_that_refuses_all_writes_starts_again() {
 fn a_drain_may_fill_the_others_to_more_than_four_fifths() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path());
-    let table = connect(&cluster).create_table("t").unwrap();
+    let table = connect(&cluster).create_spread_table("t").unwrap();
     assert_eq!(fill(&table, 11_200), 11_200);
     cluster.json(&["drain", &cluster.of_role("server")[0].id.to_string()]);
     assert_eq!(count(&table), 11_200);
@@ -111,7 +111,7 @@ fn a_drain_may_fill_the_others_to_more_than_four_fifths() {
 fn an_order_that_does_not_fit_is_taken_back_and_the_cluster_starts_again() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path());
-    let table = connect(&cluster).create_table("t").unwrap();
+    let table = connect(&cluster).create_spread_table("t").unwrap();
     assert_eq!(fill(&table, 10_000), 10_000);
     let ordered = cluster.run(&["table", "create", "t", "--ordered"]);
     ordered.assert_failed(5, "without an order");
@@ -142,7 +142,7 @@ fn an_order_that_does_not_fit_is_taken_back_and_the_cluster_starts_again() {
 fn a_cluster_that_an_indexed_table_has_filled_starts_again_and_can_lose_a_server() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path());
-    let table = connect(&cluster).create_table("t").unwrap();
+    let table = connect(&cluster).create_spread_table("t").unwrap();
     table.create_index("n", "n").unwrap();
     let written = fill(&table, usize::MAX);
     let cluster = restart(cluster, data.path());

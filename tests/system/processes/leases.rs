@@ -85,7 +85,7 @@ fn server(cluster: &Cluster, id: u64) -> Option<Value> {
 async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_another() {
     let cluster = Cluster::start(&["--servers", "4", "--replicas", "2"]);
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     for key in keys() {
         table.write(key.as_bytes(), b"v").await.unwrap();
     }

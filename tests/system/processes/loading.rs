@@ -179,6 +179,7 @@ fn an_export_of_many_pages_has_the_last_row_of_each_key_once() {
 fn the_use_of_a_quota_is_the_sum_over_all_owners_or_unknown() {
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "0"]);
     for table in ["t", "other"] {
+        cluster.create_spread_table(table);
         let line = format!("load - -t {table} --json");
         run(&cluster, &line, "row\n".repeat(99)).json();
     }

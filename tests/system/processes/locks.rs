@@ -99,7 +99,7 @@ fn the_first_watch_and_the_first_lock_need_no_coordinator() {
 fn a_transaction_commits_through_renewals_of_its_lock_and_not_after_the_loss() {
     let (cluster, locks) = with_table("3");
     let client = connect(&cluster);
-    let data = client.create_table("data").unwrap();
+    let data = client.create_spread_table("data").unwrap();
     let write = |guard: &BlockingLockGuard, value: &str, meanwhile: &dyn Fn()| {
         client.transact(|transaction| {
             transaction.require_lock(guard);

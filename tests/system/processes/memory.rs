@@ -76,9 +76,9 @@ async fn a_quiet_cluster_gives_the_memory_of_a_dropped_table_back_and_takes_it_a
         servers.map(|server| of(server.pid)).sum()
     };
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let kept = client.create_table("kept").await.unwrap();
+    let kept = client.create_spread_table("kept").await.unwrap();
     assert_eq!(write(&kept, 0).await, BATCH as usize);
-    fill(&client.create_table("t").await.unwrap()).await;
+    fill(&client.create_spread_table("t").await.unwrap()).await;
     let logs = resident("RssAnon");
     let all = resident("VmRSS");
     client.drop_table("t").await.unwrap();
@@ -92,5 +92,5 @@ async fn a_quiet_cluster_gives_the_memory_of_a_dropped_table_back_and_takes_it_a
     }
     let object = kept.read(0_u32.to_le_bytes()).await.unwrap().unwrap();
     assert!(object.value[..] == VALUE);
-    assert!(fill(&client.create_table("t").await.unwrap()).await > 1_000);
+    assert!(fill(&client.create_spread_table("t").await.unwrap()).await > 1_000);
 }

@@ -40,7 +40,7 @@ async fn a_cluster_grows_and_shrinks_and_no_call_fails_or_runs_twice() {
     let flags = ["--servers=3", "--coordinators=3"];
     let cluster = Cluster::start_with(128 << 20, &flags);
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     // The balancer must not begin a move of its own while the table fills.
     assert_eq!(cluster.json(&["balance", "status"])["balancing"], true);
     assert_eq!(cluster.json(&["balance", "off"])["balancing"], false);

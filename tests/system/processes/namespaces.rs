@@ -213,6 +213,8 @@ fn a_slow_resolver_only_delays_clients_and_servers() {
             run(&line.split(' ').collect::<Vec<_>>()).json()
         };
         run("table create t");
+        // The scan must also reach the server that has the slow name.
+        run("table spread t");
         run("put t k v");
         assert_eq!(run("scan t")["value"], "v");
     });

@@ -32,6 +32,7 @@ fn an_observer_reports_outages_and_losses_and_touches_only_its_own_table() {
     let svg = tempfile::NamedTempFile::new().unwrap();
     let victim = cluster.of_role("server")[0];
     let (code, report) = observe(&cluster, &["--svg", svg.path().to_str().unwrap()], |table| {
+        assert_eq!(cluster.owners_of(table), cluster.of_role("server"));
         victim.kill();
         assert_eq!(cluster.run(&["scan", table, "--json", "--deadline", "60s"]).code(), 0);
     });

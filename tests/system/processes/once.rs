@@ -37,7 +37,7 @@ async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
     let client = Client::connect(&cluster.addresses).await.unwrap();
     // A cluster that admits one call per retry needs 80 s for each round.
     let client = client.with_deadline(Duration::from_secs(40));
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     let done = Arc::new(AtomicI64::new(0));
     let recovers = Arc::new(AtomicI64::new(0));
     let count = |task: i64| {

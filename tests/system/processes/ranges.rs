@@ -16,7 +16,7 @@ fn keys(range: impl Iterator<Item = <BlockingRange as Iterator>::Item>) -> Vec<S
 fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Result<(), Error> {
     let cluster = ramkeep_testkit::Cluster::start_blocking()?;
     let client = cluster.blocking_client().with_deadline(Duration::from_secs(60));
-    let table = client.create_table("t")?;
+    let table = client.create_spread_table("t")?;
     let all = Vec::from_iter((0..2_000).map(|number| format!("k{number:04}")));
     let values = (0..).map(|number| format!(r#"{{"rest":{}}}"#, number % 100));
     let written = table.multi_write(&Vec::from_iter(all.iter().zip(values)));
@@ -55,6 +55,7 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
         let key = |line: &str| line.split('\t').next().unwrap().to_owned();
         Vec::from_iter(done.stdout().lines().map(key)).join(" ")
     };
+    cluster.create_spread_table("z");
     keys("load tests/data/zones.csv --table z");
     run("scan z --reverse").assert_failed(2, "--ordered");
     run("find z code DE").assert_failed(5, "ramkeep index list");

@@ -97,7 +97,7 @@ async fn contended_updates_increments_and_touches_count_once_when_their_server_i
     const CALLERS: u64 = 16;
     let cluster = Cluster::start(&["--servers", "4", "--replicas", "2", "--coordinators", "1"]);
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let table = client.with_deadline(LONG_DEADLINE).create_table("t").await.unwrap();
+    let table = client.with_deadline(LONG_DEADLINE).create_spread_table("t").await.unwrap();
     // Each kind has eight keys, so that the server that dies has some of them.
     let keys = |round: u64| ["text", "sum", "session"].map(|kind| format!("{kind} {}", round % 8));
     for [text, _, session] in (0..8).map(keys) {

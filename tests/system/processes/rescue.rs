@@ -92,6 +92,8 @@ impl StaleCluster {
         let directory = data.path().join("d");
         let usual = ["--servers", "3", "--data", directory.to_str().unwrap()];
         let cluster = Cluster::start(&[&usual, further].concat());
+        cluster.create_spread_table("t");
+        cluster.create_spread_table("dropped");
         let seats = |role| {
             Vec::from_iter(cluster.of_role(role).into_iter().map(|member| Seat {
                 flags: with(&flags(member.pid), &[("--listen", member.address.clone())]),
@@ -283,6 +285,7 @@ fn masters_keep_the_decisions_of_a_cluster_without_backups() {
         server.start();
     }
     stale.await_servers();
+    stale.cluster.create_spread_table("made");
     stale.write("made", "old");
     stale.cluster.json(&["move", "made", "--to", "4"]);
     stale.write("made", "new");

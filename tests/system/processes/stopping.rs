@@ -89,6 +89,7 @@ fn state_of(cluster: &Cluster, id: u64) -> Value {
 }
 
 fn fill(cluster: &Cluster) -> Vec<String> {
+    cluster.create_spread_table("t");
     let loaded = cluster.run_with(&["load", "-", "--table", "t"], &b"row\n".repeat(300));
     assert_eq!(loaded.code(), 0, "{loaded:?}");
     cluster.json(&["rm", "t", "7"]);

@@ -24,6 +24,8 @@ fn name(number: usize) -> String {
 async fn tables_of_several_pages_and_partitions_survive_a_crash_and_status_stays_short() {
     const TABLES: usize = 2_000;
     let cluster = Cluster::start(&["--coordinators", "1"]);
+    // Without balancing each table is spread, so the victim has a tablet of each.
+    cluster.json(&["balance", "off"]);
     let client = connect(&cluster).await;
     let mut makers = JoinSet::new();
     for first in 0..100 {

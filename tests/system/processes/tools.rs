@@ -43,11 +43,12 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
 fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
     let cluster = Cluster::start(&[]);
     let bench = |flags: &str| bench(&cluster, &format!("--seconds 1 --depth 2 {flags}"));
-    cluster.json(&["table", "create", "bench"]);
+    cluster.create_spread_table("bench");
     assert!(bench("--workload e --write-share 0 --no-fill").stdout().contains("a key is missing"));
     let latest = bench("--workload D --write-share 50% --table d --together --fast-commits").json();
     assert_eq!([&latest["errors"], &latest["misses"]], [0, 0]);
-    assert!(cluster.run(&["table", "list"]).stdout().contains("together on one master: d"));
+    assert_eq!(cluster.listed_table("d")["together"], true);
+    assert_eq!(cluster.owners_of("d").len(), 1);
     let scans = bench("--workload e --clients 3 --threads 2").json();
     assert!(scans["latency_us"]["scan"].is_object(), "{scans}");
 
@@ -72,7 +73,7 @@ fn a_benchmark_spreads_its_table_over_all_masters() {
 #[test]
 fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
     let (cluster, _) = cluster_without_failover();
-    cluster.json(&["table", "create", "bench"]);
+    cluster.create_spread_table("bench");
     let flags = "--workload d --write-share 1 --rate 200 --depth 1 --seconds 5 --deadline 60s";
     let done = std::thread::scope(|scope| {
         let binary = &cluster.up.binary;
@@ -95,7 +96,7 @@ fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
 #[test]
 fn a_sweep_outlasts_a_stall_and_keeps_its_steps_when_it_is_interrupted() {
     let (cluster, _) = cluster_without_failover();
-    cluster.json(&["table", "create", "bench"]);
+    cluster.create_spread_table("bench");
     let line = "bench --json --no-fill --warm-up 0s --workload d --write-share 1 --sweep --rate 5 --seconds 2s";
     let sweep = spawn(cluster.up.binary.command().args(line.split(' ')).stdout(Stdio::piped()));
     // Each run begins with 32 inserts that are not measured.

@@ -16,7 +16,7 @@ const LONG_DEADLINE: Duration = Duration::from_secs(60);
 async fn start() -> (Cluster, Client, Table) {
     let cluster = Cluster::start().await.unwrap();
     let client = cluster.client().with_deadline(LONG_DEADLINE);
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     (cluster, client, table)
 }
 
@@ -28,6 +28,7 @@ fn number(object: &Option<Object>) -> i64 {
 fn a_transaction_reads_its_own_changes_and_commits_them_in_all_tables() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let client = cluster.blocking_client().with_deadline(LONG_DEADLINE);
+    // These lie on two masters, and the crash hits the first.
     let one = client.create_table("one")?;
     let other = client.create_table("other")?;
     one.write_for("n", "41", HOUR)?;
@@ -80,7 +81,7 @@ async fn a_transaction_at_its_limits_commits_and_one_beyond_them_changes_nothing
         crate::harness::Cluster::start_with(256 << 20, &["--coordinators", "1", "--servers", "3"]);
     let client = Client::connect([&cluster.coordinators]).await.unwrap();
     let client = client.with_deadline(std::time::Duration::from_secs(90));
-    let table = client.create_table("t").await.unwrap();
+    let table = client.create_spread_table("t").await.unwrap();
     let commit = async |keys: usize, bytes: usize| {
         let mut tx = client.transaction();
         (0..keys as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), vec![1; bytes - 4]));
@@ -134,7 +135,7 @@ async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() ->
 async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> Result<(), Error> {
     let (_cluster, client, table) = start().await;
     let (_other, _, foreign) = start().await;
-    let dropped = client.create_table("dropped").await?;
+    let dropped = client.create_spread_table("dropped").await?;
     client.drop_table("dropped").await?;
     let commit = async |other| {
         let mut tx = client.transaction();
@@ -152,7 +153,7 @@ async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> R
 async fn a_drop_beside_transactions_ends_and_tears_none_in_other_tables() -> Result<(), Error> {
     let (_cluster, client, table) = start().await;
     for _ in 0..4 {
-        let dropped = client.create_table("dropped").await?;
+        let dropped = client.create_spread_table("dropped").await?;
         let mut tasks = JoinSet::new();
         for task in 0..4_u8 {
             let client = client.clone();
@@ -181,9 +182,9 @@ fn a_drop_ends_although_a_transaction_waits_for_a_crashed_server() {
     let cluster =
         harness::Cluster::start(&["--coordinators", "1", "--replicas", "1", "--poll", "never"]);
     let client = ramkeep_client::blocking::BlockingClient::connect(&cluster.addresses).unwrap();
-    let table = client.create_table("doomed").unwrap();
+    let table = client.create_spread_table("doomed").unwrap();
     (0..64_u8).for_each(|key| _ = table.write([key], "old").unwrap());
-    let victim = cluster.of_role("server")[0];
+    let victim = cluster.owners_of("doomed")[0];
     harness::suspend(victim.pid);
     let mut tx = client.with_deadline(Duration::from_millis(300)).transaction();
     (0..64_u8).for_each(|key| tx.write(&table, [key], "new"));

@@ -25,7 +25,7 @@ fn a_drained_and_stopped_server_is_forgotten() {
     let cluster = Cluster::start(&["--coordinators=1", "--servers=3", "--replicas=1"]);
     cluster.json(&["table", "create", "t"]);
     cluster.json(&["put", "t", "k", "v"]);
-    let scrapped = cluster.of_role("server")[0];
+    let scrapped = cluster.owners_of("t")[0];
     cluster.json(&["drain", &scrapped.id.to_string()]);
     scrapped.kill();
     await_that("the server is forgotten", || {

@@ -16,7 +16,7 @@ pub(super) const LONG: Duration = Duration::from_secs(600);
 pub(super) fn with_table(servers: &str) -> (Cluster, BlockingTable) {
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", servers, "--poll", "never"]);
     let client = BlockingClient::connect(cluster.coordinators.split(',')).unwrap();
-    let table = client.with_deadline(WAIT_TIMEOUT).create_table("t").unwrap();
+    let table = client.with_deadline(WAIT_TIMEOUT).create_spread_table("t").unwrap();
     (cluster, table)
 }
 

@@ -102,7 +102,7 @@ fn a_write_that_waits_for_a_stopped_backup_is_slow() {
 #[test]
 fn a_cluster_that_serves_nothing_does_not_look_calm() {
     let cluster = Cluster::start(&["--coordinators=1", "--servers=2", "--replicas=1"]);
-    cluster.json(&["table", "create", "t"]);
+    cluster.create_spread_table("t");
     cluster.of_role("server").iter().for_each(|server| server.kill());
     await_that("none is up", || cluster.run(&["clients"]).stderr().contains("no server is up"));
     for command in ["clients", "slow", "hot"] {

@@ -30,6 +30,7 @@ fn a_wait_for_one_server_too_many_gives_up_and_says_why() {
 #[test]
 fn a_cluster_is_whole_again_when_a_killed_server_is_replaced() {
     let cluster = cluster();
+    cluster.create_spread_table("t");
     let rows: String = (0..100).map(|row| format!("{row}\n")).collect();
     cluster.run_with(&["load", "-", "--table=t", "--json"], rows.as_bytes()).json();
     cluster.up.until_whole(SERVERS).unwrap();

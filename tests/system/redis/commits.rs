@@ -17,15 +17,17 @@ fn new_databases_share_a_master_and_an_operator_gathers_an_old_one() {
     let mut redis = connect(&address);
     redis.ask("MSET a 1 b 2; SELECT 1; MSET a 1 b 2");
     assert_eq!(masters_in_use(&cluster), 1);
-    cluster.json(&["table", "create", "db2"]);
+    cluster.create_spread_table("db2");
     redis.ask("SELECT 2; MSET a 1 b 2 c 3");
     assert_eq!(masters_in_use(&cluster), 3);
     cluster.json(&["table", "together", "db2"]);
     await_that("the table is gathered", || masters_in_use(&cluster) == 1);
     assert_eq!(redis.ask("MGET a b c"), "[1 2 3]");
     cluster.json(&["table", "spread", "db1"]);
-    let listed = cluster.run(&["table", "list"]).stdout();
-    assert!(listed.contains("together on one master: db0, db2"), "{listed}");
+    let together = ["db0", "db1", "db2"].map(|name| cluster.listed_table(name)["together"].clone());
+    assert_eq!(together, [true, false, true]);
+    assert_eq!(cluster.owners_of("db0").len(), 1);
+    assert_eq!(cluster.owners_of("db0"), cluster.owners_of("db2"));
 }
 
 #[test]
@@ -35,13 +37,16 @@ fn a_cache_without_a_quota_is_not_kept_together() {
     redis.ask("SET a 1; SELECT 1; SET a 1");
     cluster.json(&["table", "quota", "db1", "1MiB"]);
     assert_eq!(redis.ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    for cache in ["db0", "db2"] {
+        await_that("the cache is spread", || cluster.listed_table(cache)["placement"] == "spread");
+    }
     let listed = cluster.json(&["table", "list"]);
     let placement = |name: &str| {
         let mut tables = listed["tables"].as_array().unwrap().iter();
         let table = tables.find(|table| table["name"] == name).unwrap();
         (table["together"].as_bool().unwrap(), table["tablets"].as_u64().unwrap())
     };
-    assert_eq!(["db0", "db1", "db2"].map(placement), [(false, 1), (true, 1), (false, 3)]);
+    assert_eq!(["db0", "db1", "db2"].map(placement), [(false, 3), (true, 1), (false, 3)]);
 }
 
 #[test]

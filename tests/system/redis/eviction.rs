@@ -54,6 +54,7 @@ fn a_full_cache_has_ready_standbys_and_is_whole_again_after_a_takeover() {
         status["standbys"].as_array().unwrap().iter().all(|standby| standby["state"] == "ready")
     });
     let before = keys(&mut redis).len();
+    assert_eq!(cluster.owners_of("db0"), cluster.of_role("server"));
     cluster.of_role("server")[0].kill();
     write(&mut redis, &set, 6_000..6_300);
     cluster.up.until_whole(3).unwrap();
@@ -113,6 +114,7 @@ fn collections_are_evicted_whole_and_those_in_use_stay() {
 fn an_index_follows_evictions_and_a_snapshot_keeps_the_policy() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
+    cluster.create_spread_table("db0");
     cluster.json(&["table", "create", "db0", "--ordered"]);
     cluster.json(&["table", "evict", "db0", "expiring"]);
     cluster.json(&["table", "quota", "db0", "300KiB"]);

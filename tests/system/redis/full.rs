@@ -111,7 +111,7 @@ fn removals_work_above_a_quota() {
 /// Runs changes that add nothing, through a default front and through one with `--string-pieces`.
 fn change_in_place(exhaust: fn(&Cluster, &mut Connection)) {
     let cluster = small_cluster();
-    cluster.json(&["table", "create", "db0"]);
+    cluster.create_spread_table("db0");
     let with_pieces = front(&cluster, &["--string-pieces"]);
     let addresses = [&cluster.of_role("resp")[0].address, &with_pieces.member.address];
     let mut fronts = addresses.map(|address| connect(address));

@@ -9,7 +9,7 @@ fn reuse_the_room(policy: &str, strings: usize, pushes: usize) {
     let (cluster, _) = cluster();
     let fronts = [(); 2].map(|()| front(&cluster, &["--deadline", "25s"]));
     let mut clients = fronts.each_ref().map(|front| connect(&front.member.address));
-    cluster.json(&["table", "create", "db0"]);
+    cluster.create_spread_table("db0");
     cluster.json(&["table", "evict", "db0", policy]);
     cluster.json(&["table", "quota", "db0", "4MiB"]);
     let knows_quota =
@@ -56,7 +56,7 @@ fn short_lived_hashes_take_many_times_their_quota() {
     let (cluster, _) = cluster();
     let front = front(&cluster, &["--deadline", "25s"]);
     let mut redis = connect(&front.member.address);
-    cluster.json(&["table", "create", "db0"]);
+    cluster.create_spread_table("db0");
     cluster.json(&["table", "quota", "db0", "1MiB"]);
     let value = "v".repeat(1_000);
     let write = |key| format!("HSET {key} a {value} b {value} c {value}; PEXPIRE {key} 10");

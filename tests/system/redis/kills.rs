@@ -36,9 +36,10 @@ fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die()
     let mut popped = thread::scope(|scope| {
         let workers = Vec::from_iter((0..6).map(|at| scope.spawn(move || work(at))));
         let stop = StopOnDrop(&is_over);
-        for server in [None, Some(0), Some(1)].map(|at| at.map(|at| cluster.of_role("server")[at]))
-        {
-            server.inspect(|server| server.kill());
+        for kills in [false, true, true] {
+            if kills {
+                cluster.owners_of("db0")[0].kill();
+            }
             let goal = rounds.load(Relaxed) + 150;
             await_that("the clients go on", || rounds.load(Relaxed) > goal);
         }

@@ -31,8 +31,8 @@ fn pipelined_transactions_answer_as_they_would_one_by_one() {
 fn mixed_pipelines_on_hot_keys_keep_their_order() {
     const ROUNDS: usize = 20;
     let (cluster, address) = cluster_with_front("--servers 3");
-    // A table that exists already is spread, and database 1 is together.
-    cluster.json(&["table", "create", "db0"]);
+    // Database 0 is spread, and database 1 is together.
+    cluster.create_spread_table("db0");
     let other = front(&cluster, &[]);
     let fronts = [&address, &address, &address, &other.member.address];
     for (db, keys) in [(0, &["a", "b", "c"][..]), (0, &["d", "e", "f", "g"]), (1, &["a", "b", "c"])]

@@ -6,7 +6,7 @@ use crate::harness::{Cluster, await_that};
 /// A cluster whose database 0 is spread over its servers.
 fn spread(flags: &str) -> (Cluster, Connection) {
     let (cluster, address) = cluster_with_front(flags);
-    cluster.json(&["table", "create", "db0"]);
+    cluster.create_spread_table("db0");
     (cluster, connect(&address))
 }
 

@@ -15,7 +15,7 @@ fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
     const WRITERS: u64 = 3;
     let source = cluster(3, 1);
     let place = Place::new();
-    let table = client(&source).create_table("t").unwrap();
+    let table = client(&source).create_spread_table("t").unwrap();
     let is_over = AtomicBool::new(false);
     let written = AtomicU64::new(0);
     let taken = thread::scope(|scope| {

@@ -21,7 +21,7 @@ fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
 fn verify_names_each_file_that_is_damaged_or_missing() {
     let source = cluster(2, 0);
     let place = Place::new();
-    let table = client(&source).create_table("t").unwrap();
+    let table = client(&source).create_spread_table("t").unwrap();
     for round in 0..2 {
         for key in 0..30 {
             table.write([key], [round]).unwrap();

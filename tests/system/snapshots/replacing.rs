@@ -43,7 +43,7 @@ fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
     let mut front = connect(&address);
     assert_eq!(front.ask("SET key old"), "+OK");
     let old = client.table("db0").unwrap();
-    let new = client.create_table("new").unwrap();
+    let new = client.create_spread_table("new").unwrap();
     new.write("key", "new").unwrap();
 
     let paused = cluster.of_role("server")[0].pid;

@@ -18,6 +18,7 @@ fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas()
     let source = cluster(3, 2);
     let place = Place::new();
     fill_sample(&source);
+    source.create_spread_table("large");
     let large = fill(&source, "large", 40);
     large.write(vec![b'k'; 65_535], vec![1; 1 << 20]).unwrap();
     place.run_on(&source, "create").json();
@@ -31,6 +32,8 @@ fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas()
     let done = place.run_on(&target, "restore");
     assert_eq!((done.code(), &*done.stderr()), (0, ""));
     assert_eq!(dump(&target), expected);
+    // The versions of every master must be above the removed one.
+    target.json(&["table", "spread", "empty"]);
     let table = client(&target).table("empty").unwrap();
     for key in 0..40 {
         assert!(table.write([key], "new").unwrap().0 > REMOVED_VERSION);

@@ -44,7 +44,7 @@ pub(crate) fn fill_sample(cluster: &Cluster) {
     for odd in ["../a/b, \"c\" *", &"é".repeat(127), &("é".repeat(127) + "x")] {
         client.create_table(odd).unwrap().write([0, 255, 10], odd).unwrap();
     }
-    let table = client.create_table("main").unwrap();
+    let table = client.create_spread_table("main").unwrap();
     for number in 0..20 {
         table.write(format!("key {number}"), "first").unwrap();
         table.write(format!("key {}", number / 2), [number]).unwrap();
