@@ -28,6 +28,7 @@ mod namespaces;
 mod observing;
 mod once;
 mod pages;
+mod placement;
 mod ranges;
 mod renewal;
 mod rescue;
