@@ -1,32 +1,27 @@
 # The cells of the tables of `compare`. The input is the list of a row's runs, of all stores and rounds.
 
 def median: sort | .[length / 2 | floor];
+# Has no output if no run has the figure.
+def median_of(figure): map(figure | values) | median | values;
 def decimals($scale): . * $scale | round / $scale;
 def short: if . < 10000 then "\(round)" else "\(. / 1000 | round)k" end;
-def line($row): "| \([$row, .[]] | join(" | ")) |";
+# A line without any figure is left out.
+def line($row): select(any) | "| \([$row, .[]] | join(" | ")) |";
 
 def runs($name): map(select(.name == $name));
 def present($name): select(runs($name) != []) | $name;
 
-# The median throughput, with the busiest server's CPU time per operation.
-def rate($name):
-  runs($name)
-  | if . == [] then "" else
-      "\(map(.throughput_per_s) | median | short) (\(map(.cpu.busiest_server.us_per_operation) | median | decimals(10)))"
+# Two cells: the median and the range of the rounds' ratios. `best` picks one of the rivals, which are sorted by their medians.
+def ratio($name; rivals; figure; best):
+  [(runs($name) | map(figure)), ([runs(present(rivals)) | map(figure)] | sort_by(median) | best)]
+  | if any(length == 0) then null, null else
+      transpose | map(.[0] / .[1] | decimals(100)) | median, "\(min) to \(max)"
     end;
 
-# The median and the range of the rounds' ratios. `best` picks the rival from the two, which are sorted by their medians.
-def ratio($name; figure; best):
-  [(runs($name) | map(figure)), ([runs("redis", "valkey") | map(figure)] | sort_by(median) | best)]
-  | transpose
-  | map(.[0] / .[1] | decimals(100))
-  | "\(median) (\(min) to \(max))";
+def throughput_ratio($name): ratio($name; "redis", "valkey"; .throughput_per_s; last);
+def latency_ratio($quantile; $kind): ratio("ramkeep"; "redis", "valkey"; .latency_us[$kind][$quantile]; first);
 
-def throughput_ratio($name): ratio($name; .throughput_per_s; last);
-def latency_ratio($quantile; $kind): ratio("ramkeep"; .latency_us[$kind][$quantile]; first);
-
-# Two cells, for reads and for writes.
-def latencies:
-  (map(.latency_us.read), map(.latency_us.write)) | [map(.p50), map(.p99), map(.p999) | median | round] | join(" / ");
+# Three cells for reads, and three for writes.
+def latencies: map(.latency_us.read), map(.latency_us.write) | map(.p50), map(.p99), map(.p999) | median | round;
 
 def client_cpu: map(.cpu.bench.us_per_operation) | median | round;
