@@ -246,6 +246,7 @@ struct Run {
     quiet: bool,
     /// The history stamp at which the final reads began.
     read_since: Option<u64>,
+    has_begun_last_audit: bool,
     deaths: u64,
     /// The last decided slot that was looked at.
     slot: u64,

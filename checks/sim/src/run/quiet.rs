@@ -41,6 +41,11 @@ impl Run {
         let lacking = self.lacking();
         if lacking.is_empty() {
             if let Some(since) = self.read_since {
+                // Tablets that the promise does not cover may have come back during the last reads.
+                if self.begin_last_audit() {
+                    self.world.schedule(now + POLL, DriverStep::Health);
+                    return false;
+                }
                 self.check_last_calls(since);
                 return true;
             }

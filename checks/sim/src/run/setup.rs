@@ -166,6 +166,7 @@ impl Run {
             clients: Vec::new(),
             quiet: false,
             read_since: None,
+            has_begun_last_audit: false,
             deaths: 0,
             slot: 0,
             dead: BTreeMap::new(),

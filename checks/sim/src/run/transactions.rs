@@ -48,10 +48,14 @@ impl Run {
             && self.world.cluster_version() >= ProtocolVersion::V13
     }
 
-    pub(super) fn begin_last_audit(&mut self) {
-        if self.may_audit() {
+    /// Begins the last audit, unless it has begun or is not possible. Returns whether it did.
+    pub(super) fn begin_last_audit(&mut self) -> bool {
+        let begins = !self.has_begun_last_audit && self.may_audit();
+        if begins {
+            self.has_begun_last_audit = true;
             self.world.instruct_teller(self.clients[0], &[Business::Audit]);
         }
+        begins
     }
 
     pub(super) fn check_transactions(&mut self) {
