@@ -71,17 +71,22 @@ fn a_cluster_is_upgraded_under_faults() {
 
 #[test]
 fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(13, &[1_001, 1_005, 1_009, 1_013]);
+    assert_upgrades_from(13, &[1_001, 1_006, 1_011, 1_016]);
 }
 
 #[test]
 fn a_cluster_of_version_14_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(14, &[1_002, 1_006, 1_010, 1_014]);
+    assert_upgrades_from(14, &[1_002, 1_007, 1_012, 1_017]);
 }
 
 #[test]
 fn a_cluster_of_version_15_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(15, &[1_003, 1_007, 1_011, 1_015]);
+    assert_upgrades_from(15, &[1_003, 1_008, 1_013, 1_018]);
+}
+
+#[test]
+fn a_cluster_of_version_16_is_upgraded_under_faults_and_transactions() {
+    assert_upgrades_from(16, &[1_004, 1_009, 1_014, 1_019]);
 }
 
 fn assert_upgrades_from(version: u16, seeds: &[u64]) {
@@ -257,6 +262,13 @@ fn a_replay_beside_a_takeover_is_no_adoption() {
 #[test]
 fn a_run_waits_for_the_client_of_the_cold_objects() {
     run_clean(Options { standbys: true, ..Options::of(943) }.with_drawn_switches());
+}
+
+#[test]
+fn the_last_audit_runs_also_if_tablets_come_back_during_the_last_reads() {
+    run_clean(
+        Options { standbys: true, moves: true, ..Options::of(100_012) }.with_drawn_switches(),
+    );
 }
 
 /// The removal reaches no backup of the source, and the move then leaves the key out.

@@ -21,6 +21,7 @@ use ramkeep_server::core::{
     CONTROL_KINDS, DATA_KINDS, DataConnection, OutboundPurpose, ServerConfig, ServerCore,
     ServerEnd, ServerOutput,
 };
+use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
@@ -129,6 +130,19 @@ fn mirror_sync(seed: u64, paces: ServerPaces) -> Duration {
     })
 }
 
+/// Work takes no simulated time, so some servers simply report that they are saturated.
+fn busy_percent(seed: u64, paces: ServerPaces) -> u8 {
+    match paces {
+        ServerPaces::Drawn => *Rng::new(seed).fork(11).choose(&[0, 0, 100]),
+        ServerPaces::Steady => 0,
+    }
+}
+
+fn served_kinds(roles: Roles) -> Vec<Kind> {
+    let of_backup = if roles.backup { ramkeep_backup::KINDS } else { &[] };
+    [DATA_KINDS, CONTROL_KINDS, of_backup].concat()
+}
+
 impl ServerNode {
     /// A process that listens at `address`, with `frames` if it is a backup.
     #[must_use]
@@ -168,14 +182,13 @@ impl ServerNode {
         }
         let open = |store| Backup::open(store, config.boot, now).expect("formatted by the world");
         let backup = frames.map(|store| Arc::new(Mutex::new(open(store))));
-        let mut serves = [DATA_KINDS, CONTROL_KINDS].concat();
-        if config.roles.backup {
-            serves.extend(ramkeep_backup::KINDS);
-        }
+        let serves = served_kinds(config.roles);
         let identity = Identity::new(None).speaking(release);
         let standing_by = StandingBy::new(Rng::new(config.seed).fork(9), paces);
         let mirror = MirrorFile::new(mirror_sync(config.seed, paces));
-        let core = ServerCore::new(config, identity.clone(), backup);
+        let busy_percent = busy_percent(config.seed, paces);
+        let mut core = ServerCore::new(config, identity.clone(), backup);
+        core.set_busy_percent(busy_percent);
         Self {
             address,
             core,

@@ -170,6 +170,13 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
             let name = (*rng.choose(&[TABLES[0], TABLES[1], "db0"])).to_owned();
             return Some(Request::SetTogether { name, is_together: rng.percent(80) });
         }
+        6 if state.cluster_version() >= ProtocolVersion::V17 && rng.percent(30) => {
+            let names = Vec::from_iter(state.tables().iter().map(|record| &record.table.name));
+            return Some(Request::SetTogether {
+                name: rng.pick(&names)?.clone(),
+                is_together: false,
+            });
+        }
         _ => {}
     }
     let tablets =

@@ -21,6 +21,7 @@ use crate::faults::{
 use crate::network::LinkShape;
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
+use crate::workload::client::table_name;
 use crate::workload::tables::AdminConfig;
 use crate::world::World;
 
@@ -72,6 +73,12 @@ impl Run {
         let mut client_pool = RunClients::new(rng.fork(7), has_long_deadline, false);
         client_pool.spread_out();
         client_pool.tellers = transactions::draw(options);
+        // With balancing, tables begin on one master, and the victim may have none of them.
+        if world.balances && Rng::new(options.seed).fork(99).percent(50) {
+            let operator = world.add_admin(AdminConfig::default());
+            let spread = Request::SetTogether { name: table_name(0), is_together: false };
+            world.instruct_admin(operator, |driver| driver.ask_for(spread));
+        }
         let clients = client_pool.start_all(&mut world);
         let admins = vec![world.add_admin(ADMIN)];
         standbys.iter_mut().for_each(|plan| plan.add_cold_objects(&mut world));

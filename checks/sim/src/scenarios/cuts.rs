@@ -39,9 +39,10 @@ enum VictimPlace {
 impl CutCluster {
     /// Plays a cut with all checks of [`CutTrial`].
     fn after(kind: CutKind, place: VictimPlace, lines: Lines) -> Result<Self, String> {
-        let mut world = World::on_links(1, ZONES, 8 << 10, lines);
-        world.balances = true;
+        let world = World::on_links(1, ZONES, 8 << 10, lines);
         let mut stage = ScenarioStage::on_links(world, &[Roles::BOTH; 4], 60, 1)?;
+        // The table was created without balancing, so every server has a part.
+        stage.ask(Request::SetBalancing(true))?;
         stage.overwrite(KEYS, KEYS)?;
         let leader = stage.world.leaders_host().ok_or("nobody leads")?;
         let follower = stage.backups[usize::from(stage.backups[0] == leader)];

@@ -16,6 +16,7 @@ mod lies;
 mod links;
 mod machines;
 mod moves;
+mod placement;
 mod power;
 mod promises;
 mod recovery;
@@ -202,6 +203,12 @@ macro_rules! with_scenarios {
         balance::balance_moves_hot_keys_and_says_when_it_cannot,
         balance::balance_gives_a_new_backup_its_share_with_k_copies_throughout,
         balance::balance_comes_to_rest_with_large_objects,
+        placement::placement_a_table_fills_all_masters_also_while_balancing_is_off,
+        placement::placement_a_spread_goes_on_after_any_crash,
+        placement::placement_a_table_spreads_when_it_saturates_its_master,
+        placement::placement_an_operators_move_is_not_undone,
+        responses::responses_only_a_dense_batch_with_many_writes_is_answered_once,
+        responses::responses_no_read_waits_for_a_hung_backup_or_a_disk,
         promises::safety_76_a_domain_without_frames_is_not_promised,
         promises::safety_76_a_crashed_backup_is_no_copy,
         promises::safety_76_a_drained_server_is_no_room_for_a_recovery,

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::history::{Observed, TableKey};
 
 /// The name of a table that all clients use, by its number.
-fn table_name(number: usize) -> String {
+pub(crate) fn table_name(number: usize) -> String {
     format!("sim{number}")
 }
 /// The deadline for creating a table.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_coordinator::state::State;
-use ramkeep_wire::coordinator::{Roles, Settings};
+use ramkeep_wire::coordinator::{Request, Roles, Settings};
 use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, TableId};
 
 pub(super) use self::disks::disk;
@@ -104,8 +104,15 @@ impl ScenarioStage {
         Self::within(world, 1, backups, FRAMES)
     }
 
-    /// The same, whose coordinator balances without being asked.
+    /// The same with balancing, which may split the table anywhere.
     pub fn balancing(backups: usize, lines: Lines) -> Result<Self, String> {
+        let mut stage = Self::new(backups, lines)?;
+        stage.ask(Request::SetBalancing(true))?;
+        Ok(stage)
+    }
+
+    /// The same, whose coordinator balances without being asked, and keeps the table on one master.
+    pub fn placing(backups: usize, lines: Lines) -> Result<Self, String> {
         let mut world = Self::world(REPLICAS, PARTITION, lines);
         world.balances = true;
         Self::within(world, 1, backups, FRAMES)
