@@ -130,7 +130,7 @@ fn new_tables_lie_on_one_master_each_and_use_all_masters() {
     assert_eq!(BTreeSet::from(owners).len(), 3);
     let text = cluster.run(&["table", "list"]).stdout();
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    let row = format!("1 b {} one master: its size and load fit there", owners[1]);
+    let row = format!("1 b {} one master: that is the default", owners[1]);
     assert!(words.contains(&row), "{text}");
 }
 
