@@ -84,6 +84,14 @@ fn samples() -> Samples {
     all.add::<ramkeep_coordinator::state::DivergedServers>("DivergedServers");
     all.add::<ramkeep_wire::mirror::MirrorReport>("MirrorReport");
     all.add::<ramkeep_wire::mirror::Lineage>("Lineage");
+    add_data(&mut all);
+    add_journal(&mut all);
+    add_codes(&mut all);
+    all
+}
+
+/// The parts of indexes, transactions and data requests.
+fn add_data(all: &mut Samples) {
     all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");
     all.add::<ramkeep_wire::transaction::Participant>("Participant");
     all.add::<ramkeep_wire::transaction::Vote>("Vote");
@@ -93,9 +101,6 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::data::RangeRequest>("RangeRequest");
     all.add::<ramkeep_wire::data::RangeHeader>("RangeHeader");
     all.add::<std::ops::Bound<Vec<u8>>>("Bound");
-    add_journal(&mut all);
-    add_codes(&mut all);
-    all
 }
 
 /// What the coordinators exchange and store.
