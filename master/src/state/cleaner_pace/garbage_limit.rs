@@ -20,7 +20,7 @@
 //! last two minimums are 16 and 24 segments. The limits do not apply during replays and snapshots,
 //! or with `--prefault`.
 //!
-//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 9/8 and 5/4 of
+//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 3/2 and 13/8 of
 //! the live bytes, as far as the backups have room.
 //!
 //! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
@@ -40,9 +40,9 @@ const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, byt
 const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
 /// The limit beyond which writers assist, because the cleaner's thread is falling behind.
 const ASSIST_THRESHOLD: GarbageLimit = GarbageLimit { part: (1, 2), segments: 24, bytes: 48 << 20 };
-/// These two under heavy writes. Uniform overwrites then copy about a fifth of a byte per written byte.
-const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (9, 8), segments: 48, bytes: 96 << 20 };
-const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (5, 4), segments: 56, bytes: 112 << 20 };
+/// These two under heavy writes. Uniform overwrites then copy about an eighth of a byte per written byte.
+const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (3, 2), segments: 48, bytes: 96 << 20 };
+const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (13, 8), segments: 56, bytes: 112 << 20 };
 
 /// How long the cleaner keeps its high limit after heavy writes, so that a short dip copies nothing.
 const HEAVY_LIMIT_LASTS: Duration = Duration::from_secs(5);
