@@ -8,8 +8,6 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
 use serde_json::json;
 
-use super::placement::await_spread_of_cache;
-
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EvictArgs {
     /// The table's name
@@ -29,11 +27,6 @@ impl EvictArgs {
         let policy = match self.policy {
             Some(policy) => {
                 coordinators.ask(&Request::SetEviction { table: table.id(), policy }).await?;
-                if policy != EvictionPolicy::None
-                    && access(&coordinators).await?.quota(table.id()).is_none()
-                {
-                    await_spread_of_cache(&self.connect, &table).await?;
-                }
                 policy
             }
             None => access(&coordinators).await?.eviction(table.id()),

@@ -8,7 +8,7 @@ use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, 
 use ramkeep_wire::placement::{Placement, SpreadCause};
 use serde_json::json;
 
-/// How long a command waits for the moves. Those of a large table go on afterwards.
+/// How long `table spread` waits for the moves. Those of a large table go on afterwards.
 const SPREAD_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The owners that a line names one by one.
@@ -47,29 +47,6 @@ pub(super) async fn await_spread(connect: &ConnectArgs, table: &Table) -> Result
         }
     }
     Ok(format!("table {name} is spreading; `ramkeep balance status` shows the moves"))
-}
-
-/// Waits for the leader to spread a table that evicts and has no quota. A master evicts without waiting
-/// for a move, so a fill that began sooner could lose keys while other masters have room.
-pub(super) async fn await_spread_of_cache(
-    connect: &ConnectArgs,
-    table: &Table,
-) -> Result<(), Failure> {
-    let coordinators = coordinators_of(connect).await?;
-    if coordinators.tables_together().await?.iter().any(|name| name == table.name()) {
-        return Ok(());
-    }
-    let began = Instant::now();
-    while began.elapsed() < SPREAD_WAIT.min(connect.deadline) {
-        if matches!(
-            coordinators.placements().await?.get(&table.id()),
-            None | Some(Placement::Spread(_))
-        ) {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// The fields `placement` and `cause` of a table's JSON.

@@ -389,7 +389,9 @@ impl Master {
         control.waited.record(now, writer.waits());
         writer.update_write_rate(now);
         writer.moves_mut().handle_tick(now, heartbeat * SHED_HEARTBEATS);
-        let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
+        let is_urgent = writer.is_maintenance_urgent()
+            || writer.moves_mut().holds_up_inserts(now)
+            || control.waited.us > waited;
         // The cluster is not whole until a standby has moved away what it cannot hold.
         let is_adopting = self.store.tablets().is_adopting();
         self.priority.review_load(now, writer.are_writes_light() && !is_adopting);

@@ -99,7 +99,8 @@ impl Master {
     fn limit_growth(&self, limits: GrowthLimits) -> OrderReply {
         let mut writer = self.store.writer();
         writer.set_log_room(limits.log_room);
-        writer.moves_mut().limit_growth(limits);
+        let memory = writer.stats().memory;
+        writer.moves_mut().limit_growth(limits, memory);
         OrderReply::Done
     }
 

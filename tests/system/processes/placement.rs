@@ -214,3 +214,20 @@ fn a_table_on_one_master_spreads_by_size_although_balancing_is_off() {
     assert_placed(&cluster, "t", "spread", "size", 3);
     assert_has(&table, 0..KEYS, large_value, 0);
 }
+
+#[test]
+fn tables_that_are_filled_side_by_side_use_most_of_the_cluster() {
+    /// One master begins with three of the tables, and cannot hold them.
+    const TABLES: usize = 7;
+    const KEYS: usize = 1_050;
+    let (_cluster, client) = start(3, 2 * SMALL_MEMORY);
+    thread::scope(|scope| {
+        for number in 0..TABLES {
+            let table = client.create_table(&format!("t{number}")).unwrap();
+            scope.spawn(move || {
+                write(&table, 0..KEYS, large_value, 0);
+                assert_has(&table, 0..KEYS, large_value, 0);
+            });
+        }
+    });
+}

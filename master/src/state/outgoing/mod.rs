@@ -29,23 +29,24 @@ pub(crate) struct OutgoingMoves {
     /// entries of them.
     discarded: BTreeSet<TabletGrant>,
     shedding: Shedding,
-    /// Whether balancing would move data away if this master were full, and whether a table would spread.
+    /// Whether balancing would move data away if this master were full.
     is_balanced: bool,
-    may_spread: bool,
-    /// Set while a table spreads from this master.
+    /// Whether a table spreads from this master. Its next move may have to wait for others.
+    is_spreading: bool,
+    /// Set while a table of this master spreads, or may have to.
     inflow: Option<InflowLimit>,
 }
 
 impl OutgoingMoves {
     /// Advances the timeout of the writers that wait for a move.
     pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
-        self.shedding.handle_tick(now, timeout, self.outflow.is_some());
+        self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_spreading);
     }
 
     /// Sets whether balancing would move data away if this master were full.
     pub(crate) fn set_balanced(&mut self, is_balanced: bool) {
         self.is_balanced = is_balanced;
-        let can_shed = is_balanced || self.may_spread;
+        let can_shed = is_balanced || self.inflow.is_some();
         self.shedding = if can_shed { Shedding::Possible } else { Shedding::Impossible };
     }
 
@@ -69,14 +70,22 @@ impl OutgoingMoves {
         are_served
     }
 
-    /// Takes what the leader says about the tables that spread from this master.
-    pub(crate) fn limit_growth(&mut self, limits: GrowthLimits) {
-        self.inflow = limits.slows_inserts.then(|| self.inflow.take().unwrap_or_default());
-        if std::mem::replace(&mut self.may_spread, limits.may_spread) != limits.may_spread
-            && !self.is_balanced
-        {
+    /// Takes what the leader says about the tables that spread from this master, which has `memory` bytes.
+    pub(crate) fn limit_growth(&mut self, limits: GrowthLimits, memory: u64) {
+        self.is_spreading = limits.slows_inserts;
+        let last = std::mem::replace(&mut self.inflow, InflowLimit::of(limits, memory));
+        if last.is_some() != limits.may_spread && !self.is_balanced {
             self.set_balanced(false);
         }
+    }
+
+    pub(crate) fn is_spreading(&self) -> bool {
+        self.is_spreading
+    }
+
+    /// Whether inserts wait for a table to spread.
+    pub(crate) fn holds_up_inserts(&self, now: Micros) -> bool {
+        self.is_spreading && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
     }
 
     #[inline]

@@ -167,6 +167,11 @@ impl Writer {
         self.replays.ranges().copied().chain(self.sweep.pending())
     }
 
+    /// Whether moves are about to take parts of a table away.
+    pub(crate) fn is_spreading(&self) -> bool {
+        self.moves.is_spreading()
+    }
+
     /// Whether a sweep is about to free memory.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.sweep.will_free_memory()

@@ -36,6 +36,7 @@ struct SpreadStep {
     range: TabletGrant,
     from: ServerId,
     to: ServerId,
+    source_room: u64,
 }
 
 /// What the tables that are spreading need.
@@ -70,6 +71,8 @@ impl SpreadPlan {
                 plan.steps.extend(next_step(tablets, targets, fills));
             }
         }
+        // The fullest source is the first to refuse writes, and the others need it as a target.
+        plan.steps.sort_by_key(|step| step.source_room);
         plan.steps.truncate(spare_tablets);
         plan
     }
@@ -94,7 +97,7 @@ impl SpreadPlan {
     /// the source's whole index. A failed move may have been too large. So the tables then take turns, and
     /// from the second failure on their parts are halved.
     pub(super) fn next_move(&self, failures: u32) -> Option<Command> {
-        let SpreadStep { mut range, from, to } =
+        let SpreadStep { mut range, from, to, .. } =
             self.steps[(failures as usize).checked_rem(self.steps.len())?];
         let ranges = if failures == 0 {
             let alike = self.steps.iter().filter(|step| step.from == from && step.to == to);
@@ -127,5 +130,10 @@ fn next_step(
     let sharing = memory(source) + targets.iter().copied().map(memory).sum::<u128>();
     let width = u128::from(widest.last.0 - widest.first.0) * memory(target) / sharing;
     let range = TabletGrant { first: KeyHash(widest.last.0 - width as u64), ..grant(widest) };
-    Some(SpreadStep { range, from: source.server, to: target.server })
+    Some(SpreadStep {
+        range,
+        from: source.server,
+        to: target.server,
+        source_room: source.stats.room,
+    })
 }
