@@ -103,9 +103,9 @@ fn heavy_overwrites_let_a_log_grow_and_copy_little_until_they_end() {
     let store = filled(true);
     let live = live_segments(&store);
     let (longest, copied_percent) = overwrite_heavily(&store, BUDGET as usize);
-    assert!((2 * live..=live * 9 / 4 + IN_TRANSIT).contains(&longest), "{longest}");
+    assert!((2 * live..=live * 5 / 2 + IN_TRANSIT).contains(&longest), "{longest}");
     assert!(copied_percent <= 30, "{copied_percent}");
-    for key in 0..100 {
+    for key in 0..700 {
         change(&store, TABLE, key, Some(VALUE));
         store.writer().update_write_rate(Micros(u64::from(key) * 100_000));
         assert_eq!(store.writer().assist_bytes(), 0, "light writers do not pay for the heavy ones");

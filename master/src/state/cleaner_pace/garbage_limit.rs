@@ -20,7 +20,7 @@
 //! last two minimums are 16 and 24 segments. The limits do not apply during replays and snapshots,
 //! or with `--prefault`.
 //!
-//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 3/2 and 13/8 of
+//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 11/8 and 3/2 of
 //! the live bytes, as far as the backups have room.
 //!
 //! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
@@ -40,13 +40,14 @@ const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, byt
 const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
 /// The limit beyond which writers assist, because the cleaner's thread is falling behind.
 const ASSIST_THRESHOLD: GarbageLimit = GarbageLimit { part: (1, 2), segments: 24, bytes: 48 << 20 };
-/// These two under heavy writes. Uniform overwrites then copy about an eighth of a byte per written byte.
-const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (3, 2), segments: 48, bytes: 96 << 20 };
-const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (13, 8), segments: 56, bytes: 112 << 20 };
+/// These two under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
+const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (11, 8), segments: 48, bytes: 96 << 20 };
+const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (3, 2), segments: 56, bytes: 112 << 20 };
 
-/// How long the cleaner keeps its high limit after heavy writes, so that a short dip copies nothing.
-const HEAVY_LIMIT_LASTS: Duration = Duration::from_secs(5);
-/// How long writers keep theirs. The cleaner's thread shortens the log meanwhile, without their help.
+/// The time in which the cleaner's limit falls back after heavy writes. In one step, the cleaning would
+/// slow clients down so much that their writes could not become heavy again.
+const HEAVY_LIMIT_FADES: Duration = Duration::from_secs(60);
+/// How long writers keep their high limit. The cleaner's thread shortens the log meanwhile, without their help.
 const HEAVY_ASSIST_LASTS: Duration = Duration::from_secs(120);
 
 /// The dead bytes that a log may hold: the fraction `part` of its live bytes, but at least `segments`
@@ -88,20 +89,23 @@ impl GarbageLimits {
     /// The segments that the cleaner should free while clients write.
     pub(crate) fn surplus_under_writes(&self, log: &Log, live: u64) -> u64 {
         // The cleaner must begin before the writers do, also where the room limits both.
-        let room = self.room_within(HEAVY_LIMIT_LASTS) / 8 * 7;
+        let room = self.log_room / 8 * 7;
         let heavy = HEAVY_WRITING.log_bytes(log, live).min(room);
-        surplus_segments(log, WHILE_WRITING.log_bytes(log, live).max(heavy))
+        let usual = WHILE_WRITING.log_bytes(log, live);
+        let left = HEAVY_LIMIT_FADES.saturating_sub(self.since_heavy_writes());
+        let extra = heavy.saturating_sub(usual) * left.as_secs() / HEAVY_LIMIT_FADES.as_secs();
+        surplus_segments(log, usual + extra)
     }
 
     /// The segments that writers should help to free.
     pub(super) fn surplus_for_writers(&self, log: &Log, live: u64) -> u64 {
-        let heavy = HEAVY_ASSIST.log_bytes(log, live).min(self.room_within(HEAVY_ASSIST_LASTS));
+        let room = if self.since_heavy_writes() < HEAVY_ASSIST_LASTS { self.log_room } else { 0 };
+        let heavy = HEAVY_ASSIST.log_bytes(log, live).min(room);
         surplus_segments(log, ASSIST_THRESHOLD.log_bytes(log, live).max(heavy))
     }
 
-    /// The room for heavy writes, if there were any in the last `period`.
-    fn room_within(&self, period: Duration) -> u64 {
-        if self.heavy_at.is_some_and(|at| self.now.since(at) < period) { self.log_room } else { 0 }
+    fn since_heavy_writes(&self) -> Duration {
+        self.heavy_at.map_or(Duration::MAX, |at| self.now.since(at))
     }
 }
 
