@@ -3,7 +3,6 @@
 //! Each machine is a network namespace with a link to a router, in which a thread delays the packets.
 #![forbid(unsafe_code)]
 
-mod region;
 mod tcp;
 mod trips;
 

@@ -8,7 +8,7 @@ use ramkeep_benches::{BenchResult, quantile};
 use ramkeep_cluster::blocking::WAIT_TIMEOUT;
 use ramkeep_command_runtime::network::NamespaceNetwork;
 
-use crate::region::{CLIENTS, SERVERS};
+use ramkeep_benches::region::{CLIENTS, SERVERS};
 
 /// Round trips of which the median is taken.
 const PINGS: usize = 21;

@@ -10,8 +10,8 @@ use ramkeep_client::{Client, Table};
 use ramkeep_command_runtime::network::LinkShape;
 use tokio::time::sleep;
 
-use crate::region::EmulatedRegion;
 use crate::tcp;
+use ramkeep_benches::region::EmulatedRegion;
 
 /// A round trip long enough to make computing time negligible.
 const DISTANT: LinkShape = LinkShape { round_trip: Duration::from_millis(20), mbit: None };

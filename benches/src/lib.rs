@@ -9,6 +9,7 @@ pub mod directory;
 pub mod footprint;
 pub mod process;
 pub mod redis;
+pub mod region;
 mod report;
 pub mod resp;
 pub mod rounds;

@@ -1,4 +1,4 @@
-//! The machines of the benchmark, and the cluster that runs on them.
+//! The machines of a benchmark, and the cluster that runs on them.
 //!
 //! # Invariants
 //! 1. This program and the fronts run on the host [`CLIENTS`].
@@ -7,8 +7,6 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use ramkeep_benches::BenchResult;
-use ramkeep_benches::cluster::program;
 use ramkeep_client::{Client, PollMode};
 use ramkeep_cluster::{Cluster, ClusterDirectory};
 use ramkeep_command_runtime::cluster::plan::{plan_cluster, plan_front};
@@ -16,20 +14,23 @@ use ramkeep_command_runtime::network::{LinkShape, NamespaceNetwork};
 use ramkeep_command_runtime::{Global, UpArgs, authority};
 use ramkeep_wire::Role;
 
+use crate::BenchResult;
+use crate::cluster::program;
+
 /// The host of the clients and the fronts.
-pub(crate) const CLIENTS: usize = 0;
+pub const CLIENTS: usize = 0;
 /// The hosts of the servers.
-pub(crate) const SERVERS: RangeInclusive<usize> = 1..=3;
+pub const SERVERS: RangeInclusive<usize> = 1..=3;
 
 /// The network, and the certificates of its machines.
-pub(crate) struct EmulatedRegion {
-    pub(crate) network: NamespaceNetwork,
+pub struct EmulatedRegion {
+    pub network: NamespaceNetwork,
     files: PathBuf,
     _directory: ClusterDirectory,
 }
 
 impl EmulatedRegion {
-    pub(crate) fn make() -> BenchResult<Self> {
+    pub fn make() -> BenchResult<Self> {
         let network = NamespaceNetwork::make(SERVERS.end() + 1)?;
         network.namespace(CLIENTS).enter()?;
         let directory = ClusterDirectory::open(None, 0)?;
@@ -41,7 +42,7 @@ impl EmulatedRegion {
     }
 
     /// Starts a new cluster without balancing, on links of this shape.
-    pub(crate) async fn start(&mut self, shape: LinkShape, fronts: usize) -> BenchResult<Cluster> {
+    pub async fn start(&mut self, shape: LinkShape, fronts: usize) -> BenchResult<Cluster> {
         self.network.shape(shape)?;
         let up = UpArgs {
             coordinators: 3,
@@ -67,7 +68,7 @@ impl EmulatedRegion {
     }
 
     /// A client that leaves the cores to the cluster while it waits.
-    pub(crate) async fn connect(&self, cluster: &Cluster) -> BenchResult<Client> {
+    pub async fn connect(&self, cluster: &Cluster) -> BenchResult<Client> {
         let builder = Client::builder().coordinators(cluster.addresses.clone());
         let builder = builder.certificate(self.files.join("bench")).poll_mode(PollMode::Never);
         Ok(builder.connect().await?)
