@@ -8,8 +8,8 @@ use crate::index::{Index, Reference};
 use crate::state::tablets::Owned;
 
 /// Cache lines of an object to prefetch: the header, a short key and the start of the value.
-const PREFETCHED_LINES: usize = 3;
-const LINE: usize = 64;
+pub(super) const PREFETCHED_LINES: usize = 3;
+pub(super) const LINE: usize = 64;
 /// Where a short key ends in its entry.
 const SHORT_KEY_END: usize = 48;
 

@@ -147,7 +147,8 @@ impl Adoptions {
         self.query(|adoption| {
             let mut bucket = Vec::new();
             let spots = adoption.replicas.index().bucket_at(at, &mut bucket);
-            let mut objects = Vec::new();
+            bucket.iter().for_each(|reference| adoption.replicas.slots.prefetch(*reference));
+            let mut objects = Vec::with_capacity(bucket.len());
             for reference in bucket {
                 let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
                 let hash = adoption.tablets.hasher().hash(entry.table, entry.key);

@@ -17,6 +17,7 @@ use ramkeep_wire::{Certificate, KeyHash, KeyHasher, SegmentId, TableId, Version}
 
 use crate::index::{EntryHashes, Index, IndexWriter, Reference};
 use crate::mutants;
+use crate::state::entries::{LINE, PREFETCHED_LINES};
 use crate::state::sorted::SortedIndexes;
 
 /// Pairs of buckets that one step merges.
@@ -122,6 +123,12 @@ impl ReplicaSlots {
         };
         let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
         found.map(Some).ok_or(DamagedLoan(indexed.id))
+    }
+
+    /// Prefetches all of a small entry.
+    pub(crate) fn prefetch(&self, reference: Reference) {
+        let lines = self.bytes_from(reference).unwrap_or_default().chunks(LINE);
+        lines.take(PREFETCHED_LINES).for_each(ramkeep_memory::prefetch_start);
     }
 
     /// The bytes of an entry of these replicas.
