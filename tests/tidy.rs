@@ -49,7 +49,7 @@ const LAYERS: [&[&str]; 6] = [
 /// The modules of the master, from the lowest layer to the highest. `master/src/lib.rs` explains them.
 const MASTER_LAYERS: [&[&str]; 7] = [
     &["mutants", "locks"],
-    &["index", "lease"],
+    &["index", "lease", "share"],
     &["log"],
     &["state"],
     &["store"],

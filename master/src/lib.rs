@@ -18,6 +18,7 @@
 //!  ----------------------------------------------------------------------------------------
 //!  index/         the hash index, from a key to its entry in the log
 //!  lease.rs       the right to answer reads
+//!  share.rs       the time that background work may take
 //! ```
 //!
 //! `CONTRIBUTING.md` has a reading order.
@@ -34,6 +35,7 @@ mod moves;
 pub mod mutants;
 pub mod recovery;
 pub mod replication;
+pub mod share;
 mod standby;
 mod state;
 pub mod store;

@@ -14,7 +14,6 @@ mod config;
 mod copies;
 mod moves;
 mod orders;
-mod priority;
 mod pump;
 mod replicated_log;
 mod reports;
@@ -37,7 +36,6 @@ use ramkeep_wire::{
 
 pub use crate::locks::take_has_parked;
 pub use config::MasterConfig;
-pub use priority::{ClientPriority, Pause};
 pub use scrub::ScrubRequest;
 pub use scrub_pace::CHUNK;
 
@@ -50,6 +48,7 @@ use crate::replication::{
     MIN_HEAD_WINDOW, RENEWALS_PER_LEASE, Replication, ReplicationConfig, ReplicationOutput,
     SUSPECT_EIGHTHS,
 };
+use crate::share::{ClientPriority, Stake};
 use crate::standby::{Appointer, FollowedMasters, Repair};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
@@ -361,6 +360,12 @@ impl Master {
         }
     }
 
+    /// What depends on [`Self::clean`]. A move ends only when its source has swept the objects away.
+    #[must_use]
+    pub fn stake_of_cleaning(&self) -> Stake {
+        if self.sweeps.load(Ordering::Relaxed) { Stake::Planned } else { Stake::Routine }
+    }
+
     /// As [`Store::help`].
     pub fn help(&self, owes: u64) -> Cleaned {
         if self.is_fenced() { Cleaned::Idle } else { self.store.help(owes) }
@@ -392,12 +397,13 @@ impl Master {
         let is_urgent = writer.is_maintenance_urgent()
             || writer.moves_mut().holds_up_inserts(now)
             || control.waited.us > waited;
-        // The cluster is not whole until a standby has moved away what it cannot hold.
-        let is_adopting = self.store.tablets().is_adopting();
-        self.priority.review_load(now, writer.are_writes_light() && !is_adopting);
+        self.priority.review_load(now, writer.are_writes_light());
         drop(writer);
-        self.priority.set_maintenance_urgent(is_urgent || control.replication.map.is_recovering());
-        control.replication.pace.set_slices_survivors(self.priority.defers_maintenance(now));
+        // A recovery may wait for memory or frames. A standby that has taken over knows that it does not.
+        let is_in_outage =
+            control.replication.map.is_recovering() && !self.store.tablets().is_adopting();
+        self.priority.set_maintenance_urgent(is_urgent || is_in_outage);
+        control.replication.pace.share = self.priority.share(now, Stake::Routine);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.sweeps.store(sweeps, Ordering::Relaxed);
         self.watch_move(now);

@@ -7,6 +7,7 @@ use ramkeep_wire::{LogPosition, Micros, MoveId, ProtocolVersion, ServerId, postc
 use super::{ControlPlane, Master, MasterConfig};
 use crate::moves::Side;
 use crate::mutants;
+use crate::share::{Share, Stake};
 
 impl Master {
     pub(super) fn handle_move(&self, control: &mut ControlPlane, order: &Move) -> OrderReply {
@@ -59,7 +60,7 @@ impl Master {
         let mut mover = self.mover.lock();
         let payload = match &mut mover.current {
             Some((order, Side::Source(source))) if (order.id, order.to) == (pull.id, from) => {
-                let gives_way = self.priority.defers_maintenance(now);
+                let gives_way = self.priority.share(now, Stake::Planned) != Share::ALL;
                 source.answer(now, &self.store, &order.ranges, pull, gives_way)
             }
             _ => None,
@@ -120,10 +121,20 @@ impl Master {
         }
     }
 
-    /// Whether clients wait for the end of a move from this master.
+    /// What depends on the move from this master. Clients wait for frozen ranges, and adopted ones lack
+    /// a copy. Any other move gives way to the healing of this master's log.
     #[must_use]
-    pub fn has_frozen_ranges(&self) -> bool {
-        matches!(&self.mover.lock().current, Some((_, Side::Source(source))) if source.is_frozen())
+    pub fn stake_of_move(&self) -> Stake {
+        let is_frozen = matches!(&self.mover.lock().current, Some((_, Side::Source(source))) if source.is_frozen());
+        if is_frozen {
+            Stake::Blocking
+        } else if self.store.tablets().is_adopting() {
+            Stake::Repair
+        } else if self.control.lock().replication.map.replaces_lost_replicas() {
+            Stake::Deferrable
+        } else {
+            Stake::Planned
+        }
     }
 
     /// Whether this master takes part in a move.

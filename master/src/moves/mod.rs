@@ -20,7 +20,7 @@
 //! - A master that regains a range closes its clients' connections.
 //! - When a table has 1,024 tablets, only whole tablets move.
 //! - One pull is in flight below cluster version 14, and if the source answers within 0.5 ms. If
-//!   the backups are near too, 512 KiB may wait for them, even on a narrow link.
+//!   the backups are near too, 256 KiB may wait for them, even on a narrow link.
 //! - Parts in flight take up to about 16 MiB on each master, outside its memory budget.
 //! - With `--sync-every 0`, the replay mistakes a slow sync for congestion, which slows the move.
 //! - A freeze lasts several round trips.

@@ -21,7 +21,7 @@ const MAX_WINDOW: usize = 4 << 20;
 /// The window until the first batch is durable.
 const INITIAL_WINDOW: usize = 32 << 10;
 /// The smallest window if the source is near. Delays come from busy cores then.
-const MIN_NEAR_WINDOW: usize = 512 << 10;
+const MIN_NEAR_WINDOW: usize = 256 << 10;
 /// From this round trip to the backups on, batches are spread over time. A whole window at once
 /// would fill the link's queue, and then leave the link idle.
 const MIN_PACED_RTT: Duration = Duration::from_millis(2);

@@ -39,12 +39,11 @@ pub(crate) fn put_entry(part: &mut Vec<u8>, entry: &NewEntry<'_>) {
 }
 
 /// Appends the next entries of the outflow to `part`, up to `size` bytes. `None` if there is no
-/// outflow. If it `is_sliced`, the walk ends after a slice of work.
+/// outflow.
 pub(crate) fn read_outflow(
     store: &Store,
     part: &mut Vec<u8>,
     size: usize,
-    is_sliced: bool,
 ) -> Option<OutflowProgress> {
     let guard = store.pin();
     let mut writer = store.writer();
@@ -62,7 +61,7 @@ pub(crate) fn read_outflow(
     };
     // The next part retries an entry that waits for a repair.
     let _ = if walks {
-        reading.changes(size / 2).and_then(|()| reading.walk(is_sliced))
+        reading.changes(size / 2).and_then(|()| reading.walk())
     } else {
         reading.changes(size)
     };
@@ -117,9 +116,9 @@ impl PartBuilder<'_> {
     }
 
     /// Walks at least one bucket, so that the walk ends however busy the writers are.
-    fn walk(&mut self, is_sliced: bool) -> Result<(), RefusedOp> {
+    fn walk(&mut self) -> Result<(), RefusedOp> {
         let mut bucket = Vec::new();
-        let budget = if is_sliced { self.writer.slice_budget() } else { self.writer.budget() };
+        let budget = self.writer.budget();
         let is_adopting = self.writer.adoptions.is_active();
         for _ in 0..PART_BUCKETS {
             let Some(at) = self.outflow.cursor else { break };

@@ -26,6 +26,8 @@ use crate::store::Store;
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this many parts without a smaller backlog, the source freezes anyway.
 const MAX_PARTS_WITHOUT_PROGRESS: u32 = 64;
+/// The bytes of a part while clients wait behind each one, on both masters.
+const SLICED_PART_BYTES: usize = 32 << 10;
 /// Maximum bytes of unacknowledged parts. At this limit the source builds no new part.
 const MAX_UNACKED_BYTES: usize = 2 * MAX_PULLED;
 
@@ -161,7 +163,8 @@ impl Source {
         // A distant target has several pulls in flight, and sizes its window by their full length.
         let is_near =
             size == PART_BYTES && window.is_some_and(|window| window.received == pull.part);
-        let progress = read_outflow(store, part, size, gives_way && is_near)?;
+        let size = if gives_way && is_near { SLICED_PART_BYTES } else { size };
+        let progress = read_outflow(store, part, size)?;
         if progress.behind > MAX_BACKLOG {
             self.failure = Some("its keys change faster than they can be sent".to_owned());
             return None;

@@ -9,7 +9,6 @@ use ramkeep_wire::{Micros, SegmentId, ServerId};
 use super::Replication;
 use super::backups::{Health, log_replacement};
 use super::map::ReplicaMap;
-use super::paths::TrafficClass;
 use super::segment::ReplicatedSegment;
 
 /// Backoff after a backup with a failed disk refuses a write. Each attempt costs a change of
@@ -61,7 +60,6 @@ impl Replication {
         };
         let possible = segment.is_plausible(ack);
         let class = segment.class();
-        let paced = class == TrafficClass::PacedCopy && ack.flags & flags::ON_DISK == 0;
         let Some(replica) = segment.replicas.iter_mut().find(|r| r.backup == from) else {
             return;
         };
@@ -69,9 +67,6 @@ impl Replication {
         let sent = replica.in_flight.pop_front();
         if let Some(sent) = &sent {
             self.map.paths.answered(now, from, sent, class);
-            if paced && !self.map.paths.is_distant(from) {
-                self.pace.answered(now, sent.sent_at);
-            }
         }
         if ack.status == ReplicateStatus::Done && possible {
             replica.acknowledged(now, ack);

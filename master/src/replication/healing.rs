@@ -1,23 +1,16 @@
-//! Healing: re-replicates closed segments that lack a replica, throttled in favour of clients.
+//! Healing: re-replicates closed segments that lack a replica.
 //!
-//! After a crash, every master has replicas to replace. At full speed those copies would compete with
-//! all writes, although each segment usually still has a replica. If a piece takes 1 ms:
+//! After a crash, every master has replicas to replace. They go a piece at a time, and each answer sends
+//! the next. So healing runs at the speed of the machines, and a client's write waits behind one piece.
 //!
-//! ```text
-//!  ms   0     1                   6     7                   12
-//!       |piece|     cooldown      |piece|     cooldown      |
-//! ```
-//!
-//! A new survivor goes to near backups at 32 KiB a millisecond. In one burst, it would take the
+//! A new survivor is routine work, and goes to near backups in slices. In one burst, it would take the
 //! workers of the master and of its backups for milliseconds.
 //!
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
-//! 2. Paced copies have at most one message in flight. After its answer they pause
-//!    `COOLDOWN_FACTOR` times as long as the answer took, so healing slows down on a loaded
-//!    machine. Copies to a distant backup follow a window instead (`paths.rs`), because their round
-//!    trips are spent in the network, and say nothing about load.
+//! 2. Paced copies have at most one message in flight. Copies to a distant backup follow a window instead
+//!    (`paths.rs`), because their round trips are spent in the network.
 //! 3. A backup that does not answer holds up others for [`STALL_TIMEOUT`] at most, and gets no further
 //!    copy.
 //! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
@@ -36,6 +29,7 @@ use super::reattaching::Reattaching;
 use super::replica::{MAX_COPIES, MAX_PACED, Replica};
 use super::segment::ReplicatedSegment;
 use super::spreading::Spreading;
+use crate::share::{Share, SlicePace};
 
 /// Maximum segments per queue that one pump considers for a copy.
 pub(super) const MAX_COPY_CANDIDATES: usize = 16;
@@ -46,15 +40,9 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long paced copies leave the last frames to a recovery.
 const FRAME_PRIORITY_PERIOD: Duration = Duration::from_secs(30);
 
-/// The cooldown as a multiple of the last round trip: copies use at most a sixth of the time.
-const COOLDOWN_FACTOR: u32 = 5;
-
-/// Maximum cooldown, so that one slow reply does not stall healing.
-const MAX_COOLDOWN: Duration = Duration::from_millis(50);
-
-/// The bytes that each backup gets of a paced survivor at a time, and the interval between those.
-pub(super) const SURVIVOR_SLICE: u32 = 32 << 10;
-const SURVIVOR_INTERVAL: Duration = Duration::from_millis(1);
+/// The bytes that each backup gets of a segment in one slice, and about the time that sending them takes.
+pub(super) const COPY_SLICE: u32 = 32 << 10;
+const COPY_SLICE_TIME: Duration = Duration::from_micros(150);
 
 /// Closed segments that have lost a replica and wait for their turn to be copied.
 #[derive(Debug, Default)]
@@ -73,13 +61,12 @@ struct HealingQueue {
     cursor: SegmentId,
 }
 
-/// The throttle for paced copies.
+/// The share of routine work, within which new survivors are sent. Unless it is all of the time, the
+/// master has clients, and the pieces of healing are slices too.
 #[derive(Debug, Default)]
-pub(crate) struct HealingPace {
-    cooldown_until: Micros,
-    /// Whether new survivors go to near backups in slices, in favour of clients.
-    slices_survivors: bool,
-    next_survivor_slice: Micros,
+pub(crate) struct CopyPace {
+    pub(crate) share: Share,
+    slices: SlicePace,
 }
 
 impl UnderReplicated {
@@ -141,11 +128,7 @@ impl HealingQueue {
     }
 }
 
-impl HealingPace {
-    pub(crate) fn set_slices_survivors(&mut self, slices: bool) {
-        self.slices_survivors = slices;
-    }
-
+impl CopyPace {
     /// Whether a survivor may send a slice. If so, the next one must wait. `None` for a segment
     /// that is not sent in slices.
     pub(super) fn take_survivor_slice(
@@ -154,35 +137,26 @@ impl HealingPace {
         segment: &ReplicatedSegment,
         length: u32,
     ) -> Option<bool> {
-        if !(self.slices_survivors && segment.is_new_survivor && length > SURVIVOR_SLICE) {
+        if self.share == Share::ALL || !segment.is_new_survivor || length <= COPY_SLICE {
             return None;
         }
-        let is_due = now >= self.next_survivor_slice;
+        let is_due = !self.slices.is_paused(now);
         if is_due {
-            self.next_survivor_slice = now + SURVIVOR_INTERVAL;
+            self.slices.charge(now, COPY_SLICE_TIME, self.share);
         }
         Some(is_due)
     }
+}
 
-    /// Starts the cooldown after the reply to a message sent at `sent`.
-    pub(super) fn answered(&mut self, now: Micros, sent: Micros) {
-        let cooldown = (now.since(sent) * COOLDOWN_FACTOR).min(MAX_COOLDOWN);
-        self.cooldown_until = self.cooldown_until.max(now + cooldown);
-    }
-
-    /// Whether a message of a paced copy may be sent to a backup that is not distant.
-    pub(super) fn may_copy(&self, now: Micros, map: &ReplicaMap) -> bool {
-        if now < self.cooldown_until {
-            return false;
-        }
-        let paced = map.copies().filter(|segment| segment.is_paced());
-        let mut replicas = paced.flat_map(|segment| &segment.replicas);
-        replicas.all(|replica| {
-            replica.in_flight.is_empty()
-                || is_stalled(now, replica)
-                || map.paths.is_distant(replica.backup)
-        })
-    }
+/// Whether a message of a paced copy may be sent to a backup that is not distant.
+pub(super) fn may_copy(now: Micros, map: &ReplicaMap) -> bool {
+    let paced = map.copies().filter(|segment| segment.is_paced());
+    let mut replicas = paced.flat_map(|segment| &segment.replicas);
+    replicas.all(|replica| {
+        replica.in_flight.is_empty()
+            || is_stalled(now, replica)
+            || map.paths.is_distant(replica.backup)
+    })
 }
 
 impl ReplicatedSegment {
@@ -191,7 +165,7 @@ impl ReplicatedSegment {
         !self.was_synced || !self.replicas.iter().any(|replica| replica.acked.closed)
     }
 
-    /// Whether the segment is copied slowly, in favour of clients.
+    /// Whether the segment is copied a piece at a time, in favour of clients.
     pub(super) fn is_paced(&self) -> bool {
         self.closed_everywhere && !self.is_urgent()
     }

@@ -150,6 +150,11 @@ impl ReplicaMap {
         self.active.len() > self.heads().count()
     }
 
+    /// Whether closed segments that lack a replica are being copied, and more wait for their turn.
+    pub(crate) fn replaces_lost_replicas(&self) -> bool {
+        !self.lacking.is_idle() && self.copies().any(ReplicatedSegment::is_paced)
+    }
+
     /// Whether backups are short of frames, so that the log should be cleaned instead of growing.
     pub(crate) fn runs_short_of_frames(&self) -> bool {
         self.backups.run_short_of_frames(self.target.of_heads())

@@ -81,7 +81,7 @@ pub(crate) use lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 pub(crate) use paths::MIN_HEAD_WINDOW;
 
 use damaged::DamagedReplicas;
-use healing::HealingPace;
+use healing::CopyPace;
 use lease::Leases;
 use links::Links;
 use map::ReplicaMap;
@@ -103,7 +103,7 @@ pub(crate) struct Replication {
     pub(crate) shortage: Shortage,
     pub(crate) slow: SlowBackups,
     pub(crate) links: Links,
-    pub(crate) pace: HealingPace,
+    pub(crate) pace: CopyPace,
     pub(crate) reattaching: Reattaching,
     lists: SegmentLists,
     damaged: DamagedReplicas,
@@ -121,7 +121,7 @@ impl Replication {
             shortage: Shortage::default(),
             slow: SlowBackups::new(),
             links: Links::default(),
-            pace: HealingPace::default(),
+            pace: CopyPace::default(),
             reattaching: Reattaching::default(),
             lists: SegmentLists::default(),
             damaged: DamagedReplicas::default(),

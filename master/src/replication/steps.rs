@@ -7,7 +7,7 @@ use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, ServerId};
 
 use super::backups::Backups;
 use super::epochs::record_backups;
-use super::healing::SURVIVOR_SLICE;
+use super::healing::{COPY_SLICE, may_copy};
 use super::lease::Leases;
 use super::map::ReplicaMap;
 use super::paths::BackupPaths;
@@ -16,6 +16,7 @@ use super::replica::{NextMessage, ReplicaGoal, SendLimits};
 use super::segment::ReplicatedSegment;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
 use crate::mutants;
+use crate::share::Share;
 
 /// A segment, and what may be sent for it now.
 pub(super) struct StepRules<'a> {
@@ -26,6 +27,8 @@ pub(super) struct StepRules<'a> {
     pub(super) may_copy: bool,
     /// For a paced survivor: whether its next slice is due.
     pub(super) is_slice_due: Option<bool>,
+    /// Whether a near backup gets small pieces, because the writes of clients wait behind each.
+    pub(super) is_sliced: bool,
     pub(super) renew_us: u64,
     pub(super) backups: &'a Backups,
     pub(super) paths: &'a BackupPaths,
@@ -43,8 +46,8 @@ impl StepRules<'_> {
         let all = self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum());
         let window = all.window.min(all.taken + all.window / copies);
         let limits = SendLimits { window, message: all.message / copies, ..all };
-        if self.is_slice_due.is_some() && !self.paths.is_distant(to) {
-            SendLimits { message: limits.message.min(2 * SURVIVOR_SLICE), pieces: 1, ..limits }
+        if self.is_sliced && !self.paths.is_distant(to) {
+            SendLimits { message: limits.message.min(2 * COPY_SLICE), pieces: 1, ..limits }
         } else {
             limits
         }
@@ -87,18 +90,20 @@ impl Replication {
         let may_close = info.sealed.is_some() && may_close(&self.map, id);
         let paced = self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
         // Heads are never paced, because clients wait for them.
-        let may_copy = paced && self.pace.may_copy(now, &self.map);
+        let may_copy = paced && may_copy(now, &self.map);
         let renew_us = self.leases.renew_us(&self.map);
         let other_copies = concurrent_copies(&self.map, id);
         let Some(segment) = self.map.segments.get_mut(&id) else {
             return;
         };
+        let is_slice_due = self.pace.take_survivor_slice(now, segment, info.length);
         let rules = StepRules {
             id,
             info: *info,
             may_close,
             may_copy,
-            is_slice_due: self.pace.take_survivor_slice(now, segment, info.length),
+            is_slice_due,
+            is_sliced: is_slice_due.is_some() || (paced && self.pace.share != Share::ALL),
             renew_us,
             backups: &self.map.backups,
             paths: &self.map.paths,

@@ -183,6 +183,7 @@ impl Replication {
             may_close: false,
             may_copy: false,
             is_slice_due: None,
+            is_sliced: false,
             renew_us,
             backups: &self.map.backups,
             paths: &self.map.paths,

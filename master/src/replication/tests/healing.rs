@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::share::Share;
 
 /// Healing messages that wait at backups. Messages that ask for a lease belong to heads.
 fn waiting(world: &World) -> Vec<ServerId> {
@@ -35,7 +36,7 @@ fn later(world: &mut World, us: u64) {
 }
 
 #[test]
-fn copies_go_one_by_one_and_rest_five_times_as_long_as_each_takes() {
+fn copies_go_one_by_one_and_each_answer_sends_the_next() {
     let mut world = World::new(2, 4);
     fill(&mut world, 3 * MAX_COPIES);
     kill_one_without_heads(&mut world);
@@ -45,9 +46,7 @@ fn copies_go_one_by_one_and_rest_five_times_as_long_as_each_takes() {
     world.now = Micros(world.now.0 + 100);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
-    later(&mut world, 499);
-    assert!(waiting(&world).is_empty(), "it rests");
-    later(&mut world, 1);
+    world.pump();
     assert_eq!(waiting(&world).len(), 1);
     world.settle();
     assert!(!world.replication.map.is_healing());
@@ -70,17 +69,17 @@ fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
             world.pump();
         }
     };
-    world.replication.pace.set_slices_survivors(true);
+    world.replication.pace.share = Share::SIXTH;
     exchange(&mut world);
     for slices in 1..4 {
         let replicas = &world.replication.map.segments[&survivor].replicas;
         let sent = Vec::from_iter(replicas.iter().map(|replica| replica.sent.length));
-        assert_eq!(sent, [slices * crate::replication::healing::SURVIVOR_SLICE; 2]);
+        assert_eq!(sent, [slices * crate::replication::healing::COPY_SLICE; 2]);
         assert!(world.replication.map.is_healing(), "no timer would send the next slice");
         later(&mut world, 1_000);
         exchange(&mut world);
     }
-    world.replication.pace.set_slices_survivors(false);
+    world.replication.pace.share = Share::ALL;
     exchange(&mut world);
     assert_eq!(world.log.safe, [survivor]);
 }

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_master::core::Master;
+use ramkeep_master::share::{Share, Stake};
 use ramkeep_master::store::MasterLease;
 use ramkeep_rpc::Wake;
 use ramkeep_wire::envelope::{Envelope, Kind};
@@ -211,7 +212,8 @@ impl<C: LinkCarrier> DataPlane<C> {
             self.unsent.wake();
         }
         // Each tombstone is also work for two backups, a standby and the cleaner.
-        let pauses = step.may_pause && self.master.priority().defers_maintenance(now);
+        let pauses =
+            step.may_pause && self.master.priority().share(now, Stake::Routine) != Share::ALL;
         if (step.is_urgent && !pauses) || evicted.is_urgent { now } else { now + EXPIRY_INTERVAL }
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ramkeep_master::core::Pause;
+use ramkeep_master::share::Share;
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
 
@@ -53,18 +53,18 @@ pub(super) fn clean(
                 let has_clients = master.priority().has_had_requests(now, PACK_INTERVAL);
                 packs_at = now + if has_clients { SLOW_PACK_INTERVAL } else { PACK_INTERVAL };
             }
-            let pause = master.priority().maintenance_pause(now);
+            let share = master.priority().share(now, master.stake_of_cleaning());
             let cleaned = master.clean(None);
-            steps = if pause != Pause::None && cleaned == Cleaned::Worked {
+            steps = if share != Share::ALL && cleaned == Cleaned::Worked {
                 (steps + 1) % STEPS_PER_EXPIRY
             } else {
                 0
             };
             match cleaned {
-                Cleaned::Worked => pace.end_step(now, pause),
+                Cleaned::Worked => pace.end_step(now, share),
                 Cleaned::Sealed => plane.unsent().wake(),
                 Cleaned::Idle | Cleaned::Waits if now >= expires_at => {
-                    pace.end_step(now, pause);
+                    pace.end_step(now, share);
                 }
                 Cleaned::Waits => {
                     // Register first, so that a quick answer of the backups is not missed.

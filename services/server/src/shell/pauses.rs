@@ -6,11 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_master::core::Pause;
+use ramkeep_master::share::{Share, SlicePace};
 use ramkeep_rpc::{Wake, WorkerHandle, clock};
 use ramkeep_wire::Micros;
-
-use crate::core::SlicePace;
 
 /// A thread works at least this long before it yields its core again. With less, switching threads
 /// costs as much as the work.
@@ -62,11 +60,11 @@ pub(super) struct ThreadPace {
 impl ThreadPace {
     /// Call after each step, without any lock. A thread that does not give way only yields, and keeps
     /// half of a core that others want all the time.
-    pub(super) fn end_step(&mut self, began: Micros, pause: Pause) {
+    pub(super) fn end_step(&mut self, began: Micros, share: Share) {
         let now = clock::now();
-        if let Some(until) = self.slices.charge(now, now.since(began), pause) {
+        if let Some(until) = self.slices.charge(now, now.since(began), share) {
             thread::sleep(until.since(now));
-        } else if pause == Pause::None && now >= self.yields_at {
+        } else if share == Share::ALL && now >= self.yields_at {
             thread::yield_now();
             let after = clock::now();
             // Work for as long as the others have had the core.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ramkeep_master::core::Pause;
+use ramkeep_master::share::{Share, SlicePace, Stake};
 use ramkeep_master::store::{TurnReport, WallClock};
 use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
@@ -13,7 +13,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::report::StallCause;
 
 use super::server::ServerShell;
-use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection, SlicePace};
+use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
 /// Bytes of a reply that cost a microsecond to send, which happens after the turn is measured.
 const SENT_PER_MICRO: u64 = 1 << 10;
@@ -69,15 +69,17 @@ impl BulkTurns {
     fn end_turn(&mut self, cause: StallCause, began: Micros, bytes: usize) {
         let now = clock::now();
         self.shell.stalls.record(cause, now.since(began));
-        let pause = self.shell.plane().map_or(Pause::None, |plane| match cause {
-            StallCause::Scan => plane.master().priority().scan_pause(now),
-            // In these two cases, clients wait for the next step.
-            StallCause::Move if plane.master().has_frozen_ranges() => Pause::None,
-            StallCause::Snapshot if plane.master().store().are_writes_paused() => Pause::None,
-            _ => plane.master().priority().maintenance_pause(now),
+        let share = self.shell.plane().map_or(Share::ALL, |plane| {
+            let stake = match cause {
+                StallCause::Scan => Stake::Deferrable,
+                StallCause::Move => plane.master().stake_of_move(),
+                _ if plane.master().store().are_writes_paused() => Stake::Blocking,
+                _ => Stake::Planned,
+            };
+            plane.master().priority().share(now, stake)
         });
         let spent = now.since(began) + Duration::from_micros(bytes as u64 / SENT_PER_MICRO);
-        if let Some(until) = self.pace.charge(now, spent, pause) {
+        if let Some(until) = self.pace.charge(now, spent, share) {
             self.shell.paused.add(until, &self.wake);
         }
     }

@@ -4,9 +4,8 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use ramkeep_master::share::SLICE;
 use ramkeep_wire::report::{StallCause, WorkerReport};
-
-use crate::core::SLICE;
 
 /// The position of `minflt` in `/proc/PID/stat` after the thread's name. `majflt` is two further.
 const MINOR_FAULTS_FIELD: usize = 7;
