@@ -246,6 +246,55 @@ pub(super) fn machine_a_restarted_server_gets_its_tablets_and_keeps_its_replicas
     stage.outlives(&[stage.backups[0], stage.backups[1]], OBJECTS)
 }
 
+pub(super) fn machine_an_empty_server_gets_the_adopted_tablets_without_another_copy(
+    lines: Lines,
+) -> Played {
+    for is_balancing in [true, false] {
+        let mut stage = ScenarioStage::of_three(None, lines)?;
+        stage.ask(Request::SetBalancing(is_balancing))?;
+        stage.until_all_have_standbys()?;
+        let survivors = [stage.backups[0], stage.backups[1]];
+        let objects = stage.objects(stage.backups[2]);
+        let written =
+            |stage: &ScenarioStage| stage.written(survivors[0]) + stage.written(survivors[1]);
+        let before = written(&stage);
+        stage.kill(stage.backups[2]);
+        stage.until("a standby takes over", ScenarioStage::is_adoption_decided)?;
+        stage.add_servers(&servers_in("c"))?;
+        stage.until_absorbed()?;
+        let moved = stage.objects(stage.backups[3]);
+        ensure(
+            moved == u64::from(is_balancing) * objects,
+            &format!("{moved} of {objects} have moved"),
+        )?;
+        let has_copied = written(&stage) - before >= objects * OBJECTS.bytes as u64 / 2;
+        ensure(has_copied != is_balancing, "the standby copies just what stays with it")?;
+        stage.pass(2_000);
+        stage.outlives(&survivors, OBJECTS)?;
+    }
+    Ok(())
+}
+
+pub(super) fn machine_survivors_are_evened_out_only_on_request_while_a_server_may_return(
+    lines: Lines,
+) -> Played {
+    let mut stage = ScenarioStage::of_three(None, lines)?;
+    stage.takes(Objects { count: 2 * OBJECTS.count, ..OBJECTS })?;
+    stage.ask(Request::SetBalancing(true))?;
+    stage.until_all_have_standbys()?;
+    let before = stage.moves()?.moves;
+    stage.kill(stage.backups[2]);
+    stage.until("a standby takes over", ScenarioStage::is_adoption_decided)?;
+    stage.until_absorbed()?;
+    stage.pass(2_000);
+    let report = stage.moves()?;
+    let says_why = report.obstacle.as_ref().is_some_and(|why| why.contains("a server is missing"));
+    ensure(report.moves == before && says_why, &format!("balancing does not wait: {report:?}"))?;
+    stage.ask(Request::BalanceOnce)?;
+    stage.pass(3_000);
+    ensure(stage.moves()?.is_even, "the survivors are not even")
+}
+
 pub(super) fn machine_a_standby_takes_over_right_after_a_merge(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
     let owned = |stage: &ScenarioStage, machine| {

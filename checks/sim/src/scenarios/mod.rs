@@ -266,6 +266,8 @@ macro_rules! with_scenarios {
         commits::safety_57_a_move_waits_for_the_disks_of_its_source,
         commits::together_a_table_is_gathered_until_it_outgrows_its_master,
         machines::machine_a_cold_start_waits_for_the_third_and_then_goes_on,
+        machines::machine_an_empty_server_gets_the_adopted_tablets_without_another_copy,
+        machines::machine_survivors_are_evened_out_only_on_request_while_a_server_may_return,
         machines::machine_a_restarted_server_gets_its_tablets_and_keeps_its_replicas,
         machines::machine_a_standby_takes_over_right_after_a_merge,
         machines::safety_76_standbys_take_over_a_machine_unless_status_has_warned,

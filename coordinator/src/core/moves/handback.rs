@@ -1,5 +1,6 @@
-//! Moves the tablets that a standby has adopted to their server, once that has restarted. They go
-//! straight from the frames, so the data is replicated once. These moves also run while balancing is off.
+//! Moves the tablets that a standby has adopted to their server, once that has restarted, or to an empty
+//! server that replaces it. They go straight from the frames, so the data is replicated once. A restarted
+//! server gets them also while balancing is off.
 
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
@@ -8,9 +9,9 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
-use crate::state::check_ranges;
+use crate::state::{Server, check_ranges};
 
-/// After this many aborted moves to the restarted server, the standby keeps the tablets.
+/// After this many aborted moves to that server, the standby keeps the tablets.
 const MAX_ABORTS: usize = 2;
 
 /// Paces the requests for adopted tablets.
@@ -54,7 +55,27 @@ fn ready_standbys(view: &LeaderView<'_>) -> impl Iterator<Item = ServerId> {
     view.state.adoptions().map(|(by, _)| by).filter(|by| target(view, *by).is_some())
 }
 
-/// The restarted server to which a move of the tablets that `standby` has adopted can begin.
+/// An empty master that has joined since the crash, and has room for what the standby has adopted.
+fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> Option<ServerId> {
+    let state = view.state;
+    let (_, lost) = state.servers().iter().find(|(id, _)| *id == crashed)?;
+    // A new process on the same address may enlist before the crash is declared.
+    let is_new = |server: &Server| {
+        server.replaces.is_none()
+            && (Some(server.enlisted_in) >= lost.crashed_in
+                || server.addresses.first() == lost.addresses.first())
+    };
+    let (_, progress) = view.standbys.absorbing().find(|(by, _)| *by == standby)?;
+    let has_room = |id| {
+        let stats = view.detector.heartbeat(id).and_then(|report| report.master);
+        stats.is_some_and(|stats| stats.live == 0 && progress.left <= stats.room / 3 * 2)
+    };
+    let mut ready = state.servers().iter().filter(|(_, server)| server.is_ready_master());
+    let (id, _) = ready.find(|(id, server)| is_new(server) && has_room(*id))?;
+    state.moves().is_balancing().then_some(id)
+}
+
+/// The server to which a move of the tablets that `standby` has adopted can begin.
 fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
     let state = view.state;
     let moves = state.moves();
@@ -63,6 +84,8 @@ fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
     let successor = state.servers().iter().fold(crashed, |last, (id, server)| {
         if [Some(crashed), Some(last)].contains(&server.replaces) { id } else { last }
     });
+    let has_restarted = state.live_server(successor).is_ok();
+    let successor = if has_restarted { successor } else { replacement(view, crashed, standby)? };
     let aborts = moves
         .reports()
         .filter(|report| report.what.to == successor && report.what.stage == MoveStage::Aborted);

@@ -16,6 +16,7 @@
 //! 2. The master that loses the ranges is notified of the end first. So either master alone can
 //!    tell a rescue which end is safe (SAFETY 63).
 
+mod absence;
 mod by_bytes;
 mod by_load;
 mod handback;

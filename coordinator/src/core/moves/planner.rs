@@ -30,6 +30,7 @@ use ramkeep_wire::order::{OrderCommand, TabletGrant};
 use ramkeep_wire::placement::MasterLoad;
 use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId, TableId};
 
+use super::absence::{AWAITS_SERVER, ServerAbsence};
 use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
 use super::by_load::Traffic;
 use super::merging::MergeRound;
@@ -67,6 +68,7 @@ pub(in crate::core) struct Planner {
     is_for_load: bool,
     split: SplitPolicy,
     failure: Option<Failure>,
+    absence: ServerAbsence,
     traffic: Traffic,
     settling: Settling,
     merging: MergeRound,
@@ -148,9 +150,12 @@ impl Planner {
         self.live.clear();
     }
 
-    /// Brings the next check forward if a command may begin or end a spread, which races with the
-    /// table's writers.
+    /// Follows a decided command. If that may begin or end a spread, which races with the table's
+    /// writers, the next check comes at once.
     pub(in crate::core) fn applied(&mut self, now: Micros, command: &Command) {
+        if let Command::SetBalancing(Balancing::Once) = command {
+            self.absence.end_delay();
+        }
         if let Command::SpreadTable { .. }
         | Command::SetPlacement { .. }
         | Command::SetEviction { .. } = command
@@ -196,6 +201,7 @@ impl Planner {
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }
+        self.absence.observe(view);
         self.placer.follow(view.state, view.applied);
         if view.state.tables().unsettled().next().is_none() {
             self.placer.kept.request_sizes(view, effects);
@@ -216,6 +222,9 @@ impl Planner {
         // room.
         if let Some(from) = view.standbys.overfull() {
             return self.relieve(view, from, &fills, effects);
+        }
+        if self.absence.delays_balancing(view, &fills) {
+            return;
         }
         // A drain comes first, and needs no sizes of tables.
         if view.state.moves().is_balancing()
@@ -486,9 +495,11 @@ impl Planner {
         let are_near =
             fills.as_ref().is_ok_and(|all| !self.awaits_any(all) && shares(all).are_near());
         let is_placed = fills.as_ref().is_ok_and(|all| self.placer.is_at_rest(view, all));
+        let is_delayed = fills.as_ref().is_ok_and(|all| self.absence.delays_balancing(view, all));
         let obstacle = match next(decided.is_balancing()) {
             _ if !wants_moves(view) || !is_free => None,
             Err(why) => Some(why),
+            Ok(Some(_)) if is_delayed => Some(AWAITS_SERVER.to_owned()),
             Ok(Some(_)) => self.lagging.clone().or_else(failure).or_else(unweighed),
             Ok(None) => failure().filter(|_| self.traffic.has_hot_master()),
         };

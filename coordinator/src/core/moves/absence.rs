@@ -1,0 +1,46 @@
+//! Delays balancing while the cluster is degraded. It needs another server anyway, and data that the
+//! survivors exchanged meanwhile would have to move a second time.
+
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+use ramkeep_wire::moves::Balancing;
+
+use super::by_bytes::MasterFill;
+use crate::core::view::LeaderView;
+
+/// About the time in which a machine reboots. After it, the survivors share the load evenly.
+const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
+/// A master with less than `1 / ROOM_DIVISOR` of its memory free does not wait.
+const ROOM_DIVISOR: u64 = 4;
+
+/// The reason for the delay, for operators.
+pub(super) const AWAITS_SERVER: &str =
+    "a server is missing, and has five minutes to return; `ramkeep balance now` does not wait";
+
+/// The end of the delay, while the cluster is degraded.
+#[derive(Debug, Default)]
+pub(super) struct ServerAbsence(Option<Micros>);
+
+impl ServerAbsence {
+    pub(super) fn observe(&mut self, view: &LeaderView<'_>) {
+        let is_degraded = view.state.required_backups(|_| true) < view.state.replicas();
+        self.0 = is_degraded.then(|| self.0.unwrap_or(view.now + MAX_DELAY));
+    }
+
+    /// Ends the delay, because an operator has asked for balancing.
+    pub(super) fn end_delay(&mut self) {
+        self.0 = Some(Micros(0));
+    }
+
+    /// Whether no move should even out these masters. A drain goes on.
+    pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &[MasterFill]) -> bool {
+        let can_wait = |master: &MasterFill| {
+            !master.drains && master.stats.room >= master.stats.memory / ROOM_DIVISOR
+        };
+        self.0.is_some_and(|until| view.now < until)
+            && view.state.moves().balancing() == Some(Balancing::On)
+            && view.standbys.overfull().is_none()
+            && fills.iter().all(can_wait)
+    }
+}
