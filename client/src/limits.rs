@@ -41,9 +41,13 @@ pub const MAX_GROUP_MEMBERS: usize = MAX_VALUE / crate::waiting::ROSTER_ENTRY_LE
 
 /// How long operations may take, unless the caller says otherwise.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
-/// The longest wait between map requests while a tablet is not served. Short, so that the client
-/// soon notices the end of a recovery.
-pub(crate) const MAX_NOT_SERVED_BACKOFF: Duration = Duration::from_millis(32);
+/// The longest wait between map requests while a tablet is not served, or its server has just gone.
+const MAX_OUTAGE_BACKOFF: Duration = Duration::from_millis(32);
+/// The same for about the first half second, in which a standby takes over. Each wait adds to the outage.
+const MAX_TAKEOVER_BACKOFF: Duration = Duration::from_millis(8);
+const TAKEOVER_ATTEMPTS: u32 = 128;
+/// The failed connections in which a killed server is declared crashed.
+const DETECTION_ATTEMPTS: u32 = 12;
 /// The longest wait after `RetryLater`. The server usually waits for its cleaner, which frees a
 /// segment every few milliseconds.
 pub(crate) const MAX_BUSY_BACKOFF: Duration = Duration::from_millis(8);
@@ -83,3 +87,16 @@ const _: () = assert!(MAX_CONTROL + 2 <= MAX_OPEN_REQUESTS, "room for the map an
 const _: () = assert!(MAX_BATCH_BYTES <= MAX_PAYLOAD);
 const _: () = assert!(MAX_PENDING >= MAX_IN_FLIGHT_ITEMS);
 const _: () = assert!(MAX_PENDING <= 1 << 16, "a wire id has 16 bits of slot");
+
+/// The wait before the next request for the map, while a tablet is not served.
+pub(crate) fn outage_backoff(attempts: u32) -> Duration {
+    let max = if attempts <= TAKEOVER_ATTEMPTS { MAX_TAKEOVER_BACKOFF } else { MAX_OUTAGE_BACKOFF };
+    backoff(attempts).min(max)
+}
+
+/// The wait before the next connection to a server. Each failure refreshes the map, which must show the
+/// server's crash before its standby has taken over.
+pub(crate) fn reconnect_backoff(failures: u32) -> Duration {
+    let max = if failures <= DETECTION_ATTEMPTS { MAX_OUTAGE_BACKOFF } else { Duration::MAX };
+    backoff(failures).min(max)
+}

@@ -36,8 +36,8 @@ use super::{CallId, Capacity, DEADLINE_EXCEEDED, MAYBE_APPLIED, NotStarted, OpId
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::limits::{
-    DELAY_PER_WAITER, MAP_REFRESH_TIMEOUT, MAX_BUSY_BACKOFF, MAX_NOT_SERVED_BACKOFF, MAX_PENDING,
-    MAX_PENDING_BYTES, MAX_SPIN_POSITION, MAX_SPINS, MAX_WAIT_RETRIES, backoff,
+    DELAY_PER_WAITER, MAP_REFRESH_TIMEOUT, MAX_BUSY_BACKOFF, MAX_PENDING, MAX_PENDING_BYTES,
+    MAX_SPIN_POSITION, MAX_SPINS, MAX_WAIT_RETRIES, backoff, outage_backoff,
 };
 use crate::mutants;
 use crate::operations::{AnyOperation, feature_of, result_of};
@@ -295,7 +295,7 @@ impl Dispatcher {
                     return;
                 };
                 slot.attempts += 1;
-                let until = now + backoff(slot.attempts).min(MAX_NOT_SERVED_BACKOFF);
+                let until = now + outage_backoff(slot.attempts);
                 cluster.request_map();
                 self.wait(op, Awaited::AnyMap, until);
             }
@@ -418,7 +418,7 @@ impl Dispatcher {
             }
             Route::NotServed => {
                 slot.attempts += 1;
-                let until = now + backoff(slot.attempts).min(MAX_NOT_SERVED_BACKOFF);
+                let until = now + outage_backoff(slot.attempts);
                 self.wait(op, Awaited::AnyMap, until);
             }
             Route::Server(_) => self.dispatch(now, op, cluster),

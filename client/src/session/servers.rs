@@ -17,7 +17,9 @@ use ramkeep_wire::{ClientLease, Micros, Party, RpcId, ServerId};
 
 use super::map::Routes;
 use super::slots::{Awaited, OpId, OperationPhase, Slots};
-use crate::limits::{MAX_BATCH_BYTES, MAX_PENDING, SILENCE_DIVISOR, SILENCE_TIMEOUT, backoff};
+use crate::limits::{
+    MAX_BATCH_BYTES, MAX_PENDING, SILENCE_DIVISOR, SILENCE_TIMEOUT, backoff, reconnect_backoff,
+};
 
 /// One send queue for each server of the map.
 #[derive(Debug, Default)]
@@ -247,7 +249,7 @@ impl ServerQueues {
             known.paused_until = None;
             if let Some(reason) = failure {
                 known.failures += 1;
-                known.paused_until = Some(now + backoff(known.failures));
+                known.paused_until = Some(now + reconnect_backoff(known.failures));
                 known.last_error = Some(reason.to_owned());
             }
         }
