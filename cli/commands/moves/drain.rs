@@ -1,14 +1,17 @@
 //! `ramkeep drain` and `undrain`: empty a server, so that it can stop without a recovery.
 
+use std::time::Instant;
+
 use clap::Args;
 use ramkeep_command_runtime::output::printable;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_monitor::domains::Domains;
+use ramkeep_monitor::work_left::{Countdown, WorkLeft};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
-use super::progress::remains;
+use super::progress::{remains, with_work};
 use super::{WaitReporter, connect};
 
 #[derive(Clone, Debug, Args)]
@@ -70,6 +73,8 @@ impl DrainArgs {
         }
         warn_of_domains(&coordinators, server, output).await?;
         let mut waiting = WaitReporter::new(output, "draining");
+        let began = Instant::now();
+        let mut countdown = Countdown::default();
         loop {
             let status = coordinators.status().await?;
             let moves = coordinators.moves().await?;
@@ -82,6 +87,8 @@ impl DrainArgs {
                 let text = format!("server {server} is drained: it can be stopped");
                 return Ok(output.line(text, &json(true))?);
             };
+            let work = WorkLeft::of_drain(server, &status, &moves);
+            let left = with_work(work.map(|work| countdown.correct(began.elapsed(), work)), &left);
             let text = match &moves.obstacle {
                 Some(why) => format!("server {server} drains ({left}); {}", printable(why)),
                 None => format!("server {server} drains ({left})"),

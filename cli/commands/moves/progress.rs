@@ -3,6 +3,7 @@
 use ramkeep_command_runtime::Size;
 use ramkeep_command_runtime::output::printable;
 use ramkeep_monitor::adoptions::adopted;
+use ramkeep_monitor::work_left::WorkLeft;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ShortageKind};
 use ramkeep_wire::moves::{Balancing, END_UNKNOWN, MovesReport};
@@ -43,11 +44,19 @@ pub(super) fn remains(
     }
 }
 
+/// Puts the bytes and the time that are left in front of what [`remains`].
+pub(super) fn with_work(work: Option<WorkLeft>, remains: &str) -> String {
+    work.map(|work| format!("{work}; ")).unwrap_or_default() + remains
+}
+
 /// A line for each move with an unknown outcome, each drain and each open move. The last line says
 /// why no further move can begin, if that is so.
 pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     let drains = report.draining.iter().map(|server| match remains(*server, status, report) {
-        Some(left) => format!("Draining: server {server} ({left})\n"),
+        Some(left) => {
+            let work = WorkLeft::of_drain(*server, status, report);
+            format!("Draining: server {server} ({})\n", with_work(work, &left))
+        }
         None => format!("Draining: server {server} is drained, and can be stopped\n"),
     });
     let open = report.moves.iter().filter(|entry| !entry.is_closed).map(|entry| {
@@ -67,7 +76,8 @@ pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
 pub(crate) fn json(status: &ClusterStatus, report: &MovesReport) -> Value {
     let drain = |server: &ServerId| {
         let left = remains(*server, status, report);
-        json!({ "server": server.0, "drained": left.is_none(), "remains": left })
+        let work = WorkLeft::of_drain(*server, status, report).filter(|_| left.is_some());
+        json!({ "server": server.0, "drained": left.is_none(), "remains": left, "left": work.map(WorkLeft::json) })
     };
     let rate = |(server, rate): &(ServerId, u64)| json!({ "server": server.0, "per_second": rate });
     json!({

@@ -20,6 +20,7 @@ use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::standbys::Failover;
+use ramkeep_monitor::work_left::WorkLeft;
 use ramkeep_monitor::{ClusterView, Process, failures, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
@@ -92,7 +93,7 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
 }
 
 async fn once_whole(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
-    let seen = wait::until_whole(&args.connect, args.servers).await?;
+    let seen = wait::until_whole(&args.connect, args.servers, output).await?;
     for caveat in evaluate(&seen.evidence(Expectations::default())).caveats() {
         output.warn("too_small", &caveat.to_string());
     }
@@ -165,6 +166,8 @@ fn cluster_json(
     json["standbys"] = failovers.iter().map(Failover::json).collect();
     let adoptions = Adoption::of_view(&seen.view, &seen.processes);
     json["adoptions"] = adoptions.iter().map(Adoption::json).collect();
+    json["repair_left"] =
+        WorkLeft::of_repair(&seen.view, &seen.processes).map(WorkLeft::json).into();
     failures::add_json(&mut json, status, &seen.view.failures);
     failures::add_checkups_json(&mut json, &seen.view.checkups.clone().unwrap_or_default());
     with_reports(json, args, &seen.certificates, &seen.processes)

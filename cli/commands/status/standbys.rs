@@ -6,6 +6,7 @@ use ramkeep_monitor::adoptions::Adoption;
 use ramkeep_monitor::health::{Concern, Health};
 use ramkeep_monitor::outage::outage_text;
 use ramkeep_monitor::standbys::Failover;
+use ramkeep_monitor::work_left::WorkLeft;
 use ramkeep_monitor::{ClusterView, Process};
 
 use super::findings::lines;
@@ -28,6 +29,9 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
             .unwrap_or_default();
         text += &one_line(&format!("Copying: {}{wait}", adoption.text()));
         text.push('\n');
+    }
+    if let Some(left) = WorkLeft::of_repair(view, processes) {
+        text += &format!("Repair: {left}\n");
     }
     text += &lines(health, &[Concern::StuckAdoption, Concern::NoStandby]);
     if text.is_empty() { text } else { text + "\n" }

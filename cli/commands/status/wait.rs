@@ -14,8 +14,8 @@
 //! # Invariants
 //! 1. Heartbeats alone never end the wait, because the leader keeps those of a stopped process for a
 //!    while. During the wait, each process must answer, sync its disk and reach its peers.
-//! 2. The other processes are asked only when the leader knows of no fault, so that the wait takes
-//!    no time from a recovery.
+//! 2. The other processes are asked only while all tablets are served, so that the wait takes no time from
+//!    a recovery.
 
 use std::time::{Duration, Instant};
 
@@ -23,14 +23,19 @@ use humantime::format_duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ramkeep_command_runtime::FailureKind::{NoCluster, NoQuorum, Timeout, Unavailable};
 use ramkeep_command_runtime::survey::view;
-use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure};
+use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer};
+use ramkeep_monitor::ClusterView;
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
+use ramkeep_monitor::work_left::{Countdown, WorkLeft};
 use ramkeep_wire::coordinator::Request;
 
 use super::observation::{ClusterObservation, StatsSource};
 
 /// Interval between polls of the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between the lines that say how much work is left.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum timeout of a request, even at the deadline, so that the error can name what is missing.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,6 +43,7 @@ const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn until_whole(
     connect: &ConnectArgs,
     servers: Option<usize>,
+    output: Printer,
 ) -> Result<ClusterObservation, Failure> {
     let style = ProgressStyle::with_template("waiting for a whole cluster ({elapsed}) {wide_msg}");
     let bar = ProgressBar::no_length()
@@ -45,7 +51,11 @@ pub(super) async fn until_whole(
         .with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(POLL_INTERVAL);
     let coordinators = CoordinatorClient::of(connect)?;
-    let mut wait = WholeWait { connect, coordinators, servers, began: Instant::now() };
+    let mut wait =
+        WholeWait { connect, coordinators, servers, began: Instant::now(), last_view: None };
+    let mut countdown = Countdown::default();
+    let mut next_report = wait.began + REPORT_INTERVAL;
+    let mut reported = None;
     loop {
         // Only these failures can pass by themselves. Wrong credentials end the wait at once.
         let failure = match wait.attempt().await {
@@ -59,6 +69,15 @@ pub(super) async fn until_whole(
             return Err(failure.within(format_args!("the cluster is not whole after {deadline}")));
         }
         bar.set_message(failure.to_string());
+        if next_report <= Instant::now() {
+            let left = wait.work_left().await;
+            if let Some(left) = left.filter(|left| reported != Some(*left)) {
+                let text = format!("repairing: {}", countdown.correct(wait.began.elapsed(), left));
+                bar.suspend(|| output.progress("repairing", &text));
+            }
+            reported = left;
+            next_report = Instant::now() + REPORT_INTERVAL;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -68,11 +87,14 @@ struct WholeWait<'a> {
     coordinators: CoordinatorClient,
     servers: Option<usize>,
     began: Instant,
+    /// The answer in which the leader has named a fault, in the last attempt.
+    last_view: Option<ClusterView>,
 }
 
 impl WholeWait<'_> {
     /// Asks the leader, and after a pause all processes. Fails with what is missing.
     async fn attempt(&mut self) -> Result<ClusterObservation, Failure> {
+        self.last_view = None;
         let known = view(self.leader()).await?;
         // Slot 0 asks nothing of the followers yet. They get the pause below to catch up.
         let mut expected =
@@ -80,6 +102,7 @@ impl WholeWait<'_> {
         if let Some(missing) =
             evaluate(&Evidence { expected, ..Evidence::of_view(&known, &[]) }).missing()
         {
+            self.last_view = Some(known);
             return Err(Timeout.with_message(missing));
         }
         if known.version >= Request::Recheck.since() {
@@ -96,6 +119,19 @@ impl WholeWait<'_> {
             Some(missing) => Err(Timeout.with_message(missing)),
             None => Ok(seen),
         }
+    }
+
+    /// What is left to copy. Only a standby knows how far it is, so the processes may have to be asked.
+    async fn work_left(&mut self) -> Option<WorkLeft> {
+        let known = self.last_view.take()?;
+        if !known.status.recoveries.is_empty() || adopted(&known.status).next().is_none() {
+            return WorkLeft::of_repair(&known, &[]);
+        }
+        let credentials = &self.connect.credentials;
+        let seen = ClusterObservation::make(self.leader(), credentials, StatsSource::Heartbeats)
+            .await
+            .ok()?;
+        WorkLeft::of_repair(&seen.view, &seen.processes)
     }
 
     /// The client, whose requests may take the rest of the deadline.

@@ -16,6 +16,7 @@ use crate::health::{Health, follows};
 use crate::standbys::Failover;
 use crate::traffic::OperationCounts;
 use crate::verdict::{server_state, verdict};
+use crate::work_left::WorkLeft;
 use crate::{ClusterView, Process};
 
 /// Maximum number of tables that the page lists.
@@ -75,8 +76,22 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         "recovered": Vec::from_iter(recovered),
         "adoptions": Vec::from_iter(Adoption::of_view(view, processes).iter().map(adoption)),
         "moves": Vec::from_iter(moves.map(move_json)),
+        "work_left": work_left(view, processes),
         "obstacle": view.moves.as_ref().and_then(|report| report.obstacle.as_ref()),
     })
+}
+
+/// A line for the repair, and one for each drain.
+fn work_left(view: &ClusterView, processes: &[Process]) -> Vec<Value> {
+    let repair = WorkLeft::of_repair(view, processes);
+    let repair = repair.map(|left| json!({ "what": "repairing", "text": left.to_string() }));
+    let drains = view.moves.iter().flat_map(|moves| {
+        moves.draining.iter().filter_map(|server| {
+            let left = WorkLeft::of_drain(*server, &view.status, moves)?;
+            Some(json!({ "what": "draining", "text": format!("Server {server}: {left}") }))
+        })
+    });
+    repair.into_iter().chain(drains).collect()
 }
 
 /// The servers on the page. A dead one stays until another takes its address or its directory.

@@ -20,10 +20,12 @@ mod process;
 pub mod prometheus;
 pub mod promise;
 pub mod recoveries;
+pub mod repair;
 pub mod standbys;
 pub mod traffic;
 pub mod verdict;
 mod view;
+pub mod work_left;
 
 pub use front::FrontReport;
 pub use process::Process;

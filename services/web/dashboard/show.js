@@ -98,9 +98,9 @@ function showTables({ tables, table_count }) {
  * @param {Cluster} cluster
  * @param {Entry[]} events
  */
-function showActivity({ recoveries, adoptions, moves, obstacle }, events) {
+function showActivity({ recoveries, adoptions, moves, obstacle, work_left = [] }, events) {
   /** @type {Entry[]} */
-  const entries = [];
+  const entries = work_left.map(({ what, text }) => ({ when: what, text, level: "risk" }));
   for (const { master, phase, stuck } of recoveries) {
     entries.push({ when: stuck ? "stuck" : "recovering", text: `Server ${master}: ${phase}`, level: "down" });
   }

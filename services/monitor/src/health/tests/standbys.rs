@@ -1,14 +1,15 @@
 //! The effect of standbys and adoptions on the findings and the promise.
 
-use ramkeep_wire::SegmentId;
 use ramkeep_wire::copies::CopyCount;
-use ramkeep_wire::moves::{Balancing, MovesReport};
+use ramkeep_wire::moves::{Balancing, Move, MoveReport, MoveStage, MovesReport};
 use ramkeep_wire::report::{ProcessReport, TrafficReport};
 use ramkeep_wire::standby::{Absorbing, FailoverReport, FollowProgress, Readiness, StandbyState};
+use ramkeep_wire::{MoveId, SegmentId};
 
 use super::*;
 use crate::domains::Domains;
 use crate::standbys::Failover;
+use crate::work_left::WorkLeft;
 
 const GIB: u64 = 1 << 30;
 
@@ -176,4 +177,41 @@ fn nothing_is_promised_during_an_adoption() {
     assert_eq!(survived(&[(4, true)]), [2, 2]);
     assert_eq!(survived(&[(4, false)]), [0, 0]);
     assert_eq!(survived(&[(4, false), (5, true)]), [0, 0]);
+}
+
+#[test]
+fn the_work_that_is_left_falls_with_a_move_and_has_no_time_while_it_is_blocked() {
+    let (mut view, _) = appointed(None);
+    assert_eq!(WorkLeft::of_repair(&view, &[]), None);
+    crash(&mut view.status, 4, false);
+    heartbeat(&mut view.status, 1).master.as_mut().unwrap().under_replicated = 512;
+    let adopted = Some((ServerId(4), Absorbing { left: GIB, excess: 0, damaged: None }));
+    let processes = [reporting(1, FailoverReport { adopted, ..FailoverReport::default() })];
+    let first = WorkLeft::of_repair(&view, &processes).unwrap();
+    assert!(first.to_string().starts_with("2GiB left to copy, about "), "{first}");
+
+    let (from, to) = (ServerId(1), ServerId(3));
+    let what = Move { id: MoveId(1), ranges: Vec::new(), from, to, stage: MoveStage::Copying };
+    let mut moves = MovesReport {
+        moves: vec![MoveReport { what, is_closed: false, bytes: GIB / 4, why: None }],
+        draining: vec![from],
+        balancing: Balancing::On,
+        is_even: false,
+        rates: Vec::new(),
+        obstacle: None,
+    };
+    view.moves = Some(moves.clone());
+    let later = WorkLeft::of_repair(&view, &processes).unwrap();
+    assert!(later.bytes == first.bytes - GIB / 4 && later.time < first.time, "{later}");
+    let page = crate::dashboard::json(&view, &processes, &std::collections::BTreeMap::new());
+    assert_eq!(page["work_left"][0]["text"], later.to_string());
+    assert_eq!(page["work_left"][1]["what"], "draining");
+
+    view.redundancy.of_new_writes = 0;
+    assert_eq!(WorkLeft::of_repair(&view, &processes), Some(WorkLeft { time: None, ..later }));
+    moves.obstacle = Some("no room".to_owned());
+    assert_eq!(
+        WorkLeft::of_drain(from, &view.status, &moves).unwrap().to_string(),
+        "768MiB left to copy"
+    );
 }
