@@ -29,8 +29,8 @@ pub(crate) struct WorkloadArgs {
     /// a, b, c, d, e, f, read, write, write-hot or mixed
     #[arg(long, default_value = "a")]
     workload: OperationMix,
-    /// Number of keys; they are written before the run
-    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(1..))]
+    /// Number of keys, as 5000, 10k or 1.5M; they are written before the run
+    #[arg(long, default_value_t = 100_000, value_parser = key_count)]
     keys: u64,
     /// Bytes of each value: N, or MIN..MAX for sizes that are equally likely
     #[arg(long, default_value = "100", value_parser = sizes)]
@@ -75,7 +75,7 @@ pub(crate) struct PaceArgs {
     /// How long to run before anything is measured
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     pub(crate) warm_up: Duration,
-    /// How long to measure, as 5, 5s or 2min [default: 10; 3 for each step of a sweep]
+    /// How long to measure, as 5, 1.5, 5s or 2min [default: 10; 3 for each step of a sweep]
     #[arg(long, value_parser = run_length)]
     seconds: Option<Duration>,
 }
@@ -177,9 +177,19 @@ fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
+fn key_count(text: &str) -> Result<u64, String> {
+    let with_unit =
+        rate(text).ok().filter(|count| count.fract() == 0.0 && *count < u64::MAX as f64);
+    let count =
+        text.parse().ok().or(with_unit.map(|count| count as u64)).filter(|count| *count > 0);
+    count.ok_or_else(|| "expected a whole number above 0, as 5000, 10k or 1.5M".to_owned())
+}
+
 fn run_length(text: &str) -> Result<Duration, String> {
-    let length = text.parse().map(Duration::from_secs).or_else(|_| units::duration(text));
-    let length = length.ok().filter(|length| RUN_LENGTHS.contains(length));
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let length = seconds
+        .or_else(|| units::duration(text).ok())
+        .filter(|length| RUN_LENGTHS.contains(length));
     length.ok_or_else(|| "a run lasts from a second to a day, as 5, 1500ms or 2min".to_owned())
 }
 
@@ -207,6 +217,9 @@ fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
 fn rates_and_lengths_take_units() {
     assert_eq!(["1100", "1.1k", "1.1K", "0.0011M"].map(|text| rate(text).unwrap()), [1_100.0; 4]);
     assert_eq!(["60", "60s", "1min"].map(|text| run_length(text).unwrap().as_secs()), [60; 3]);
+    assert_eq!(run_length("1.5"), Ok(Duration::from_millis(1_500)));
+    assert_eq!(["1500", "1.5k"].map(|text| key_count(text).unwrap()), [1_500; 2]);
+    assert!(["0", "1.5", "-1k", "1e30", "inf"].iter().all(|text| key_count(text).is_err()));
     assert!(["k", "1k5", "-1k", "1m"].iter().all(|text| rate(text).is_err()));
-    assert!(["0", "5ms", "2days", "-1"].iter().all(|text| run_length(text).is_err()));
+    assert!(["0", "5ms", "2days", "-1", "NaN"].iter().all(|text| run_length(text).is_err()));
 }

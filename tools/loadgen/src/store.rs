@@ -164,8 +164,8 @@ async fn start_cluster(args: &BenchStoreArgs, global: &Global) -> Result<Cluster
     up.resources.memory = args.memory.unwrap_or(DEFAULT_MEMORY);
     if !global.json {
         spool::log_line(format_args!(
-            "starting a cluster: {} servers, {} backups, {} copies",
-            up.servers, up.backups, up.settings.replicas
+            "starting a cluster: {} servers, {} backups",
+            up.servers, up.backups
         ));
     }
     Ok(Cluster::start(plan_cluster(&up, global, &[])?, |_| {}).await?)
