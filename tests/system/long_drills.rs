@@ -28,9 +28,9 @@ fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
     }
     let svg = std::fs::read_to_string(&picture).unwrap();
     std::fs::remove_file(&picture).unwrap();
-    assert!(svg.starts_with("<svg") && svg.contains("replayed"));
+    assert!(svg.starts_with("<svg") && svg.contains("noticing the crash"));
     assert!(report["takeovers"] == 2 && report["copy_ms"].as_f64() > Some(0.0), "{report}");
-    assert!(svg.contains("taken over") && svg.contains("copied"));
+    assert!(svg.contains("taking over") && svg.contains(">whole, "));
 }
 
 /// Runs `drill corrupt` for enough rounds that recovery reads at least one damaged replica.

@@ -202,7 +202,7 @@ fn shares_and_links_that_are_none_are_wrong_usage() {
         (&["crash", "--fill", "0.5", "--size", "1MiB"], "--size"),
         (&["crash", "--tables", "0"], "--tables"),
         (&["coordinator", "--coordinators", "1"], "3 or 5"),
-        (&["rolling", "--servers", "3"], "4 or more"),
+        (&["rolling", "--servers", "2"], "3 or more"),
         (&["rolling", "--fill", "0.7"], "no room"),
         (&["scale", "--servers", "2"], "3 or more"),
         (&["scale", "--up-to", "3"], "--up-to"),
@@ -210,7 +210,8 @@ fn shares_and_links_that_are_none_are_wrong_usage() {
         (&["cut", "--link", "moon"], "moon"),
         (&["cut", "--for", "long"], "--for"),
         (&["network", "--case", "moon"], "moon"),
-        (&["network", "--servers", "3"], "4 or more"),
+        (&["crash", "--servers", "2"], "3 or more"),
+        (&["network", "--servers", "2"], "3 or more"),
         (&["network", "--victim", "5"], "--victim"),
     ] {
         let done = run(&[&["drill"], flags].concat());
@@ -255,4 +256,24 @@ fn a_drill_that_cannot_succeed_is_refused_before_it_starts() {
 fn a_crash_drill_fails_if_its_outage_exceeds_the_limit() {
     let done = run(&["drill", "crash", "--size", "2MiB", "--steady", "0s", "--within", "1ms"]);
     assert!(done.code() == 1 && done.stderr().contains("checks: outage_too_long 1"), "{done:?}");
+}
+
+#[test]
+fn a_crash_drill_on_three_servers_ends_with_a_whole_cluster_and_a_short_table() {
+    let done = run(&["drill", "crash", "--servers", "3", "--size", "1MiB", "--steady", "0s"]);
+    assert_eq!(done.code(), 0, "{done:?}");
+    let text = done.stdout();
+    let (events, summary) = text.split_once("\n\n").unwrap();
+    assert!(events.contains("back as server 4"), "{text}");
+    let rows = Vec::from_iter(summary.lines().map(|row| row.trim().split("  ").next().unwrap()));
+    let expected = "acknowledged writes, lost writes, wrong answers, failed operations, longest outage, \
+                    whole again after, crash: passed";
+    assert_eq!(rows.join(", "), expected);
+}
+
+#[test]
+fn observing_without_a_cluster_fails_as_any_command_does() {
+    let nobody = ramkeep_cluster::blocking::free_address().unwrap().to_string();
+    let done = run(&["drill", "observe", "--coordinators", &nobody, "--deadline", "1s"]);
+    assert_eq!(done.code(), 4, "{done:?}");
 }

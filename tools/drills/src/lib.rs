@@ -29,7 +29,7 @@ mod drills;
 mod harness;
 
 use clap::Subcommand;
-use ramkeep_command_runtime::{Failure, FailureKind, Global, Printer, runtime};
+use ramkeep_command_runtime::{Failure, FailureKind, Global, runtime};
 
 use crate::drills::{
     all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, machine,
@@ -95,7 +95,7 @@ pub enum DrillArgs {
 pub fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
     if let DrillArgs::Observe(args) = args {
         // It handles signals itself, because it must remove its table.
-        return runtime::block_on(args.run(Printer::new(global.json))).map_err(not_passed);
+        return runtime::block_on(args.run(global));
     }
     let drill = async { args.run(global).await.map_err(not_passed) };
     runtime::block_on_until_stopped("the drill", drill)
@@ -111,14 +111,13 @@ fn not_passed(failure: Failure) -> Failure {
 
 impl DrillArgs {
     async fn run(&self, global: &Global) -> Result<(), Failure> {
-        let output = Printer::new(global.json);
         // A seed that a person can type.
         let random = u64::from(getrandom::u32()?);
-        let mut round = Round { global, timeline: Timeline::new(output), seed: random };
+        let mut round = Round { global, timeline: Timeline::new(global), seed: random };
         let (Self::Crash(crash::CrashArgs { rounds, .. })
         | Self::Corrupt(corrupt::CorruptArgs { rounds, .. })) = self
         else {
-            return self.round(round).await?.end("", output);
+            return self.round(round).await?.end("", global);
         };
         let count = rounds.rounds;
         let first = rounds.seed.map_or(random, u64::from);
@@ -132,12 +131,12 @@ impl DrillArgs {
                 failure.within(format_args!("round {number}, which --seed {seed} repeats"))
             })?;
             if count > 1 {
-                round.timeline.print(report.text());
+                round.timeline.print(report.text(global.verbose));
             }
             reports.push(report);
         }
         let (report, table) = Report::of_rounds(first, &reports);
-        report.end(&table, output)
+        report.end(&table, global)
     }
 
     async fn round(&self, round: Round<'_>) -> Result<Report, Failure> {

@@ -4,7 +4,7 @@
 //! 1. After a failed drill the others still run, and `drill all` fails at the end.
 
 use clap::{Args, Parser};
-use ramkeep_command_runtime::{Failure, Printer, Size};
+use ramkeep_command_runtime::{Failure, Global, Size};
 use serde_json::Value;
 
 use super::{cold, corrupt, crash};
@@ -22,7 +22,7 @@ pub struct AllArgs {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
     /// Processes with a master and a backup each
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(6..=32))]
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(3..=32))]
     servers: u32,
     /// Data of each master
     #[arg(long, default_value = "64MiB")]
@@ -76,15 +76,21 @@ impl AllArgs {
         let only = self.only.as_deref().unwrap_or_default();
         let wanted = DRILLS.iter().filter(|words| words.contains(only));
         let mut reports = Vec::new();
-        for words in wanted {
+        let mut left_out = Vec::new();
+        'drills: for words in wanted {
             let mut done = Vec::new();
             let times = if *words == DRILLS[0] { self.crashes } else { self.rounds };
             for seed in round.seed..round.seed + u64::from(times) {
                 // In JSON mode the timeline of the single drill prints nothing.
-                let timeline = Timeline::new(Printer::new(true));
+                let timeline = Timeline::new(&Global { json: true, ..Global::default() });
                 let seeded = Round { timeline, seed, ..round };
                 match Box::pin(self.run_one(words, seeded)).await {
                     Ok(report) => done.push(report),
+                    Err(Failure::Usage(why)) if why.starts_with("--servers") => {
+                        round.timeline.print(format_args!("{words} is left out: {why}"));
+                        left_out.push(words);
+                        continue 'drills;
+                    }
                     Err(why) => round.timeline.print(format_args!("{words}, seed {seed}: {why}")),
                 }
             }
@@ -97,14 +103,16 @@ impl AllArgs {
             reports.push(report);
         }
         if reports.is_empty() {
-            return Err(Failure::usage("--only: no drill has that in its name"));
+            return Err(Failure::usage(
+                "--only: no drill for this many servers has that in its name",
+            ));
         }
         round.timeline.print(format_args!("all of them:\n{}", table(&reports, COLUMNS).trim_end()));
         let sum = |name: &str| reports.iter().filter_map(|report| report[name].as_u64()).sum();
         let rounds: u64 = sum("rounds");
         let passed: u64 = sum("rounds_passed");
         let mut report = Report::new("all");
-        report.add(facts! { rounds: rounds, drills: reports });
+        report.add(facts! { rounds: rounds, drills: reports, left_out: left_out });
         report.check(facts! { rounds_failed: rounds - passed });
         Ok(report)
     }

@@ -98,8 +98,7 @@ impl ChurnArgs {
             tokio::time::sleep(POLL_INTERVAL.min(self.time.saturating_sub(began.elapsed()))).await;
             if self.kill && began.elapsed() >= kill_at {
                 let at = (seen.killed % testbed.cluster.servers.len() as u64) as usize;
-                testbed.crash(at).await?;
-                testbed.cluster.servers[at].restart().await?;
+                testbed.crash_and_restart(at).await?;
                 seen.killed += 1;
                 kill_at = began.elapsed() + KILL_INTERVAL;
             }

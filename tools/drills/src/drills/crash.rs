@@ -41,6 +41,9 @@ The drill waits until a victim's standby is ready, if the victim has enough data
 scattered (crashes that went each way), copy_ms (from the end of the outage until the standby has copied the data, \
 including its wait for a restart), standbys_killed_copying.
 
+If the survivors are too few for all copies, as among three servers, a victim restarts after the outage. JSON: \
+whole_ms (from the last kill until all data has its copies), or not_whole (what stays missing).
+
 When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
 tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \
 of the others, and `status` says that they are stuck, and why: tablets_down counts those, \
@@ -142,8 +145,8 @@ pub struct CrashArgs {
     /// (all such clients), churn_failed (those that could not write)
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_024))]
     client_churn: u32,
-    /// Wait until every segment has all its copies again, and compare the latency during that time
-    /// with the normal latency. Always on with --role backup
+    /// After each kill, wait until every segment has all its copies again, and compare the latency during
+    /// that time with the normal latency. Always on with --role backup
     #[arg(long)]
     heal: bool,
     /// Fail if keys are unavailable for longer than this
@@ -320,6 +323,7 @@ impl CrashArgs {
                 heal: (self.heal && !leaves_copying) || self.role == Victims::Backup,
                 may_stay_down: !fits,
                 leaves_copying,
+                leaves_repair: batches.peek().is_some(),
                 ..FaultBatch::default()
             };
             if self.during_recovery {
@@ -330,7 +334,7 @@ impl CrashArgs {
             }
             let recovery = testbed.inject(faults).await?;
             for victim in batch {
-                testbed.cluster.kill_server(victim.at).await?;
+                testbed.end_victim(victim.at).await?;
             }
             all.crashes.extend(recovery.crashes);
             all.healing = all.healing.or(recovery.healing);
@@ -405,12 +409,8 @@ impl CrashArgs {
                     "--servers: {replicas} replicas need as many servers, so that enough backups are left"
                 )));
             }
-        } else if self.common.cluster.servers <= self.kills + replicas {
-            return Err(Failure::usage(format_args!(
-                "--servers: with {} kills and {replicas} replicas a drill needs {} or more",
-                self.kills,
-                self.kills + replicas + 1
-            )));
+        } else {
+            self.common.cluster.check_survivors(self.kills)?;
         }
         if self.kills > replicas {
             return Err(Failure::usage(

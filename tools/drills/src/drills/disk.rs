@@ -69,7 +69,7 @@ impl DiskDrillArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         Site::check_possible()?;
         let first = self.rounds.seed.map_or(round.seed, u64::from);
-        let mut series = Series::default();
+        let mut series = Series::new(round.global);
         for &kind in &self.kind {
             for seed in first..first + u64::from(self.rounds.rounds) {
                 let name = format!("{kind:?}").to_lowercase();

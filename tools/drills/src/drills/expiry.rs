@@ -52,8 +52,7 @@ impl ExpiryDrillArgs {
         while killed == 0 || began.elapsed() < self.time {
             tokio::time::sleep(KILL_INTERVAL.min(self.time)).await;
             let at = killed % testbed.cluster.servers.len();
-            testbed.crash(at).await?;
-            testbed.cluster.servers[at].restart().await?;
+            testbed.crash_and_restart(at).await?;
             killed += 1;
         }
         let counts = watcher.finish().await?;

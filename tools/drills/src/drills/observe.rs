@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_client::Error;
-use ramkeep_command_runtime::{ConnectArgs, Failure, Printer, Size, StopSignals, svg, units};
+use ramkeep_command_runtime::{
+    ConnectArgs, Failure, Global, Printer, Size, StopSignals, svg, units,
+};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -26,6 +28,7 @@ use crate::harness::timeline::Timeline;
 use crate::harness::workload::{
     ClusterAccess, DataSet, KeyGroup, VerifiedWorkload, WorkloadState, read_back,
 };
+use crate::not_passed;
 
 /// How often the drill checks which keys get answers.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,14 +55,15 @@ pub struct ObserveArgs {
 }
 
 impl ObserveArgs {
-    /// Runs the drill, and prints its report.
-    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
+    /// Runs the drill, and prints its report. Without a cluster, it fails as any command does.
+    pub(crate) async fn run(&self, global: &Global) -> Result<(), Failure> {
+        let output = Printer::new(global.json);
         svg::check_path(self.svg.as_deref())?;
         let client = self.connect.client().await?;
         output.warn_if_unoptimised("drill");
         let table = format!("drill-observe-{:016x}", getrandom::u64()?);
         let mut signals = StopSignals::listen()?;
-        let observed = self.observe(&table, &mut signals, output).await;
+        let observed = self.observe(&table, &mut signals, global).await.map_err(not_passed);
         match client.drop_table(&table).await {
             Ok(()) | Err(Error::TableNotFound | Error::Denied) => {}
             Err(error) => {
@@ -75,8 +79,9 @@ impl ObserveArgs {
         &self,
         table: &str,
         signals: &mut StopSignals,
-        output: Printer,
+        global: &Global,
     ) -> Result<(), Failure> {
+        let output = Printer::new(global.json);
         let access = ClusterAccess {
             addresses: self.connect.addresses(),
             credentials: self.connect.credentials.clone(),
@@ -87,7 +92,7 @@ impl ObserveArgs {
         let mut workload = unless_stopped(signals, start).await?;
         let shared = workload.shared.clone();
         let began = Instant::now();
-        let timeline = Timeline::new(output);
+        let timeline = Timeline::new(global);
         let servers = Vec::from_iter(shared.groups.iter().map(|group| group.owner.0));
         let observing = format!("observing table {table} on servers {}", listed(&servers));
         output
@@ -109,7 +114,7 @@ impl ObserveArgs {
         self.report_outages(&shared.outages.all(), began, timeline, &mut report);
         shared.tally(|_| true).report(&mut report);
         report.check(facts! { read_back_failed: u8::from(verified.is_err()) });
-        let verdict = report.end("", output);
+        let verdict = report.end("", global);
         verdict.and(self.svg.as_ref().map_or(Ok(()), |path| draw(&shared, time, path, output)))
     }
 

@@ -28,7 +28,9 @@ A server is drained, stopped with SIGTERM and started with its directory. The ne
 masters are even. JSON: restarts, rolling_ms, steps (for each process: took_ms, longest_operation_ms, and \
 for a server drain_ms and even_ms), at_end (tablets, uneven_percent), longest_operation_ms. These must be 0: \
 operations_late (longer than --within), recoveries, masters_uneven (further than 10 % and 2MiB from the mean \
-of the live bytes), stops_failed.";
+of the live bytes), stops_failed.
+
+Three servers are too few for a drain. Each then stops with its data, and recoveries are expected.";
 
 /// Flags of `drill rolling`.
 #[derive(Clone, Debug, Args)]
@@ -43,6 +45,8 @@ impl RollingArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         self.check()?;
         let mut drill = Resizing::begin("rolling", round, &self.flags, 0).await?;
+        drill.has_takeovers =
+            self.flags.cluster.servers < u32::from(self.flags.cluster.replicas) + 2;
         round.timeline.title("every process is restarted");
         drill.until_even().await?;
         let began = Instant::now();
@@ -76,13 +80,7 @@ impl RollingArgs {
 
     fn check(&self) -> Result<(), Failure> {
         let servers = self.flags.cluster.servers;
-        let replicas = u32::from(self.flags.cluster.replicas);
-        if servers < replicas + 2 {
-            return Err(Failure::usage(format_args!(
-                "--servers: with {replicas} replicas a drain needs {} or more",
-                replicas + 2
-            )));
-        }
+        self.flags.cluster.check_survivors(1)?;
         if self.flags.fill * f64::from(servers) > MAX_TARGET_UTILIZATION * f64::from(servers - 1) {
             return Err(Failure::usage(
                 "--fill: the others would have no room for a drained server's data; \
@@ -112,8 +110,10 @@ async fn restart_server(drill: &mut Resizing, at: usize) -> Result<Value, Failur
     let timeline = drill.testbed.timeline;
     let old = drill.id(at);
     let began = Instant::now();
-    timeline.record(began, format_args!("server {old} drains"));
-    drill.drain(&[old]).await?;
+    if !drill.has_takeovers {
+        timeline.record(began, format_args!("server {old} drains"));
+        drill.drain(&[old]).await?;
+    }
     let drained = Instant::now();
     drill.stop(at).await;
     let cluster = &mut drill.testbed.cluster;

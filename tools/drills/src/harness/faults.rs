@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use ramkeep_cluster::watch::{LeaderStatus, STATUS_POLL_INTERVAL, WAIT_TIMEOUT, state};
 use ramkeep_command_runtime::Failure;
 use ramkeep_monitor::adoptions::adopted;
+use ramkeep_monitor::figures::up_servers;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
@@ -13,11 +14,12 @@ use tokio::task::JoinSet;
 
 use super::counts::ms;
 use super::down::Down;
-use super::healing::{lacking, newest_list};
-use super::picture::{COPYING, Part};
+use super::healing::{lacking, newest_list, until_whole};
+use super::picture::{Part, REPAIR};
 use super::report::{Facts, facts};
-use super::steps::RecoverySteps;
+use super::steps::{RecoverySteps, phases};
 use super::testbed::Testbed;
+use super::timeline::Timeline;
 use super::workload::{ClusterAccess, KeyGroup, TABLE};
 
 /// How long a recovery must be reported as stuck before the drill stops waiting.
@@ -57,6 +59,8 @@ pub(crate) struct FaultBatch {
     pub(crate) may_stay_down: bool,
     /// Return while a standby still copies what it has taken over.
     pub(crate) leaves_copying: bool,
+    /// Do not wait for a whole cluster, because the next fault should meet the repair.
+    pub(crate) leaves_repair: bool,
 }
 
 /// The restart of a victim with older frames.
@@ -100,6 +104,17 @@ pub(crate) struct RecoveredCrash {
     pub(crate) is_takeover: bool,
     /// From the end of the outage until the standby had copied the data, if the drill waited for that.
     pub(crate) copying: Option<Duration>,
+}
+
+impl RecoveredCrash {
+    /// Adds its phases to the picture, up to the time at which the cluster was `whole`.
+    fn draw(&self, timeline: Timeline, whole: Option<Instant>) {
+        phases(&self.parts).into_iter().for_each(|part| timeline.part(part));
+        // A backup has no outage, and its parts have the repair.
+        if let Some(to) = whole.filter(|_| !self.unavailable.is_zero()) {
+            timeline.part(Part { name: REPAIR, from: self.killed + self.unavailable, to });
+        }
+    }
 }
 
 impl FaultOutcome {
@@ -158,13 +173,28 @@ impl Testbed {
         self.inject(faults).await
     }
 
+    /// Kills a server, and restarts it after its recovery. The drill goes on while the copies are restored.
+    pub(crate) async fn crash_and_restart(&mut self, at: usize) -> Result<(), Failure> {
+        let at_once = vec![DrillFault::Server(at)];
+        self.inject(FaultBatch { at_once, leaves_repair: true, ..FaultBatch::default() }).await?;
+        Ok(self.cluster.servers[at].restart().await?)
+    }
+
     /// Stops the server with this index, waits for its recovery, and then kills it.
     pub(crate) async fn hang(&mut self, at: usize) -> Result<FaultOutcome, Failure> {
         let mut faults = FaultBatch::default();
         faults.at_once.push(DrillFault::Hang(at));
         let outcome = self.inject(faults).await;
-        self.cluster.kill_server(at).await?;
+        self.end_victim(at).await?;
         outcome
+    }
+
+    /// Kills a victim that was only stopped, unless it has been restarted.
+    pub(crate) async fn end_victim(&mut self, at: usize) -> Result<(), Failure> {
+        if self.cluster.gone.contains(&self.cluster.servers[at].announcement.id) {
+            self.cluster.kill_server(at).await?;
+        }
+        Ok(())
     }
 
     /// Injects the faults, and waits until all tablets are served and the workload makes progress.
@@ -192,6 +222,10 @@ impl Testbed {
         let (served, down) =
             watch.until_served(faults.while_recovering, faults.may_stay_down).await?;
         watch.testbed.cluster.restart_dead_coordinators().await?;
+        let repairs = down.is_empty() && !faults.leaves_repair;
+        if repairs {
+            watch.restart_needed_servers().await?;
+        }
         let mut copied = None;
         if down.is_empty() && !faults.leaves_copying {
             copied = watch.until_copied().await?;
@@ -199,6 +233,10 @@ impl Testbed {
         let mut healed = None;
         if faults.heal {
             healed = Some(watch.until_healed(known).await?);
+        }
+        let mut whole = None;
+        if repairs {
+            whole = watch.until_whole(known).await?;
         }
         let mut crashes = Vec::new();
         for crash in watch.crashes {
@@ -209,10 +247,8 @@ impl Testbed {
         }
         let restart = watch.restart;
         let worst = crashes.iter().max_by_key(|crash| crash.unavailable);
-        let parts = worst.into_iter().flat_map(|crash| &crash.parts);
-        parts.for_each(|part| self.timeline.part(part.clone()));
-        if let Some(copied) = copied {
-            self.timeline.part(Part { name: COPYING, from: served, to: copied });
+        if let Some(crash) = worst {
+            crash.draw(self.timeline, whole);
         }
         let over = crashes.iter().map(|crash| crash.killed + crash.unavailable);
         let over = over.max().unwrap_or(served).max(served);
@@ -294,14 +330,45 @@ impl RecoveryWatch<'_> {
 
     async fn restart_stale(&mut self, restart: StaleRestart) -> Result<(), Failure> {
         let StaleRestart { at, prepare } = restart;
+        prepare(self.testbed.cluster.servers[at].directory())?;
+        self.restart(at).await
+    }
+
+    /// Restarts victims as long as the other servers are too few for all copies.
+    async fn restart_needed_servers(&mut self) -> Result<(), Failure> {
+        let cluster = &self.testbed.cluster;
+        let status = cluster.leader().await?.status;
+        let needed =
+            (usize::from(status.settings.replicas) + 1).saturating_sub(up_servers(&status).count());
+        let is_gone = |at: &usize| cluster.gone.contains(&cluster.servers[*at].announcement.id);
+        for at in Vec::from_iter((0..cluster.servers.len()).filter(is_gone).take(needed)) {
+            self.testbed.cluster.kill_server(at).await?;
+            self.restart(at).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the cluster is whole, and returns that time. Otherwise the report says why it is not.
+    async fn until_whole(&mut self, known: u64) -> Result<Option<Instant>, Failure> {
+        let testbed = &mut *self.testbed;
+        if let Some(why) = until_whole(&testbed.cluster, known).await? {
+            testbed.report.add(facts! { not_whole: why });
+            return Ok(None);
+        }
+        let now = Instant::now();
+        testbed.timeline.record(now, "whole: all data has its copies again");
+        testbed.longest_repair = testbed.longest_repair.max(Some(now - self.since));
+        Ok(Some(now))
+    }
+
+    async fn restart(&mut self, at: usize) -> Result<(), Failure> {
         let member = &mut self.testbed.cluster.servers[at];
         let old = member.announcement.id;
-        prepare(member.directory())?;
         member.restart().await?;
         let now = Instant::now();
         let new = member.announcement.id;
         let timeline = self.testbed.timeline;
-        timeline.record(now, format_args!("server {old} back as server {new}"));
+        timeline.tell(now, format_args!("server {old} back as server {new}"));
         Ok(())
     }
 
@@ -356,13 +423,13 @@ impl RecoveryWatch<'_> {
             if state(&led.status, id) == Some(ServerState::Crashed) {
                 events.extend(crash.steps.detect(led.at));
             }
+            for (at, what) in events {
+                timeline.detail(at, format_args!("server {id} {what}"));
+            }
             if !crash.is_takeover && adopted(&led.status).any(|master| master.0 == id) {
                 crash.is_takeover = true;
                 let at = crash.steps.committed().unwrap_or(led.at);
-                events.push((at, "taken over: its standby has adopted its segments"));
-            }
-            for (at, what) in events {
-                timeline.record(at, format_args!("server {id} {what}"));
+                timeline.tell(at, format_args!("the standby of server {id} has taken over"));
             }
         }
     }
@@ -373,7 +440,7 @@ impl RecoveryWatch<'_> {
         if self.crashes.iter().all(|crash| !crash.is_takeover) {
             return Ok(None);
         }
-        self.testbed.timeline.record(copied, "copied: the standby has all the data in its own log");
+        self.testbed.timeline.detail(copied, "copied: no standby serves adopted segments any more");
         Ok(Some(copied))
     }
 
@@ -390,10 +457,10 @@ impl RecoveryWatch<'_> {
     fn record_served(&self, led: &LeaderStatus, down: &Down) {
         let tablets = led.status.count_tablets(|_| true);
         let what = match (down.count(), down.reasons()) {
-            (0, _) => format!("all served: {tablets} tablets"),
+            (0, _) => "the leader reports all tablets as served".to_owned(),
             (count, why) => format!("{count} of {tablets} tablets are not served: {why}"),
         };
-        self.testbed.timeline.record(led.at, what);
+        self.testbed.timeline.tell(led.at, what);
     }
 
     /// Waits until all masters have a server list newer than `known` and report no missing copies.
@@ -404,7 +471,7 @@ impl RecoveryWatch<'_> {
             let lacking = lacking(&led.status, known).unwrap_or(u32::MAX);
             if lacking == 0 {
                 let what = "replicated anew: every segment has all its copies again";
-                self.testbed.timeline.record(led.at, what);
+                self.testbed.timeline.detail(led.at, what);
                 return Ok(led.at);
             }
             // Healing takes longer with more data, so only a standstill times out.
@@ -447,7 +514,14 @@ impl WatchedCrash {
             },
         };
         // A server that got SIGTERM may have answered the first reads itself.
-        let first = if Some(first) < self.steps.detected() { served } else { first };
+        let has_waited = Some(first) >= self.steps.detected();
+        let first = if has_waited { first } else { served };
+        // A standby gets all tablets together, and the reads show that sooner than the next status does.
+        let served = if self.is_takeover && has_waited && last > committed {
+            served.min(last)
+        } else {
+            served
+        };
         let last = last.max(served);
         let after = |at: Instant| at.duration_since(self.killed);
         Ok(RecoveredCrash {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use ramkeep_command_runtime::{DEFAULT_REPLICAS, Size, SuspicionArgs};
+use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, SuspicionArgs};
 
 /// The flags of a drill's cluster that do not depend on its data.
 #[derive(Clone, Copy, Debug, Args)]
@@ -23,6 +23,20 @@ pub(crate) struct DrillClusterFlags {
     /// memory can dominate all measurements
     #[arg(long)]
     pub(crate) prefault: bool,
+}
+
+impl DrillClusterFlags {
+    /// Checks that writes go on after this many `kills`. They may lack one copy until a victim restarts.
+    pub(crate) fn check_survivors(self, kills: u32) -> Result<(), Failure> {
+        let replicas = u32::from(self.replicas);
+        let needed = kills + if replicas < 2 { replicas + 1 } else { replicas };
+        if self.servers < needed {
+            return Err(Failure::usage(format_args!(
+                "--servers: with {replicas} replicas, a drill that loses {kills} needs {needed} or more"
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Flags of every drill.

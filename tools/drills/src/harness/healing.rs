@@ -3,13 +3,36 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use ramkeep_monitor::health;
+use ramkeep_cluster::Cluster;
+use ramkeep_command_runtime::Failure;
+use ramkeep_monitor::health::{self, Evidence, Expectations, evaluate};
 use ramkeep_wire::ListVersion;
 use ramkeep_wire::coordinator::ClusterStatus;
 use serde_json::{Value, json};
 
 use super::counts::ms;
 use super::samples::{Samples, percentile};
+
+/// A cluster in which nothing changes for this long will not become whole by itself.
+const STANDSTILL: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+
+/// Waits until all servers have a list newer than `known`, and the cluster is whole. If the repair comes
+/// to a standstill, as for lack of room, returns what is missing.
+pub(crate) async fn until_whole(cluster: &Cluster, known: u64) -> Result<Option<String>, Failure> {
+    let expected =
+        Expectations { list: ListVersion(known + 1), slot: Some(0), ..Expectations::default() };
+    let mut fewest = (u32::MAX, Instant::now());
+    loop {
+        let led = cluster.leader().await?;
+        let missing = evaluate(&Evidence::of_status(&led.status, expected)).unhealed();
+        fewest = fewest.min((lacking(&led.status, known).unwrap_or(u32::MAX), led.at));
+        if missing.is_none() || fewest.1.elapsed() > STANDSTILL {
+            return Ok(missing);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
 
 /// Compares the workload's latency during healing with that before the kill.
 pub(crate) fn latency_impact(

@@ -25,6 +25,7 @@ pub(crate) mod site;
 pub(crate) mod stale_client;
 pub(crate) mod standbys;
 pub(crate) mod steps;
+mod summary;
 pub(crate) mod testbed;
 pub(crate) mod text;
 pub(crate) mod timeline;

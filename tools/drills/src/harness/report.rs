@@ -1,12 +1,13 @@
-//! The findings of a drill as named values. Text and JSON output show the same values.
+//! The findings of a drill as named values. The JSON has all of them, and so has the text with `--verbose`.
 
 use std::borrow::Borrow;
 use std::time::Duration;
 
-use ramkeep_command_runtime::{Columns, Failure, Printer, Size};
+use ramkeep_command_runtime::{Columns, Failure, Global, Printer, Size};
 use serde_json::{Map, Value, json};
 
 use super::counts::ms;
+use super::summary;
 
 /// Facts that a table shows of each round.
 const ROUND_COLUMNS: [&str; 11] = [
@@ -94,7 +95,7 @@ impl Report {
     }
 
     /// The checks that failed, with their counts.
-    fn failed_checks(&self) -> Vec<String> {
+    pub(super) fn failed_checks(&self) -> Vec<String> {
         let found = self.checks.iter().filter_map(|name| {
             let count = self.get(name)?;
             (*count != 0).then(|| format!("{name} {count}"))
@@ -114,20 +115,22 @@ impl Report {
         json
     }
 
-    /// The text form.
-    pub(crate) fn text(&self) -> String {
-        let text: String = self.lines.iter().map(|facts| line(facts) + "\n").collect();
+    /// The text form: a summary, and if it `is_verbose` all facts in front of that.
+    pub(crate) fn text(&self, is_verbose: bool) -> String {
+        let details = self.lines.iter().filter(|_| is_verbose);
+        let details: String = details.map(|facts| line(facts) + "\n").collect();
         let word = match (self.get("skipped"), self.failed_checks().is_empty()) {
             (Some(_), _) => "skipped",
             (None, true) => "passed",
             (None, false) => "FAILED",
         };
-        text + self.drill + ": " + word
+        format!("{details}\n{}{}: {word}", summary::table(self), self.drill)
     }
 
     /// Prints the report. Returns a failure if a check failed.
-    pub(crate) fn end(&self, table: &str, output: Printer) -> Result<(), Failure> {
-        output.line(table.to_owned() + &self.text(), &Value::Object(self.json()))?;
+    pub(crate) fn end(&self, table: &str, global: &Global) -> Result<(), Failure> {
+        Printer::new(global.json)
+            .line(table.to_owned() + &self.text(global.verbose), &Value::Object(self.json()))?;
         let found = self.failed_checks();
         if found.is_empty() {
             return Ok(());
@@ -184,16 +187,21 @@ impl Report {
 /// The rounds of a drill that has several kinds. A round that fails does not stop the others.
 #[derive(Debug, Default)]
 pub(crate) struct Series {
+    is_verbose: bool,
     each: Vec<Value>,
     /// The sum of each check over all rounds.
     sums: Vec<(&'static str, u64)>,
 }
 
 impl Series {
+    pub(crate) fn new(global: &Global) -> Self {
+        Self { is_verbose: global.verbose, ..Self::default() }
+    }
+
     /// Adds a round that `names` describe. Returns its text.
     pub(crate) fn add(&mut self, names: Facts, outcome: &Result<Report, Failure>) -> String {
         let (mut json, text) = match outcome {
-            Ok(report) => (report.json(), report.text()),
+            Ok(report) => (report.json(), report.text(self.is_verbose)),
             Err(why) => {
                 let facts = facts! { passed: false, error: why.to_string() };
                 (named(facts).collect(), format!("FAILED: {why}"))
@@ -323,9 +331,13 @@ mod tests {
     }
 
     #[test]
-    fn the_text_shows_the_same_facts_as_the_json() {
-        let text = round(809.0, 0).text();
-        let wanted = "victims [7], unavailable 809 ms, bytes 1MiB\nlost writes 0, stale reads 0\ncrash: passed";
-        assert_eq!(text, wanted);
+    fn the_text_is_a_short_table_unless_it_is_verbose() {
+        let mut report = round(809.0, 0);
+        report.add(facts! { whole_ms: 2_500.0 });
+        let table = "\n  lost writes        0\n  wrong answers      0\n  longest outage     809 ms\n  whole again after  2.5 s\ncrash: passed";
+        assert_eq!(report.text(false), table);
+        let facts = "victims [7], unavailable 809 ms, bytes 1MiB\nlost writes 0, stale reads 0\nwhole 2500 ms\n";
+        assert_eq!(report.text(true), facts.to_owned() + table);
+        assert!(round(1.0, 2).text(false).ends_with("lost_writes 2\ncrash: FAILED"));
     }
 }

@@ -31,6 +31,9 @@ use super::workload::Amount;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Moves count as stuck if they take longer than all data would at this many bytes a second.
 const MIN_MOVE_RATE: u64 = 4 << 20;
+/// The defaults of `--within`.
+const WITHIN_MOVES: Duration = Duration::from_millis(250);
+const WITHIN_TAKEOVERS: Duration = Duration::from_secs(2);
 
 /// Flags of the drills that move data.
 #[derive(Clone, Debug, Args)]
@@ -43,9 +46,9 @@ pub(crate) struct ResizingFlags {
     /// Load values of 1,000 bytes until this share of the masters' memory is used
     #[arg(long, value_name = "SHARE", default_value = "0.5", value_parser = parse_share)]
     pub(crate) fill: f64,
-    /// Fail if an operation takes longer than this
-    #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = units::duration)]
-    within: Duration,
+    /// Fail if an operation takes longer than this [default: 250ms, or 2s if servers stop without a drain]
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    within: Option<Duration>,
     /// Draw throughput, latency, the bytes of each server and what happened when into this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
@@ -77,7 +80,9 @@ pub(crate) struct Resizing {
     /// Samples the masters' live bytes for the picture.
     sampler: Background<()>,
     began: Instant,
-    within: Duration,
+    within: Option<Duration>,
+    /// Whether servers stop without a drain, so that others take over.
+    pub(crate) has_takeovers: bool,
     /// Timeout for a drain or for rebalancing.
     timeout: Duration,
     /// The servers whose tablets were recovered.
@@ -128,6 +133,7 @@ impl Resizing {
             sampler,
             began,
             within: flags.within,
+            has_takeovers: false,
             timeout: WAIT_TIMEOUT + moving,
             recovered: BTreeSet::new(),
             uneven: 0,
@@ -240,16 +246,23 @@ impl Resizing {
         let longest = tally.slowest_read.max(tally.slowest_write);
         let samples = &self.testbed.workload.shared.samples;
         let samples = samples.between(self.began, Instant::now());
-        let late = samples.iter().filter(|sample| sample.took > self.within).count();
+        let within =
+            self.within.unwrap_or(if self.has_takeovers { WITHIN_TAKEOVERS } else { WITHIN_MOVES });
+        let late = samples.iter().filter(|sample| sample.took > within).count();
         let report = &mut self.testbed.report;
-        report.add(facts! { longest_operation_ms: ms(longest), within_ms: ms(self.within) });
+        report.add(facts! { longest_operation_ms: ms(longest), within_ms: ms(within) });
         report.check(facts! {
             // A very long drill keeps no samples of its last operations.
-            operations_late: late.max(usize::from(longest > self.within)),
-            recoveries: self.recovered.len(),
+            operations_late: late.max(usize::from(longest > within)),
             masters_uneven: self.uneven,
             stops_failed: self.stops_failed,
         });
+        let recoveries = facts! { recoveries: self.recovered.len() };
+        if self.has_takeovers {
+            report.add(recoveries);
+        } else {
+            report.check(recoveries);
+        }
         // The picture sets the keys of killed servers apart, and these were drained.
         self.testbed.cluster.gone.clear();
         self.testbed.end(tally)

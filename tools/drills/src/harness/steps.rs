@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_wire::coordinator::RecoveryReport;
 
-use super::picture::Part;
+use super::picture::{Part, REPAIR};
 
 /// The number of steps that the coordinator reports.
 const STEPS: usize = 6;
@@ -93,6 +93,19 @@ impl RecoverySteps {
         });
         parts.collect()
     }
+}
+
+/// Joins the parts of an outage into the few phases that take time, under names for the picture.
+pub(crate) fn phases(parts: &[Part]) -> Vec<Part> {
+    let name_of = |part: &Part| match part.name {
+        "detect" => "noticing the crash",
+        "fence" => "waiting for its lease to end",
+        "copy" => REPAIR,
+        _ => "taking over its keys",
+    };
+    let runs = parts.chunk_by(|part, next| name_of(part) == name_of(next));
+    runs.map(|run| Part { name: name_of(&run[0]), from: run[0].from, to: run[run.len() - 1].to })
+        .collect()
 }
 
 #[cfg(test)]

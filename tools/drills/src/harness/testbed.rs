@@ -179,6 +179,8 @@ pub(crate) struct Testbed {
     pub(crate) report: Report,
     /// The tablets that are down after the last fault.
     pub(crate) down: Down,
+    /// The longest time from a fault until the cluster was whole.
+    pub(super) longest_repair: Option<Duration>,
     /// How clients reach the cluster.
     pub(crate) access: ClusterAccess,
     svg: Option<PathBuf>,
@@ -228,6 +230,7 @@ impl Testbed {
             random: SplitMix(round.seed),
             report,
             down: Down::default(),
+            longest_repair: None,
             access,
             svg: setup.svg,
         })
@@ -259,6 +262,9 @@ impl Testbed {
     /// Completes the report with the workload's tally.
     pub(crate) fn end(mut self, tally: Tally) -> Result<Report, Failure> {
         tally.report(&mut self.report);
+        if let Some(repair) = self.longest_repair {
+            self.report.add(facts! { whole_ms: ms(repair) });
+        }
         if self.report.get("unavailable_ms").is_none() {
             let slowest = tally.slowest_read.max(tally.slowest_write);
             self.report.add(facts! { unavailable_ms: ms(slowest) });

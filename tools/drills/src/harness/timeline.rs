@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use ramkeep_command_runtime::{Failure, Printer};
+use ramkeep_command_runtime::{Failure, Global, Printer};
 use serde_json::Value;
 
 use super::counts::ms;
@@ -17,6 +17,7 @@ use super::workload::{KeyGroup, WorkloadState};
 pub(crate) struct Timeline {
     start: Instant,
     output: Printer,
+    is_verbose: bool,
     /// Lives as long as the process.
     recording: &'static Mutex<Recording>,
 }
@@ -35,8 +36,13 @@ struct Recording {
 
 impl Timeline {
     /// A timeline that starts now.
-    pub(crate) fn new(output: Printer) -> Self {
-        Self { start: Instant::now(), output, recording: Box::leak(Box::default()) }
+    pub(crate) fn new(global: &Global) -> Self {
+        Self {
+            start: Instant::now(),
+            output: Printer::new(global.json),
+            is_verbose: global.verbose,
+            recording: Box::leak(Box::default()),
+        }
     }
 
     /// Prints a line with the time since the start.
@@ -53,11 +59,21 @@ impl Timeline {
     pub(crate) fn record(self, at: Instant, what: impl Display) {
         let what = what.to_string();
         let name = what.split(':').next().unwrap_or_default().to_owned();
-        let mut recording = self.recording.lock();
-        recording.marks.push(Mark { at, name });
-        let after = at.duration_since(recording.marks[0].at);
-        drop(recording);
-        self.print(format_args!("{:8.1} ms  {what}", ms(after)));
+        self.recording.lock().marks.push(Mark { at, name });
+        self.tell(at, what);
+    }
+
+    /// Prints an event that the picture leaves out.
+    pub(crate) fn tell(self, at: Instant, what: impl Display) {
+        let first = self.recording.lock().marks.first().map_or(at, |mark| mark.at);
+        self.print(format_args!("{:8.1} ms  {what}", ms(at.duration_since(first))));
+    }
+
+    /// Prints an inner step, with `--verbose` only.
+    pub(crate) fn detail(self, at: Instant, what: impl Display) {
+        if self.is_verbose {
+            self.tell(at, what);
+        }
     }
 
     /// Adds an interval to the picture.

@@ -224,8 +224,7 @@ impl BankArgs {
         for kill in 0..self.kills {
             tellers.reach((kill + 1) * self.transfers / (self.kills + 1)).await?;
             let at = (kill % testbed.cluster.servers.len() as u64) as usize;
-            testbed.crash(at).await?;
-            testbed.cluster.servers[at].restart().await?;
+            testbed.crash_and_restart(at).await?;
             move_quarter(&mut testbed, at).await?;
             let signal = [Signal::KILL, Signal::STOP][kill as usize % 2];
             longest = longest.max(tellers.interrupt(signal, &auditor, &mut audits).await?);

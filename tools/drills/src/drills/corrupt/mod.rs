@@ -254,16 +254,12 @@ impl CorruptArgs {
                 "--replicas: with fewer than 2 no intact copy would be left",
             ));
         }
-        let needed = match self.copies {
-            CopiesToDamage::Healed => replicas + 3,
-            CopiesToDamage::One | CopiesToDamage::AllButOne | CopiesToDamage::Stale => replicas + 2,
-        };
-        if self.common.cluster.servers < needed {
-            return Err(Failure::usage(format_args!(
-                "--servers: with {replicas} replicas this drill needs {needed} or more"
-            )));
-        }
-        Ok(())
+        // A server with stale frames returns at once.
+        self.common.cluster.check_survivors(if self.copies == CopiesToDamage::Healed {
+            2
+        } else {
+            1
+        })
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) async fn run(args: &MachineArgs, round: Round<'_>) -> Result<Report, 
     Site::check_possible()?;
     let faketime = faketime_library().await?;
     let mut network = NamespaceNetwork::make(args.machines as usize)?;
-    let mut series = Series::default();
+    let mut series = Series::new(round.global);
     for (sickness, name, told) in CASES {
         round.timeline.print(format_args!("{name}"));
         let outcome = Box::pin(async {

@@ -94,7 +94,7 @@ impl NetworkDrillArgs {
             Err(Failure::Failed(_, why)) => return Ok(Report::skipped("network", &why)),
             made => made?,
         };
-        let mut series = Series::default();
+        let mut series = Series::new(round.global);
         for &case in &self.case {
             let value = case.to_possible_value().expect("no case is hidden");
             let name = value.get_name();
@@ -111,11 +111,11 @@ impl NetworkDrillArgs {
 
     fn check(&self) -> Result<(), Failure> {
         let cluster = self.common.cluster;
-        let min = cluster.coordinators.max(u32::from(cluster.replicas) + 2);
-        if cluster.servers < min {
+        cluster.check_survivors(1)?;
+        if cluster.servers < cluster.coordinators {
             return Err(Failure::usage(format_args!(
-                "--servers: expected {min} or more, so that each coordinator has a machine and \
-                 one server can be lost"
+                "--servers: expected {} or more, so that each coordinator has a machine",
+                cluster.coordinators
             )));
         }
         if self.victim > Some(cluster.servers) {

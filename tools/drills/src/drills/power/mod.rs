@@ -142,7 +142,7 @@ impl PowerArgs {
         }
         Site::check_possible()?;
         let first = self.rounds.seed.map_or(round.seed, u64::from);
-        let mut series = Series::default();
+        let mut series = Series::new(round.global);
         for &kind in &self.kind {
             for seed in first..first + u64::from(self.rounds.rounds) {
                 let story = self.story(kind, seed);

@@ -23,7 +23,7 @@ pub(crate) const BEFORE: Duration = Duration::from_secs(1);
 /// Time shown after the last mark.
 pub(crate) const AFTER: Duration = Duration::from_secs(2);
 /// The part that follows an outage, while all keys are served.
-pub(crate) const COPYING: &str = "copying, no outage";
+pub(crate) const REPAIR: &str = "restoring the copies, without an outage";
 
 /// The interval that a picture of these marks covers. `None` if there are no marks.
 pub(crate) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
@@ -51,18 +51,17 @@ pub(crate) fn save_interval(
 fn draw(scene: &Scene<'_>, time: Range<Instant>) -> String {
     let mut chart = Chart::default();
     let mut marks = scene.marks.to_vec();
-    let mut parts = scene.parts.to_vec();
-    // An outage of 0.3 s would be a sliver beside 30 s of copying, so it gets a panel of its own.
+    // An outage of 0.3 s would be a sliver beside 30 s of repair, so it gets a panel of its own.
     if let Some(outage) = outage(scene) {
         let margin = outage.length() / 5;
         let shown = time.start.max(outage.from - margin)..time.end.min(outage.to + margin);
         let own_marks = Vec::from_iter(marks.extract_if(.., |mark| shown.contains(&mark.at)));
-        let own_parts = Vec::from_iter(parts.extract_if(.., |part| part.name != COPYING));
+        let own_parts =
+            Vec::from_iter(scene.parts.iter().filter(|part| part.name != REPAIR).cloned());
         Panels::new(scene, shown).throughput(&mut chart, "The outage", &own_marks, &own_parts);
-        parts.insert(0, outage);
     }
     let whole = Panels::new(scene, time);
-    whole.throughput(&mut chart, "The whole drill", &marks, &parts);
+    whole.throughput(&mut chart, "The whole drill", &marks, scene.parts);
     whole.latency(&mut chart);
     if !scene.bytes.is_empty() {
         whole.bytes(&mut chart);
@@ -72,7 +71,7 @@ fn draw(scene: &Scene<'_>, time: Range<Instant>) -> String {
 
 /// The time for which the keys of a killed server were not served.
 fn outage(scene: &Scene<'_>) -> Option<Part> {
-    let parts = scene.parts.iter().filter(|part| scene.has_killed() && part.name != COPYING);
+    let parts = scene.parts.iter().filter(|part| scene.has_killed() && part.name != REPAIR);
     let from = parts.clone().map(|part| part.from).min()?;
     Some(Part { name: "outage", from, to: parts.map(|part| part.to).max()? })
 }

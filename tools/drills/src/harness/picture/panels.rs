@@ -6,10 +6,16 @@ use std::time::Instant;
 
 use ramkeep_command_runtime::chart::{Axis, Chart, ChartSeries, Shape, count_label, time_label};
 
+use super::REPAIR;
 use super::scene::{LiveBytes, Mark, Part, Scene};
 use super::windows::{Window, Windows, windows};
 
 const MIB: f64 = (1 << 20) as f64;
+/// Each colour means one thing in all panels. The first two are those of the throughput.
+const PART_COLOURS: [usize; 3] = [2, 3, 4];
+const REPAIR_COLOUR: usize = 7;
+const LATENCY_LINES: [(&str, usize, Shape); 3] =
+    [("p50", 5, Shape::Line), ("p99", 6, Shape::Line), ("max", 6, Shape::DashedLine)];
 
 pub(super) struct Panels<'a> {
     scene: &'a Scene<'a>,
@@ -44,10 +50,10 @@ impl<'a> Panels<'a> {
             (at, format!("{}, {}", mark.name, time_label(at)))
         };
         chart.events(&self.time_axis(), &Vec::from_iter(marks.iter().map(event)));
-        // The first two colours are those of the lines.
-        let stripes = Vec::from_iter((2..).zip(parts).map(|(colour, part)| ChartSeries {
+        let colours = PART_COLOURS.into_iter().cycle();
+        let stripes = Vec::from_iter(colours.zip(parts).map(|(colour, part)| ChartSeries {
             name: format!("{}: {}", part.name, time_label(part.length().as_secs_f64())),
-            colour,
+            colour: if part.name == REPAIR { REPAIR_COLOUR } else { colour },
             shape: Shape::Stripe,
             points: vec![(self.seconds(part.from), 0.0), (self.seconds(part.to), 0.0)],
         }));
@@ -59,10 +65,12 @@ impl<'a> Panels<'a> {
 
     pub(super) fn latency(&self, chart: &mut Chart) {
         chart.heading("Latency");
-        let lines =
-            Vec::from_iter(["p50", "p99", "max"].into_iter().enumerate().map(|(at, name)| {
-                self.line(name, at, |window| window.latency.map_or(f64::NAN, |ms| ms[at] / 1e3))
-            }));
+        let lines = Vec::from_iter(LATENCY_LINES.into_iter().enumerate().map(
+            |(at, (name, colour, shape))| {
+                let seconds = |window: &Window| window.latency.map_or(f64::NAN, |ms| ms[at] / 1e3);
+                ChartSeries { shape, ..self.line(name, colour, seconds) }
+            },
+        ));
         chart.legend(&lines);
         let latencies = lines.iter().flat_map(|line| &line.points).map(|point| point.1);
         chart.panel(&self.time_axis(), &Axis::logarithmic(latencies, time_label), &lines);
