@@ -20,14 +20,16 @@ pub fn start(replicas: usize) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
         processes.push(spawn_redis("redis-server", plan)?);
     }
     let are_online = |answer: &String| answer.matches("state=online").count() == replicas;
-    eventually("redis to have its replicas", || replication(primary).filter(are_online))?;
+    eventually("redis to have its replicas", || {
+        ask(primary, "INFO replication").filter(are_online)
+    })?;
     Ok((primary, processes))
 }
 
-/// What redis says of its replicas.
-fn replication(redis: SocketAddr) -> Option<String> {
+/// What redis answers to a command, if it can be reached.
+pub fn ask(redis: SocketAddr, command: &str) -> Option<String> {
     let mut stream = TcpStream::connect(redis).ok()?;
-    stream.write_all(b"INFO replication\r\nQUIT\r\n").ok()?;
+    stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer)

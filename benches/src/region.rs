@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use ramkeep_client::{Client, PollMode};
 use ramkeep_cluster::{Cluster, ClusterDirectory};
-use ramkeep_command_runtime::cluster::plan::{plan_cluster, plan_front};
+use ramkeep_command_runtime::cluster::plan::{Host, plan_cluster, plan_front};
 use ramkeep_command_runtime::network::{LinkShape, NamespaceNetwork};
 use ramkeep_command_runtime::{Global, UpArgs, authority};
 use ramkeep_wire::Role;
@@ -41,18 +41,24 @@ impl EmulatedRegion {
         Ok(Self { network, files, _directory: directory })
     }
 
+    /// Fits a cluster to these machines. Returns the hosts of its processes.
+    pub fn place(&self, up: &mut UpArgs) -> Vec<Host> {
+        up.servers = SERVERS.count() as u32;
+        up.coordinators = up.servers;
+        up.authority = Some(self.files.join("authority"));
+        SERVERS.chain(SERVERS).map(|host| self.network.host(host)).collect()
+    }
+
+    /// The directory of an operator's certificate.
+    pub fn certificate(&self) -> PathBuf {
+        self.files.join("bench")
+    }
+
     /// Starts a new cluster without balancing, on links of this shape.
     pub async fn start(&mut self, shape: LinkShape, fronts: usize) -> BenchResult<Cluster> {
         self.network.shape(shape)?;
-        let up = UpArgs {
-            coordinators: 3,
-            servers: SERVERS.count() as u32,
-            port: 0,
-            authority: Some(self.files.join("authority")),
-            ..UpArgs::default()
-        };
-        let hosts = SERVERS.take(up.coordinators as usize).chain(SERVERS);
-        let hosts = Vec::from_iter(hosts.map(|host| self.network.host(host)));
+        let mut up = UpArgs { port: 0, ..UpArgs::default() };
+        let hosts = self.place(&mut up);
         let global = Global::default();
         let mut plan = plan_cluster(&up, &global, &hosts)?;
         for _ in 0..fronts {
@@ -70,7 +76,7 @@ impl EmulatedRegion {
     /// A client that leaves the cores to the cluster while it waits.
     pub async fn connect(&self, cluster: &Cluster) -> BenchResult<Client> {
         let builder = Client::builder().coordinators(cluster.addresses.clone());
-        let builder = builder.certificate(self.files.join("bench")).poll_mode(PollMode::Never);
+        let builder = builder.certificate(self.certificate()).poll_mode(PollMode::Never);
         Ok(builder.connect().await?)
     }
 }
