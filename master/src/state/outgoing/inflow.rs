@@ -26,7 +26,8 @@ const MAX_RATE_IN_SPREAD: u64 = 12 << 20;
 const SENT_DIVISOR: u64 = 8;
 /// Clients may be this far ahead without a pause, so that a single large value causes none.
 const BURST: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// Debt beyond this is forgiven. So it must cover one turn of each connection that fills a table.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// A token bucket for the growth of the live bytes.
 #[derive(Debug)]
@@ -115,6 +116,11 @@ mod tests {
         assert_eq!(slow, (10_000 * STEP / 8) >> 20, "a slow fill never pauses");
         assert_eq!(added(limit(true, 1_024), STEP, 0), 121);
         assert_eq!(added(limit(true, 1_024), STEP, STEP), 121 + 78);
+    }
+
+    #[test]
+    fn large_batches_do_not_outrun_a_low_rate() {
+        assert_eq!(added(limit(true, 64), 8 * STEP, 0), 10);
     }
 
     #[test]

@@ -15,6 +15,9 @@ use crate::core::effects::LeaderEffect;
 use crate::core::view::LeaderView;
 use crate::state::State;
 
+/// A table *grows fast* if `1 / GROWTH_DIVISOR` of it is new since its master's last answer.
+const GROWTH_DIVISOR: u64 = 32;
+
 /// A master's answer to `Weigh`.
 #[derive(Debug)]
 struct Weights {
@@ -22,6 +25,7 @@ struct Weights {
     /// The sum of these.
     kept: u64,
     rest: u64,
+    growing: BTreeSet<TableId>,
 }
 
 /// An index of the placements, with the sizes that masters have reported.
@@ -90,7 +94,10 @@ impl KeptTables {
     ) {
         for &server in self.by_master.keys() {
             let reported = view.detector.heartbeat(server).and_then(|report| report.master);
-            let weighed = self.current(server).map(|known| known.kept.saturating_add(known.rest));
+            let weighed = self
+                .current(server)
+                .filter(|known| known.growing.is_empty())
+                .map(|known| known.kept.saturating_add(known.rest));
             if weighed.is_none() || weighed != reported.map(|stats| stats.live) {
                 effects.push(LeaderEffect::Order(server, OrderCommand::Weigh(self.on(server))));
             }
@@ -106,9 +113,18 @@ impl KeptTables {
         rest: u64,
     ) -> u64 {
         let kept = bytes.iter().copied().fold(0, u64::saturating_add);
-        let tables = asked.iter().copied().zip(bytes).collect();
-        let last = self.weights.insert(server, Weights { tables, kept, rest });
+        let tables = BTreeMap::from_iter(asked.iter().copied().zip(bytes));
+        let grows_fast = |&(table, bytes): &(&TableId, &u64)| {
+            self.weights.contains_key(&server)
+                && self.bytes_on(server, &[*table]) < bytes - bytes / GROWTH_DIVISOR
+        };
+        let growing = tables.iter().filter(grows_fast).map(|(table, _)| *table).collect();
+        let last = self.weights.insert(server, Weights { tables, kept, rest, growing });
         last.map_or(0, |last| kept.saturating_sub(last.kept))
+    }
+
+    pub(super) fn grows_fast(&self, server: ServerId, table: TableId) -> bool {
+        self.weights.get(&server).is_some_and(|weights| weights.growing.contains(&table))
     }
 
     pub(super) fn forget_sizes(&mut self) {

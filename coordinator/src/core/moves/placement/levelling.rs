@@ -6,6 +6,7 @@
 //!
 //! # Invariants
 //! 1. A move takes at most two thirds of the gap. So it narrows the gap, and no table goes back.
+//! 2. A table that grows fast stays. Its move would hold up its spread, and could fill the target.
 
 use std::cmp::Reverse;
 
@@ -67,7 +68,10 @@ fn choose_tables(
         && ranges.len() < MAX_MOVED_RANGES
         && let Some((bytes, table)) = sizes.pop()
     {
-        if bytes <= limit - moved && kept.is_alone_on(source, table) {
+        if bytes <= limit - moved
+            && kept.is_alone_on(source, table)
+            && !kept.grows_fast(source, table)
+        {
             moved += bytes;
             ranges.push(TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) });
         }
