@@ -9,7 +9,7 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
-use crate::state::{Server, check_ranges};
+use crate::state::check_ranges;
 
 /// After this many aborted moves to that server, the standby keeps the tablets.
 const MAX_ABORTS: usize = 2;
@@ -55,23 +55,30 @@ fn ready_standbys(view: &LeaderView<'_>) -> impl Iterator<Item = ServerId> {
     view.state.adoptions().map(|(by, _)| by).filter(|by| target(view, *by).is_some())
 }
 
-/// An empty master that has joined since the crash, and has room for what the standby has adopted.
+/// A master that has joined since the crash, and has room for what the standby has adopted.
 fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> Option<ServerId> {
     let state = view.state;
     let (_, lost) = state.servers().iter().find(|(id, _)| *id == crashed)?;
     // A new process on the same address may enlist before the crash is declared.
-    let is_new = |server: &Server| {
-        server.replaces.is_none()
-            && (Some(server.enlisted_in) >= lost.crashed_in
-                || server.addresses.first() == lost.addresses.first())
+    let has_come_since = |id: ServerId| {
+        let mut later = state.servers().iter().filter(|(other, _)| *other == id && id > crashed);
+        later.any(|(_, server)| {
+            Some(server.enlisted_in) >= lost.crashed_in
+                || server.addresses.first() == lost.addresses.first()
+        })
     };
     let (_, progress) = view.standbys.absorbing().find(|(by, _)| *by == standby)?;
     let has_room = |id| {
         let stats = view.detector.heartbeat(id).and_then(|report| report.master);
-        stats.is_some_and(|stats| stats.live == 0 && progress.left <= stats.room / 3 * 2)
+        stats.is_some_and(|stats| progress.left <= stats.room / 3 * 2)
     };
-    let mut ready = state.servers().iter().filter(|(_, server)| server.is_ready_master());
-    let (id, _) = ready.find(|(id, server)| is_new(server) && has_room(*id))?;
+    // The successor of another old server awaits tablets of its own.
+    let mut new = state.servers().iter().filter(|(id, server)| {
+        server.is_ready_master()
+            && has_come_since(*id)
+            && server.replaces.is_none_or(has_come_since)
+    });
+    let (id, _) = new.find(|(id, _)| has_room(*id))?;
     state.moves().is_balancing().then_some(id)
 }
 

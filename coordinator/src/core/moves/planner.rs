@@ -223,9 +223,7 @@ impl Planner {
         if let Some(from) = view.standbys.overfull() {
             return self.relieve(view, from, &fills, effects);
         }
-        if self.absence.delays_balancing(view, &fills) {
-            return;
-        }
+        let is_delayed = self.absence.delays_balancing(view, &fills);
         // A drain comes first, and needs no sizes of tables.
         if view.state.moves().is_balancing()
             && !fills.iter().any(|master| master.drains && master.has_tablets)
@@ -233,10 +231,17 @@ impl Planner {
             if self.placer.kept.unweighed().is_some() {
                 return;
             }
-            let wanted = self.placer.wanted_move(view.state, &fills);
+            let wanted = if is_delayed {
+                self.placer.gathering_move(view.state, &fills)
+            } else {
+                self.placer.wanted_move(view.state, &fills)
+            };
             if let Some(command) = wanted.and_then(|begin| self.placer.paced(view.now, begin)) {
                 return effects.push(LeaderEffect::Propose(command, Origin::Own));
             }
+        }
+        if is_delayed {
+            return;
         }
         self.live = fills.iter().map(|fill| (fill.server, fill.stats.live)).collect();
         let shares = self.settling.observe(&fills, segment_size(view.state));
@@ -499,7 +504,9 @@ impl Planner {
         let obstacle = match next(decided.is_balancing()) {
             _ if !wants_moves(view) || !is_free => None,
             Err(why) => Some(why),
-            Ok(Some(_)) if is_delayed => Some(AWAITS_SERVER.to_owned()),
+            Ok(wanted) if is_delayed && (wanted.is_some() || !is_placed) => {
+                Some(AWAITS_SERVER.to_owned())
+            }
             Ok(Some(_)) => self.lagging.clone().or_else(failure).or_else(unweighed),
             Ok(None) => failure().filter(|_| self.traffic.has_hot_master()),
         };

@@ -100,10 +100,14 @@ impl TablePlacer {
         begin_spread(state, tables, SpreadCause::Load)
     }
 
+    /// The next move that gathers kept tables.
+    pub(super) fn gathering_move(&self, state: &State, fills: &[MasterFill]) -> Option<Command> {
+        gathering::next_move(&self.kept, state, fills)
+    }
+
     /// The next move that gathers or levels kept tables.
     pub(super) fn wanted_move(&self, state: &State, fills: &[MasterFill]) -> Option<Command> {
-        gathering::next_move(&self.kept, state, fills)
-            .or_else(|| levelling::next_move(&self.kept, state, fills))
+        self.gathering_move(state, fills).or_else(|| levelling::next_move(&self.kept, state, fills))
     }
 
     /// Whether these rules want no move, by sizes that are all known.
