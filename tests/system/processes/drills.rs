@@ -210,7 +210,6 @@ fn shares_and_links_that_are_none_are_wrong_usage() {
         (&["cut", "--link", "moon"], "moon"),
         (&["cut", "--for", "long"], "--for"),
         (&["network", "--case", "moon"], "moon"),
-        (&["crash", "--servers", "2"], "3 or more"),
         (&["network", "--servers", "2"], "3 or more"),
         (&["network", "--victim", "5"], "--victim"),
     ] {
@@ -242,6 +241,8 @@ fn transfers_keep_their_total_through_kills_of_servers_and_clients_and_through_m
 fn a_drill_that_cannot_succeed_is_refused_before_it_starts() {
     for (flags, cause) in [
         ("--svg /nonexistent/crash.svg", "--svg /nonexistent/crash.svg: No such file"),
+        ("--servers 2", "3 or more"),
+        ("--servers 4 --replicas 3", "5 or more"),
         ("--svg /tmp", "is a directory"),
         ("--size 1GiB --memory 64MiB", "raise --memory"),
         ("--size 64TiB", "are available"),

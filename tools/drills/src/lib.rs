@@ -131,7 +131,7 @@ impl DrillArgs {
                 failure.within(format_args!("round {number}, which --seed {seed} repeats"))
             })?;
             if count > 1 {
-                round.timeline.print(report.text(global.verbose));
+                round.timeline.print(report.text_of_round(global.verbose));
             }
             reports.push(report);
         }

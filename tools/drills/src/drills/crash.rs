@@ -42,7 +42,8 @@ scattered (crashes that went each way), copy_ms (from the end of the outage unti
 including its wait for a restart), standbys_killed_copying.
 
 If the survivors are too few for all copies, as among three servers, a victim restarts after the outage. JSON: \
-whole_ms (from the last kill until all data has its copies), or not_whole (what stays missing).
+whole_ms (from the last kill until all data has its copies), or not_whole (what stays missing for lack of room). \
+Both are absent if tablets stay down.
 
 When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
 tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \

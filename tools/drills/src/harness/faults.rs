@@ -340,18 +340,26 @@ impl RecoveryWatch<'_> {
         let status = cluster.leader().await?.status;
         let needed =
             (usize::from(status.settings.replicas) + 1).saturating_sub(up_servers(&status).count());
-        let is_gone = |at: &usize| cluster.gone.contains(&cluster.servers[*at].announcement.id);
-        for at in Vec::from_iter((0..cluster.servers.len()).filter(is_gone).take(needed)) {
+        let index_of = |crash: &WatchedCrash| {
+            cluster.servers.iter().position(|it| it.announcement.id == crash.id)
+        };
+        for at in Vec::from_iter(self.crashes.iter().rev().filter_map(index_of).take(needed)) {
             self.testbed.cluster.kill_server(at).await?;
             self.restart(at).await?;
         }
         Ok(())
     }
 
-    /// Waits until the cluster is whole, and returns that time. Otherwise the report says why it is not.
+    /// Waits until the cluster is whole, and returns that time. If it lacks the room, the report says so.
     async fn until_whole(&mut self, known: u64) -> Result<Option<Instant>, Failure> {
         let testbed = &mut *self.testbed;
         if let Some(why) = until_whole(&testbed.cluster, known).await? {
+            // Only a lack of room excuses that.
+            if testbed.cluster.leader().await?.status.shortages.is_empty() {
+                return Err(Failure::new(format_args!(
+                    "the repair has come to a standstill: {why}"
+                )));
+            }
             testbed.report.add(facts! { not_whole: why });
             return Ok(None);
         }

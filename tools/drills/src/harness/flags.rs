@@ -26,10 +26,11 @@ pub(crate) struct DrillClusterFlags {
 }
 
 impl DrillClusterFlags {
-    /// Checks that writes go on after this many `kills`. They may lack one copy until a victim restarts.
+    /// Checks that writes go on after this many `kills`. With the default replicas, they may lack one
+    /// copy until a victim restarts.
     pub(crate) fn check_survivors(self, kills: u32) -> Result<(), Failure> {
         let replicas = u32::from(self.replicas);
-        let needed = kills + if replicas < 2 { replicas + 1 } else { replicas };
+        let needed = kills + replicas + u32::from(self.replicas != DEFAULT_REPLICAS);
         if self.servers < needed {
             return Err(Failure::usage(format_args!(
                 "--servers: with {replicas} replicas, a drill that loses {kills} needs {needed} or more"

@@ -119,12 +119,26 @@ impl Report {
     pub(crate) fn text(&self, is_verbose: bool) -> String {
         let details = self.lines.iter().filter(|_| is_verbose);
         let details: String = details.map(|facts| line(facts) + "\n").collect();
-        let word = match (self.get("skipped"), self.failed_checks().is_empty()) {
+        format!("{details}\n{}{}: {}", summary::table(self), self.drill, self.verdict())
+    }
+
+    /// The text of one round among several, whose summary comes at the end.
+    pub(crate) fn text_of_round(&self, is_verbose: bool) -> String {
+        if is_verbose {
+            return self.text(true);
+        }
+        let outage = self.get("unavailable_ms").map(|ms| format!("longest outage {ms} ms"));
+        let words =
+            [self.verdict().to_owned()].into_iter().chain(outage).chain(self.failed_checks());
+        Vec::from_iter(words).join(", ")
+    }
+
+    fn verdict(&self) -> &'static str {
+        match (self.get("skipped"), self.failed_checks().is_empty()) {
             (Some(_), _) => "skipped",
             (None, true) => "passed",
             (None, false) => "FAILED",
-        };
-        format!("{details}\n{}{}: {word}", summary::table(self), self.drill)
+        }
     }
 
     /// Prints the report. Returns a failure if a check failed.
@@ -201,7 +215,7 @@ impl Series {
     /// Adds a round that `names` describe. Returns its text.
     pub(crate) fn add(&mut self, names: Facts, outcome: &Result<Report, Failure>) -> String {
         let (mut json, text) = match outcome {
-            Ok(report) => (report.json(), report.text(self.is_verbose)),
+            Ok(report) => (report.json(), report.text_of_round(self.is_verbose)),
             Err(why) => {
                 let facts = facts! { passed: false, error: why.to_string() };
                 (named(facts).collect(), format!("FAILED: {why}"))

@@ -103,7 +103,9 @@ pub(crate) fn phases(parts: &[Part]) -> Vec<Part> {
         "copy" => REPAIR,
         _ => "taking over its keys",
     };
-    let runs = parts.chunk_by(|part, next| name_of(part) == name_of(next));
+    let runs = parts
+        .chunk_by(|part, next| name_of(part) == name_of(next))
+        .filter(|run| run.iter().any(|part| part.from < part.to));
     runs.map(|run| Part { name: name_of(&run[0]), from: run[0].from, to: run[run.len() - 1].to })
         .collect()
 }

@@ -7,9 +7,31 @@ use super::report::Report;
 
 /// The rows that count violations, and the facts that each adds up.
 const COUNTS: [(&str, &[&str]); 3] = [
-    ("lost writes", &["lost_writes"]),
-    ("wrong answers", &["stale_reads", "wrong_values"]),
-    ("failed operations", &["failed_operations"]),
+    (
+        "lost writes",
+        &["lost_writes", "lost_transfers", "lost_hash_changes", "living_lost", "metadata_lost"],
+    ),
+    (
+        "wrong answers",
+        &[
+            "stale_reads",
+            "wrong_values",
+            "wrong_totals",
+            "wrong_accounts",
+            "wrong_fields",
+            "revived_objects",
+        ],
+    ),
+    (
+        "failed operations",
+        &[
+            "failed_operations",
+            "failed_transfers",
+            "failed_account_changes",
+            "metadata_failed",
+            "puts_failed",
+        ],
+    ),
 ];
 
 /// The lines of the table. It leaves out what the drill has not measured.
@@ -33,9 +55,15 @@ pub(super) fn table(report: &Report) -> String {
             sum(report, fact).filter(|count| *count > 0).map(|count| (row, count.to_string())),
         );
     }
-    for (row, fact) in [("longest outage", "unavailable_ms"), ("whole again after", "whole_ms")] {
+    let has_ended = sum(report, "tablets_down").unwrap_or(0) == 0;
+    let outage = if has_ended { "longest outage" } else { "outage not ended after" };
+    for (row, fact) in [(outage, "unavailable_ms"), ("whole again after", "whole_ms")] {
         let longest = values(report, fact).into_iter().filter_map(Value::as_f64).reduce(f64::max);
         rows.extend(longest.map(|ms| (row, time_label(ms / 1e3))));
+    }
+    if let Some(impact) = report.get("healing") {
+        let [during, usual] = ["healing", "healthy"].map(|time| &impact[time]["p99_ms"]);
+        rows.push(("p99 during the repair", format!("{during} ms, and otherwise {usual} ms")));
     }
     let reasons = values(report, "not_whole");
     rows.extend(

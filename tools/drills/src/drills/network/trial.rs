@@ -13,10 +13,11 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
 use tokio::time::sleep;
 
 use super::{NetworkCase, NetworkDrillArgs};
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::report::facts;
 use crate::harness::testbed::Testbed;
-use crate::harness::workload::KeyGroup;
+use crate::harness::workload::{KeyGroup, TABLE};
 
 /// How long a flapping link is down.
 const FLAP_DOWN: Duration = Duration::from_millis(1_500);
@@ -79,7 +80,16 @@ impl NetworkTrial<'_> {
         let coordinators = self.connect().await?;
         let began = Instant::now();
         self.record(&format!("drain: server {server}"));
-        coordinators.ask(&Request::SetDraining { server, drains: true }).await?;
+        let cluster = self.args.common.cluster;
+        if cluster.servers > u32::from(cluster.replicas) + 1 {
+            coordinators.ask(&Request::SetDraining { server, drains: true }).await?;
+        } else {
+            // The others need its backup, so only its tablets can leave.
+            coordinators.ask(&Request::SetBalancing(false)).await?;
+            let servers = &self.testbed.cluster.servers;
+            let to = servers[self.victim % servers.len()].announcement.id.to_string();
+            DrillBinary::OWN.json(&self.testbed.access, &["move", TABLE, "--to", &to]).await?;
+        }
         while has_tablets(&self.status().await?, server) {
             if began.elapsed() > WAIT_TIMEOUT {
                 return Err(Failure::new(format!("a drain has not ended after {WAIT_TIMEOUT:?}")));
