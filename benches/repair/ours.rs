@@ -172,7 +172,8 @@ impl RepairBench<'_> {
             })
             .await?;
             spans.push(Span::ending_now(Goal::Copied, began, served));
-            (began, served) = (Instant::now(), Instant::now());
+            began = Instant::now();
+            served = began;
             self.cluster.servers[victim].restart().await?;
         }
         let (whole, has_share) = match event {

@@ -77,7 +77,7 @@ pub(crate) fn json(status: &ClusterStatus, report: &MovesReport) -> Value {
     let drain = |server: &ServerId| {
         let left = remains(*server, status, report);
         let work = WorkLeft::of_drain(*server, status, report).filter(|_| left.is_some());
-        json!({ "server": server.0, "drained": left.is_none(), "remains": left, "left": work.map(WorkLeft::json) })
+        json!({ "server": server.0, "drained": left.is_none(), "remains": left, "left": work.unwrap_or(WorkLeft::NONE).json() })
     };
     let rate = |(server, rate): &(ServerId, u64)| json!({ "server": server.0, "per_second": rate });
     json!({

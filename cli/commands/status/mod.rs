@@ -167,7 +167,7 @@ fn cluster_json(
     let adoptions = Adoption::of_view(&seen.view, &seen.processes);
     json["adoptions"] = adoptions.iter().map(Adoption::json).collect();
     json["repair_left"] =
-        WorkLeft::of_repair(&seen.view, &seen.processes).map(WorkLeft::json).into();
+        WorkLeft::of_repair(&seen.view, &seen.processes).unwrap_or(WorkLeft::NONE).json();
     failures::add_json(&mut json, status, &seen.view.failures);
     failures::add_checkups_json(&mut json, &seen.view.checkups.clone().unwrap_or_default());
     with_reports(json, args, &seen.certificates, &seen.processes)

@@ -28,6 +28,8 @@ pub struct WorkLeft {
 }
 
 impl WorkLeft {
+    pub const NONE: Self = Self { bytes: 0, time: Some(Duration::ZERO) };
+
     /// What standbys and masters must copy until the cluster is whole, if anything.
     pub fn of_repair(view: &ClusterView, processes: &[Process]) -> Option<Self> {
         let status = &view.status;
@@ -80,7 +82,7 @@ impl WorkLeft {
 
 impl Sum for WorkLeft {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
-        parts.fold(Self { bytes: 0, time: Some(Duration::ZERO) }, |sum, part| Self {
+        parts.fold(Self::NONE, |sum, part| Self {
             bytes: sum.bytes.saturating_add(part.bytes),
             time: sum.time.zip(part.time).map(|(sum, part)| sum + part),
         })

@@ -190,7 +190,8 @@ fn the_work_that_is_left_falls_with_a_move_and_has_no_time_while_it_is_blocked()
     let first = WorkLeft::of_repair(&view, &processes).unwrap();
     assert!(first.to_string().starts_with("2GiB left to copy, about "), "{first}");
 
-    let (from, to) = (ServerId(1), ServerId(3));
+    let from = ServerId(1);
+    let to = ServerId(3);
     let what = Move { id: MoveId(1), ranges: Vec::new(), from, to, stage: MoveStage::Copying };
     let mut moves = MovesReport {
         moves: vec![MoveReport { what, is_closed: false, bytes: GIB / 4, why: None }],
