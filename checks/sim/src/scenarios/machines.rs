@@ -279,7 +279,6 @@ pub(super) fn machine_survivors_are_evened_out_only_on_request_while_a_server_ma
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
-    stage.takes(Objects { count: 2 * OBJECTS.count, ..OBJECTS })?;
     stage.ask(Request::SetBalancing(true))?;
     stage.until_all_have_standbys()?;
     let before = stage.moves()?.moves;

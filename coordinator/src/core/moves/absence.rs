@@ -11,7 +11,7 @@ use crate::core::view::LeaderView;
 
 /// About the time in which a machine reboots. After it, the survivors share the load evenly.
 const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
-/// A master with less than `1 / ROOM_DIVISOR` of its memory free does not wait.
+/// A master with less than `1 / ROOM_DIVISOR` of its capacity free does not wait.
 const ROOM_DIVISOR: u64 = 4;
 
 /// The reason for the delay, for operators.
@@ -36,7 +36,10 @@ impl ServerAbsence {
     /// Whether no move should even out these masters. A drain goes on.
     pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &[MasterFill]) -> bool {
         let can_wait = |master: &MasterFill| {
-            !master.drains && master.stats.room >= master.stats.memory / ROOM_DIVISOR
+            // A fill leaves out the kept tables.
+            let stats = view.detector.heartbeat(master.server).and_then(|report| report.master);
+            !master.drains
+                && stats.is_some_and(|all| all.room >= (all.live + all.room) / ROOM_DIVISOR)
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)
