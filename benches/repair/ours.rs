@@ -196,7 +196,9 @@ impl RepairBench<'_> {
         self.until("the standbys are ready", async || {
             let status = self.run("status")?;
             let masters = status["standbys"].as_array().ok_or("the status has no standbys")?;
-            Ok(masters.iter().all(|master| master["state"] == "ready"))
+            Ok(masters
+                .iter()
+                .all(|master| master["state"] == "ready" || master["state"] == "not_needed"))
         })
         .await?;
         let status = self.cluster.leader().await?.status;
