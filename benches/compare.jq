@@ -1,6 +1,6 @@
 # The cells of the tables of `compare`. The input is the list of a row's runs, of all stores and rounds.
 
-def median: sort | .[length / 2 | floor];
+def median: sort | if length == 0 then null else (.[(length - 1) / 2 | floor] + .[length / 2 | floor]) / 2 end;
 # Has no output if no run has the figure.
 def median_of(figure): map(figure | values) | median | values;
 def decimals($scale): . * $scale | round / $scale;
@@ -15,7 +15,7 @@ def present($name): select(runs($name) != []) | $name;
 def ratio($name; rivals; figure; best):
   [(runs($name) | map(figure)), ([runs(present(rivals)) | map(figure)] | sort_by(median) | best)]
   | if any(length == 0) then null, null else
-      transpose | map(.[0] / .[1] | decimals(100)) | median, "\(min) to \(max)"
+      transpose | map(.[0] / .[1] | decimals(100)) | (median | decimals(100)), "\(min) to \(max)"
     end;
 
 def throughput_ratio($name): ratio($name; "redis", "valkey"; .throughput_per_s; last);
