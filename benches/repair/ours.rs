@@ -196,9 +196,13 @@ impl RepairBench<'_> {
         self.until("the standbys are ready", async || {
             let status = self.run("status")?;
             let masters = status["standbys"].as_array().ok_or("the status has no standbys")?;
-            Ok(masters
-                .iter()
-                .all(|master| master["state"] == "ready" || master["state"] == "not_needed"))
+            // In nearly full memory, no server has room for the index of a standby.
+            let may_lack = self.args.memory.is_some();
+            Ok(masters.iter().all(|master| match master["state"].as_str() {
+                Some("ready" | "not_needed") => true,
+                Some("missing") => may_lack,
+                _ => false,
+            }))
         })
         .await?;
         let status = self.cluster.leader().await?.status;
