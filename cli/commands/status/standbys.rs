@@ -31,7 +31,10 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
         text.push('\n');
     }
     if let Some(left) = WorkLeft::of_repair(view, processes) {
-        text += &format!("Repair: {left}\n");
+        // A replica that leaves a draining server counts as lacking, although no copy is missing.
+        let drains = view.moves.as_ref().is_some_and(|moves| !moves.draining.is_empty());
+        let cause = if drains && view.redundancy.is_healed { "Drain" } else { "Repair" };
+        text += &format!("{cause}: {left}\n");
     }
     text += &lines(health, &[Concern::StuckAdoption, Concern::NoStandby]);
     if text.is_empty() { text } else { text + "\n" }
