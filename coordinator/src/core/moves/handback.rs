@@ -58,11 +58,10 @@ fn ready_standbys(view: &LeaderView<'_>) -> impl Iterator<Item = ServerId> {
 /// A master that has joined since the crash, and has room for what the standby has adopted.
 fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> Option<ServerId> {
     let state = view.state;
-    let (_, lost) = state.servers().iter().find(|(id, _)| *id == crashed)?;
+    let lost = state.servers().by_id(crashed)?;
     // A new process on the same address may enlist before the crash is declared.
     let has_come_since = |id: ServerId| {
-        let mut later = state.servers().iter().filter(|(other, _)| *other == id && id > crashed);
-        later.any(|(_, server)| {
+        state.servers().by_id(id).filter(|_| id > crashed).is_some_and(|server| {
             Some(server.enlisted_in) >= lost.crashed_in
                 || server.addresses.first() == lost.addresses.first()
         })
