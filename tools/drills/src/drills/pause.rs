@@ -14,6 +14,7 @@ use crate::harness::counts::ms;
 use crate::harness::down::Down;
 use crate::harness::flags::CommonFlags;
 use crate::harness::healing::newest_list;
+use crate::harness::replacement::until_settled;
 use crate::harness::report::{Report, facts};
 use crate::harness::stale_client::StaleClient;
 use crate::harness::testbed::{Round, Testbed};
@@ -74,6 +75,8 @@ impl PauseArgs {
         let is_served = |status: &_| Down::of(status, gone).is_empty();
         let status = testbed.cluster.until("others have its tablets", is_served).await?;
         let down = Down::of(&status, gone).count();
+        until_settled(&testbed.cluster, format!("server {back}"), known).await?;
+        testbed.record_repair(stopped);
         testbed.workload.progress(|_| true).await?;
 
         let tally = testbed.read_back().await?;

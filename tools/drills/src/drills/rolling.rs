@@ -118,6 +118,7 @@ async fn restart_server(drill: &mut Resizing, at: usize) -> Result<Value, Failur
     drill.stop(at).await;
     let cluster = &mut drill.testbed.cluster;
     replacement::replace(cluster, MemberIndex::Server(at), &DrillBinary::OWN).await?;
+    drill.testbed.record_repair(drained);
     let new = drill.id(at);
     timeline.record(drained, format_args!("{old} restarts as {new}"));
     drill.until_even().await?;

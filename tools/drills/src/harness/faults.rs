@@ -365,7 +365,7 @@ impl RecoveryWatch<'_> {
         }
         let now = Instant::now();
         testbed.timeline.record(now, "whole: all data has its copies again");
-        testbed.longest_repair = testbed.longest_repair.max(Some(now - self.since));
+        testbed.record_repair(self.since);
         Ok(Some(now))
     }
 

@@ -1,7 +1,7 @@
 //! The common parts of all drills: a cluster, a verified workload and a report.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use paxos::rng::SplitMix;
 use ramkeep_cluster::{Cluster, ClusterDirectory, Planned};
@@ -180,7 +180,7 @@ pub(crate) struct Testbed {
     /// The tablets that are down after the last fault.
     pub(crate) down: Down,
     /// The longest time from a fault until the cluster was whole.
-    pub(super) longest_repair: Option<Duration>,
+    longest_repair: Option<Duration>,
     /// How clients reach the cluster.
     pub(crate) access: ClusterAccess,
     svg: Option<PathBuf>,
@@ -234,6 +234,11 @@ impl Testbed {
             access,
             svg: setup.svg,
         })
+    }
+
+    /// Records that the cluster has become whole after the fault at `since`.
+    pub(crate) fn record_repair(&mut self, since: Instant) {
+        self.longest_repair = self.longest_repair.max(Some(since.elapsed()));
     }
 
     /// Stops the workload, reads back every served key, and returns the tally of all keys.
