@@ -485,6 +485,19 @@ impl<S: FrameStore> Frames<S> {
         self.write_slot(frame, at, identity, certified, mark);
     }
 
+    /// Writes the header and the unsynced bytes of an inherited replica again. When a sync fails, ext4 marks
+    /// its pages as clean. The next process would read them from the cache, and its sync would skip them.
+    pub(crate) fn write_again(&mut self, frame: FrameId, replica: &CertificateSlot) {
+        let own = self.checkpoint_of(frame).filter(|found| found.identity() == replica.identity());
+        let synced = own.map_or(0, |found| found.length.min(replica.length));
+        let area = Area::Frame(frame.0);
+        let ranges = [0..HEADER, HEADER + synced as usize..HEADER + replica.length as usize];
+        for range in ranges.into_iter().filter(|range| !range.is_empty()) {
+            let bytes = self.store.bytes(area)[range.clone()].to_vec();
+            self.store.write(area, range.start, &bytes);
+        }
+    }
+
     /// The newest checkpoint of a frame.
     pub(crate) fn checkpoint_of(&self, frame: FrameId) -> Option<CertificateSlot> {
         let page = &self.store.bytes(Area::Frame(frame.0))[..HEADER];

@@ -78,6 +78,13 @@ impl MemoryStore {
         }
     }
 
+    /// Ends the sync with an error. Its writes stay in the cache, and count as written.
+    pub fn fail_sync(&mut self) {
+        if let Some(disk) = &mut self.disk {
+            disk.fail_sync();
+        }
+    }
+
     /// Simulates a power failure. `is_written` decides which unsynced sectors reached the disk.
     pub fn lose_power(&mut self, is_written: impl FnMut() -> bool) {
         let back = self.disk.as_mut().map(|disk| disk.lose_power(is_written));

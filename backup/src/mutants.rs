@@ -36,6 +36,8 @@ planted::mutants! {
     SUPERSEDE_UNSYNCED = "supersede-unsynced",
     /// Backup: counts a checkpoint that a killed process wrote as synced.
     TRUST_INHERITED_CHECKPOINT = "trust-inherited-checkpoint",
+    /// Backup: expects a sync to write what a failed sync of an earlier process has left.
+    FORGET_FAILED_SYNC = "forget-failed-sync",
     /// Backup: may give the older of two equal copies the newer checkpoint.
     INHERIT_IN_FRAME_ORDER = "inherit-in-frame-order",
     /// Backup: takes more than its disk can write on battery.

@@ -14,8 +14,8 @@
 //! 1. A copy in progress is invisible: only a complete state is in an inventory or fetched
 //!    (SAFETY 3).
 //! 2. An inherited replica never changes.
-//! 3. Only a closed replica with the master's length and certificate is reattached. After a reboot,
-//!    it must come from a checkpoint (SAFETY 115).
+//! 3. Only a closed replica with the master's length and certificate is reattached. On a disk, or
+//!    after a reboot, a checkpoint must cover its bytes (SAFETY 115).
 //! 4. A replica without a stamp gets no checkpoint until the server is enlisted. The cluster may
 //!    refuse the directory, which must then be unmodified.
 
@@ -43,6 +43,8 @@ use crate::store::FrameStore;
 struct Inherited {
     frame: FrameId,
     slot: CertificateSlot,
+    /// Whether a disk lacked some of its bytes. If their sync failed, the kernel may have dropped them.
+    was_unsynced: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +67,9 @@ impl ReplicaTable {
         frame: FrameId,
         slot: CertificateSlot,
     ) {
-        let mut found = Inherited { frame, slot };
+        let was_unsynced = storage.disk.is_some()
+            && storage.frames.checkpoint_of(frame).is_none_or(|synced| synced.length < slot.length);
+        let mut found = Inherited { frame, slot, was_unsynced };
         if storage.frames.is_stamped(frame, &slot) {
             storage.checkpoint_inherited(frame, &slot);
         }
@@ -82,7 +86,7 @@ impl ReplicaTable {
 
     /// Gives checkpoints to the replicas that had to wait for enlistment (invariant 4).
     pub(crate) fn checkpoint_unstamped(&self, storage: &mut FrameStorage<impl FrameStore>) {
-        for Inherited { frame, slot } in self.inherited.values() {
+        for Inherited { frame, slot, .. } in self.inherited.values() {
             if !storage.frames.is_stamped(*frame, slot) {
                 storage.checkpoint_inherited(*frame, slot);
             }
@@ -226,7 +230,7 @@ impl ReplicaTable {
         name: ReplicaName,
         message: &Replicate<'_>,
     ) -> bool {
-        let Some(&Inherited { frame, slot }) = self.inherited.get(&name) else {
+        let Some(&Inherited { frame, slot, was_unsynced }) = self.inherited.get(&name) else {
             return false;
         };
         let is_offer =
@@ -234,9 +238,10 @@ impl ReplicaTable {
         let is_same =
             slot.closed && (slot.length, slot.certificate) == (message.length, message.certificate);
         // After a reboot, a slot may name bytes that never reached the disk. A checkpoint cannot.
-        let has_its_bytes = slot.boot == self.boot
-            || (storage.disk.is_some() && storage.frames.is_stamped(frame, &slot))
-            || mutants::REATTACH_AFTER_REBOOT.is_planted();
+        let is_kept = slot.boot == self.boot
+            || (storage.disk.is_some() && storage.frames.is_stamped(frame, &slot));
+        let has_its_bytes =
+            (is_kept && !was_unsynced) || mutants::REATTACH_AFTER_REBOOT.is_planted();
         if !(is_offer && is_same && has_its_bytes) {
             return false;
         }

@@ -58,6 +58,11 @@ impl SimulatedDisk {
         }
     }
 
+    /// As on ext4, no later sync writes these sectors unless they are written again.
+    pub(crate) fn fail_sync(&mut self) {
+        self.syncing.clear();
+    }
+
     /// Syncs one area at once.
     pub(crate) fn sync_area(&mut self, area: Area) {
         self.durable.retain(|sector, _| sector.0 != area);

@@ -261,6 +261,8 @@ fn a_freed_copy_that_returns_does_not_displace_its_equal() {
 planted::caught! {
     ramkeep_backup::mutants::INHERIT_IN_FRAME_ORDER =>
         a_freed_copy_that_returns_does_not_displace_its_equal,
+    ramkeep_backup::mutants::FORGET_FAILED_SYNC =>
+        a_restart_writes_what_a_failed_sync_has_left_in_the_cache,
     ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
         a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced,
     ramkeep_backup::mutants::TRUST_INHERITED_CHECKPOINT =>
@@ -494,6 +496,8 @@ enum Event {
     /// Begins or ends a sync.
     Disk,
     Kill,
+    /// The running sync fails, and the process restarts.
+    SyncFails,
     /// The bits say which sectors reached the disk.
     PowerFails(u64),
 }
@@ -505,6 +509,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => Just(Event::Reuse),
         12 => Just(Event::Disk),
         3 => Just(Event::Kill),
+        1 => Just(Event::SyncFails),
         2 => any::<u64>().prop_map(Event::PowerFails),
     ]
 }
@@ -533,7 +538,10 @@ fn play(events: &[Event]) {
             }
             Event::Disk if std::mem::take(&mut is_syncing) => machine.finish(),
             Event::Disk => is_syncing = machine.begin(),
-            Event::Kill | Event::PowerFails(_) => {
+            Event::Kill | Event::SyncFails | Event::PowerFails(_) => {
+                if matches!(event, Event::SyncFails) {
+                    machine.backup.store_mut().fail_sync();
+                }
                 machine = match event {
                     Event::PowerFails(mut bits) => machine.reboot(|| {
                         bits = bits.rotate_left(1);
@@ -560,6 +568,26 @@ fn a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced() {
     // Only sectors of the synced copy's frame reach the disk.
     let failure = [PowerFails(0x7000_0000_0000_0000)];
     play(&[&synced_copy[..], &unsynced_checkpoint, &failure].concat());
+}
+
+#[test]
+fn a_restart_writes_what_a_failed_sync_has_left_in_the_cache() {
+    // The first sync has the bytes, and the second their checkpoint.
+    for good_syncs in 0..2 {
+        let mut machine = Machine::new(every(SECOND));
+        let mut segment = Segment::new(MASTER, 1);
+        machine.send(segment.grow(700), 0, OPEN | CLOSE);
+        for _ in 0..good_syncs {
+            assert!(machine.begin());
+            machine.finish();
+        }
+        assert!(machine.begin());
+        machine.backup.store_mut().fail_sync();
+        let mut machine = machine.restart();
+        machine.sync();
+        assert!(machine.backup.is_synced());
+        assert_eq!(machine.reboot(|| false).replica(&segment).unwrap().length, 700);
+    }
 }
 
 proptest! {

@@ -80,6 +80,7 @@ impl DiskWork {
         let syncs = loads && self.disk.trouble != Some(DiskTrouble::StallsSyncs);
         let has_synced = self.syncing.take_if(|end| syncs && *end <= now).is_some();
         if has_synced && self.disk.trouble == Some(DiskTrouble::Fails) {
+            core.store_mut().fail_sync();
             core.finish_sync(now, Err("Input/output error".to_owned()));
         } else if has_synced {
             core.store_mut().finish_sync();

@@ -28,6 +28,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (backup::SECURED_UNSYNCED, "backup/tests/disk.rs: the replay waits for the same disks"),
     (backup::INHERIT_IN_FRAME_ORDER, "backup/tests/disk.rs: it needs two equal, unsynced copies"),
     (
+        backup::FORGET_FAILED_SYNC,
+        "backup/tests/disk.rs: a failed sync, a restart and a power failure must meet",
+    ),
+    (
         backup::TRUST_INHERITED_CHECKPOINT,
         "backup/tests/disk.rs: a kill and a power failure must each hit a sync",
     ),
