@@ -133,6 +133,12 @@ impl Directory {
         Ok(Self { path: path.to_owned(), file: io_at(path, File::open(path))? })
     }
 
+    /// The free space of the file system, if that has a size.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let found = rustix::fs::fstatvfs(&self.file).ok().filter(|found| found.f_blocks > 0)?;
+        Some(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
     /// Writes and syncs a whole file that nothing depends on yet.
     pub(super) fn write_new(&self, name: &str, bytes: &[u8]) -> Result<File, FilesError> {
         let path = self.path.join(name);

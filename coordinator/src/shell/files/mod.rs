@@ -30,7 +30,7 @@ use ramkeep_wire::PeerId;
 use ramkeep_wire::directory::{FRAMES, JOURNAL};
 use rustix::io::Errno;
 
-use crate::journal::{self, JournalError, JournalOwner};
+use crate::journal::{self, Journal, JournalError, JournalOwner};
 use disk::{Directory, InPlace};
 
 pub use error::FilesError;
@@ -90,6 +90,7 @@ pub struct Files {
     end: u64,
     /// The end of the preallocated space.
     space: u64,
+    image_bytes: usize,
     buffer: Vec<u8>,
     failed: bool,
     _lock: File,
@@ -122,7 +123,8 @@ impl Files {
             let owner = JournalOwner { peer, incarnation };
             directory.write_new(JOURNAL_NEW, &journal::header(owner, 0))?;
             directory.rename(JOURNAL_NEW, JOURNAL)?;
-            let files = Self::with_journal(directory, owner, 0, journal::HEADER_LEN, lock)?;
+            let mut files = Self::with_journal(directory, owner, 0, journal::HEADER_LEN, lock)?;
+            files.preallocate(0)?;
             return Ok((files, DirectoryContents::default()));
         };
         let read = bad(&path, journal::read(&bytes))?;
@@ -136,7 +138,9 @@ impl Files {
                 "cut off a torn record that was never reported as written");
         }
         let last = read.after + read.records.len() as u64;
-        let files = Self::with_journal(directory, read.owner, last, read.whole, lock)?;
+        let mut files = Self::with_journal(directory, read.owner, last, read.whole, lock)?;
+        files.image_bytes = image.as_ref().map_or(0, Vec::len);
+        files.settle_tail(&bytes, &read)?;
         let recovered = DirectoryContents {
             image,
             records: read.records.into_iter().map(|(_, record)| record).collect(),
@@ -158,28 +162,41 @@ impl Files {
         end: usize,
         lock: File,
     ) -> Result<Self, FilesError> {
-        let mut files = Self {
+        Ok(Self {
             journal: InPlace::open(directory.path.join(JOURNAL))?,
             directory,
             owner,
             last,
             end: end as u64,
-            space: 0,
+            space: end as u64,
+            image_bytes: 0,
             buffer: Vec::new(),
             failed: false,
             _lock: lock,
-        };
-        files.truncate_and_preallocate()?;
-        Ok(files)
+        })
     }
 
-    /// Truncates the journal after the last record, and preallocates space.
-    fn truncate_and_preallocate(&mut self) -> Result<(), FilesError> {
-        self.space = self.end;
+    /// Makes the end of the journal durable as it was `read` from these `bytes`. It keeps the
+    /// preallocated space, so a coordinator starts and votes on a full disk.
+    fn settle_tail(&mut self, bytes: &[u8], read: &Journal) -> Result<(), FilesError> {
+        // If the sync of the last record failed, ext4 has it only in its cache, and marked as clean.
+        let last = read.records.last().map_or(0, |(_, it)| journal::RECORD_HEADER_LEN + it.len());
+        let start = read.whole - last;
+        self.journal.write(&bytes[start..read.whole], start as u64)?;
         // The rest of a torn record must not stay behind a shorter one that overwrites it.
-        self.journal.truncate(self.end)?;
-        self.preallocate(0)?;
+        if read.torn > 0 {
+            self.journal.truncate(self.end)?;
+        } else {
+            self.space = bytes.len() as u64;
+        }
         self.journal.sync_all()
+    }
+
+    /// Whether the file system has no room for the next image with its journal.
+    #[must_use]
+    pub fn lacks_space(&self) -> bool {
+        let needed = self.image_bytes + 2 * PREALLOCATED_BYTES;
+        self.directory.free_bytes().is_some_and(|free| free < needed as u64)
     }
 
     /// Preallocates at least `needed` bytes with zeros. Records that overwrite them change no
@@ -241,6 +258,7 @@ impl Files {
         self.last = index + records.len() as u64;
         self.end = end as u64;
         self.space = bytes.len() as u64;
+        self.image_bytes = payload.len();
         Ok(())
     }
 
