@@ -23,6 +23,8 @@ enum MockAction {
     Fail(u16),
     Stall,
     StallInBody,
+    CutBody,
+    BadRequest(&'static str),
 }
 
 /// Returns a mocked bucket and its request counter. `action_for` maps a request's number to its
@@ -59,6 +61,7 @@ fn answer(mut stream: TcpStream, action: MockAction) -> std::io::Result<()> {
     input.read_exact(&mut vec![0; length])?;
     let (status, range, body) = match (action, header("range: bytes=")) {
         (MockAction::Fail(status), _) => (status, String::new(), ""),
+        (MockAction::BadRequest(body), _) => (400, String::new(), body),
         _ if head.contains("list-type=2") => (200, String::new(), "<ListBucketResult/>"),
         (_, None) => (200, String::new(), VALUE),
         (_, Some(range)) => {
@@ -74,13 +77,16 @@ fn answer(mut stream: TcpStream, action: MockAction) -> std::io::Result<()> {
     );
     let sent = match action {
         MockAction::Stall => 0,
-        MockAction::StallInBody => whole.len() - body.len() / 2,
-        MockAction::Serve | MockAction::ServeAfter(_) | MockAction::Fail(_) => whole.len(),
+        MockAction::StallInBody | MockAction::CutBody => whole.len() - body.len() / 2,
+        _ => whole.len(),
     };
     if let MockAction::ServeAfter(delay) = action {
         thread::sleep(delay);
     }
     stream.write_all(&whole.as_bytes()[..sent])?;
+    if matches!(action, MockAction::CutBody) {
+        return Ok(());
+    }
     // The connection stays open until the client gives it up.
     input.read_to_end(&mut Vec::new()).map(drop)
 }
@@ -130,6 +136,30 @@ async fn each_kind_of_request_is_repeated_after_a_stall() {
     assert!(with_timeout(bucket.list("folder")).await.unwrap().is_empty());
     with_timeout(bucket.remove("file")).await.unwrap();
     assert!(requests.load(Relaxed) >= 10);
+}
+
+#[tokio::test]
+async fn of_bad_requests_only_a_stalled_upload_is_repeated() {
+    let (bucket, requests) = mocked("", |number| match number {
+        0 => MockAction::BadRequest("<Error><Code>RequestTimeout</Code></Error>"),
+        1 => MockAction::Serve,
+        _ => MockAction::BadRequest("<Error><Code>InvalidArgument</Code></Error>"),
+    });
+    with_timeout(bucket.put("file", VALUE.into())).await.unwrap();
+    let refused = with_timeout(bucket.put("file", VALUE.into())).await.unwrap_err();
+    assert!(refused.to_string().contains("InvalidArgument"), "{refused}");
+    assert_eq!(requests.load(Relaxed), 3);
+}
+
+#[tokio::test]
+async fn a_listing_whose_body_is_cut_or_stalls_is_repeated() {
+    let (bucket, _) = mocked(SHORT_TIMEOUT, |number| match number {
+        0 => MockAction::CutBody,
+        2 => MockAction::StallInBody,
+        _ => MockAction::Serve,
+    });
+    assert!(with_timeout(bucket.list("folder")).await.unwrap().is_empty());
+    assert_eq!(with_timeout(bucket.exists()).await, Ok(false));
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Initial estimate of the upload rate, in bytes per second.
 const UPLOAD_RATE: f64 = (1 << 20) as f64;
+/// The errors with which a store says that a body has not arrived.
+const STALLED_UPLOAD_CODES: [&str; 2] = ["RequestTimeout", "IncompleteBody"];
 
 pub(super) fn retries() -> RetryConfig {
     RetryConfig {
@@ -82,10 +84,15 @@ struct WatchedClient {
 
 impl WatchedClient {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let sent = match request.body().content_length() {
             0 => self.plain.execute(request).await,
             _ if !self.limits.limits_uploads => self.uploads.execute(request).await,
             bytes => self.upload(request, bytes).await,
+        };
+        let sent = match sent {
+            Ok(response) if is_listing || response.status() == 400 => read_whole(response).await,
+            other => other,
         };
         match sent {
             Ok(response) => {
@@ -126,6 +133,19 @@ impl WatchedClient {
         if !self.has_warned.swap(true, Relaxed) {
             tracing::warn!(why, "a request to S3 failed; trying for up to {RETRY_TIMEOUT:?}");
         }
+    }
+}
+
+/// Reads the body within the attempt. `object_store` retries neither a listing whose body is cut, nor the
+/// status 400 with which S3 ends an upload that has stalled.
+async fn read_whole(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let interrupted = |why| HttpError::new(HttpErrorKind::Interrupted, io::Error::other(why));
+    let (head, body) = response.into_parts();
+    let body = body.bytes().await.map_err(|error| interrupted(super::causes(&error)))?;
+    let is_named = |code: &&str| String::from_utf8_lossy(&body).contains(&format!("<Code>{code}<"));
+    match STALLED_UPLOAD_CODES.into_iter().filter(|_| head.status == 400).find(is_named) {
+        Some(code) => Err(interrupted(format!("400 {code}"))),
+        None => Ok(HttpResponse::from_parts(head, body.into())),
     }
 }
 
