@@ -64,7 +64,7 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
 }
 
 /// The links and servers that fail. The leader reports them from cluster version 14 on.
-async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Failure> {
+pub async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Failure> {
     if coordinators.cluster_version() < Request::Failures.since() {
         return Ok(FailureReport::default());
     }

@@ -34,8 +34,9 @@ pub(super) struct QuotaSurveys {
     open: Option<OpenSurvey>,
 }
 
+/// The masters that can have tablets. One that is joining has none, and may be out of reach.
 fn live_masters(list: &ServerList) -> impl Iterator<Item = &ServerEntry> {
-    list.servers.iter().filter(|entry| entry.roles.master && entry.state != ServerState::Crashed)
+    list.servers.iter().filter(|entry| entry.roles.master && entry.state == ServerState::Up)
 }
 
 impl QuotaSurveys {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use ramkeep_command_runtime::Failure;
-use ramkeep_command_runtime::survey::survey;
+use ramkeep_command_runtime::survey::{failures, survey};
 use ramkeep_monitor::Process;
 use ramkeep_wire::disk::{DiskReport, DiskState};
 
@@ -21,7 +21,10 @@ pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failu
     let began = Instant::now();
     let identity = target.connect.credentials.identity()?;
     loop {
-        let status = target.coordinators.status().await?;
+        let mut status = target.coordinators.status().await?;
+        // A server on probation gets no replicas, and may be out of reach for long.
+        let probation = failures(&target.coordinators).await?.probation;
+        status.servers.retain(|server| !probation.contains(&server.entry.server));
         // Taken before the survey, so that a slow answer cannot make a disk look synced.
         let age = began.elapsed();
         let processes = survey(&status, &identity, SURVEY_TIMEOUT).await;
