@@ -3,6 +3,7 @@
 
 mod backups;
 mod certificates;
+mod clocks;
 mod cluster;
 mod cold;
 mod command_line;

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+mod cluster_clock;
 pub mod collections;
 pub mod export;
 pub mod load;

@@ -1,6 +1,6 @@
 //! One row of a file, as the object that it becomes.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -81,8 +81,13 @@ impl Row {
     /// The object to write under the key.
     pub(super) fn object(&self) -> NewObject<'_> {
         let bytes = NewValue::Bytes(&self.value);
-        let ttl = HashDeadlines::of(&self.value).map(time_left).or(self.ttl);
-        NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl }
+        NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl: self.ttl }
+    }
+
+    /// When the object ends, if it is a Redis hash that stores its own deadlines.
+    pub(super) fn stored_deadline(&self) -> Option<SystemTime> {
+        let end = HashDeadlines::of(&self.value)?.end().max(1);
+        Some(UNIX_EPOCH + Duration::from_millis(end as u64))
     }
 
     /// Parses the value as the root of a collection with parts, or of a string that may need none.
@@ -97,12 +102,6 @@ impl Row {
     pub(super) fn size(&self) -> usize {
         self.key.len() + self.value.len()
     }
-}
-
-/// The time to live of a hash that stores its own deadlines. If they have passed, it expires at once.
-fn time_left(hash: HashDeadlines) -> Duration {
-    let end = Duration::from_millis(hash.end().max(0) as u64);
-    end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default()).max(Duration::from_millis(1))
 }
 
 /// Whether `json` has a key, a value and a version, and only fields that `export` writes.

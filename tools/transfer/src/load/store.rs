@@ -160,7 +160,7 @@ impl<'a> RowWriter<'a> for PlainLoad<'a> {
 }
 
 /// The objects of rows. A Redis hash that stores its deadlines gets its time to live by the clock of its
-/// master. This machine's clock decides only if the master does not tell its time.
+/// master. If that does not tell its time, the row's own holds, which is never too short.
 async fn objects_of<'r>(table: &Table, rows: &'r [Row]) -> Vec<NewObject<'r>> {
     let mut objects = Vec::from_iter(rows.iter().map(Row::object));
     let hashes = rows.iter().enumerate().filter_map(|(at, row)| {

@@ -23,6 +23,7 @@ use super::row::Row;
 use super::rows::Rows;
 use super::{LoadTotals, TotalsWarning};
 use crate::StepProgress;
+use crate::cluster_clock::ClusterClock;
 use crate::collections::Collections;
 
 /// The outcome of restoring a large collection.
@@ -120,7 +121,8 @@ impl<'a> VersionedLoad<'a> {
         let wanted = version_of(&row);
         let key = &row.key;
         let publish = async |value: &[u8]| {
-            let object = restored(&row, NewValue::Bytes(value), SystemTime::now());
+            let now = start_of_lives(self.table, std::slice::from_ref(&row)).await?;
+            let object = restored(&row, NewValue::Bytes(value), now);
             match self.table.multi_restore(&[(key, object)]).await.remove(0) {
                 Err(Error::Rejected { .. }) => Ok(false),
                 written => written.map(|_| true),
@@ -227,11 +229,11 @@ impl RestoredBatch {
     async fn write(&mut self, table: &Table, batch: &[Row]) {
         let keys: Vec<_> = batch.iter().map(|row| &row.key).collect();
         // The result of a write does not say whether it replaced an object.
-        let before = match table.multi_read(&keys).await {
-            Ok(before) => before,
-            Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].line, error)),
-        };
-        let now = SystemTime::now();
+        let (before, now) =
+            match tokio::try_join!(table.multi_read(&keys), start_of_lives(table, batch)) {
+                Ok(both) => both,
+                Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].line, error)),
+            };
         let items = batch.iter().map(|row| (&row.key, restored(row, row.object().value, now)));
         let results = table.multi_restore(&items.collect::<Vec<_>>()).await;
         let mut rejected = Vec::new();
@@ -284,12 +286,23 @@ fn version_of(row: &Row) -> Version {
     row.version.expect("`versioned::rows` refuses a line without one")
 }
 
+/// The time from which the rows' times to live count. It is this machine's only if no row has one, or
+/// the masters cannot tell theirs.
+async fn start_of_lives(table: &Table, rows: &[Row]) -> Result<SystemTime, Error> {
+    let clock = match rows.iter().find(|row| row.object().ttl.is_some()) {
+        Some(row) => ClusterClock::read(table, &row.key).await?,
+        None => None,
+    };
+    Ok(clock.map_or_else(SystemTime::now, ClusterClock::now))
+}
+
 /// Builds the object of a row with this value. Its remaining time to live starts at `now`.
 fn restored<'v>(row: &Row, value: NewValue<'v>, now: SystemTime) -> RestoredObject<'v> {
     let ttl = row.object().ttl;
     let object = RestoredObject::new(value, version_of(row));
     // 2^64 milliseconds fit into a `SystemTime`.
-    ttl.map_or(object, |ttl| object.expiring_at(now + ttl))
+    let deadline = row.stored_deadline().or(ttl.map(|ttl| now + ttl));
+    deadline.map_or(object, |deadline| object.expiring_at(deadline))
 }
 
 /// Why the table lacks a row that it has rejected. `found` is the object of the row's key.

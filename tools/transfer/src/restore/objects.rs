@@ -16,6 +16,7 @@ use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 use super::TargetCluster;
 use super::fronts::RestoredCollections;
 use super::staging::StagedTable;
+use crate::cluster_clock::ClusterClock;
 use crate::pipeline::{BatchSize, WritePipeline};
 use crate::snapshots::failure;
 
@@ -38,6 +39,9 @@ pub(super) async fn write(
     collections: &mut RestoredCollections,
 ) -> Result<RestoreTotals, Failure> {
     let step = target.observer.counted_step("restoring");
+    let Some(first) = tables.first() else { return Ok(RestoreTotals::default()) };
+    let clock =
+        target.explain(first.wanted.name, ClusterClock::read(&first.table, b"any").await).await?;
     let tables = BTreeMap::from_iter(tables.iter().map(|staged| (staged.wanted.saved.id, staged)));
     let mut batches = std::pin::pin!(contents.batches().fuse());
     let mut pipeline = WritePipeline::new();
@@ -48,7 +52,8 @@ pub(super) async fn write(
         while pipeline.has_capacity()
             && let Some((table, mut unsent)) = ahead.pop_front()
         {
-            let now = SystemTime::now();
+            // Without that clock, all objects are written, and the masters expire them.
+            let now = clock.map_or(SystemTime::UNIX_EPOCH, ClusterClock::now);
             let mut size = BatchSize::default();
             let mut objects = Vec::new();
             while !pipeline.fills_batch(size)
