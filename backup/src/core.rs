@@ -306,6 +306,18 @@ impl<S: FrameStore> Backup<S> {
         ack
     }
 
+    /// Stores a whole segment of this server's own master, which has stopped for good. It may use the
+    /// frames that are kept for recoveries, also after the seal. Returns false if no frame is free.
+    pub fn save_own(&mut self, now: Micros, master: ServerId, message: &Replicate<'_>) -> bool {
+        self.fence(master);
+        let name = (master, message.segment);
+        let ack = &mut empty_ack(message.segment, ReplicateStatus::Refused);
+        let status =
+            self.replicas.replicate(&mut self.storage, &self.masters, now, name, message, ack);
+        self.finalize(name..=name);
+        status == ReplicateStatus::Done
+    }
+
     /// Whether messages of this master may change replicas. A backup that has promised to sync
     /// before each acknowledgement cannot go on without its disk.
     #[inline]

@@ -150,6 +150,10 @@ impl ReplicaTable {
         message: &Replicate<'_>,
     ) -> usize {
         storage.frames.preallocate();
+        // This is the last copy of the server's own log.
+        if masters.is_fenced(name.0) {
+            return 0;
+        }
         let kept = self.reserved_frames(storage, masters);
         // A new copy of an inherited replica frees the inherited frame.
         let frees = message.has(flags::CLEANS) || self.inherited.contains_key(&name);

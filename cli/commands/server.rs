@@ -279,10 +279,11 @@ async fn serve_and_seal(
             ended = serve(args, pool, &sealer, &mut progress, output) => ended,
         },
     };
+    let mut last = progress.shell.as_ref().and_then(|shell| shell.begin_stop());
     // A directory that the cluster has refused may be a copy, which must not establish a log's end.
     if progress.has_joined
         && !matches!(ended, Ok(ServerExit::Stopped(_)))
-        && let Err(failure) = sealer.seal().await
+        && let Err(failure) = sealer.seal(last.take()).await
     {
         tracing::error!("{failure}");
     }
@@ -305,7 +306,7 @@ async fn serve_and_seal(
             shell.until_left().await;
         }
     };
-    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause));
+    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause, last));
     // The server runs on meanwhile, until the pending writes are durable.
     for listener in progress.listening {
         listener.stop(STOP_GRACE).await;
@@ -435,10 +436,23 @@ async fn open_backup(
     let open =
         || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::retry_until_released(open, |error| matches!(error, OpenError::InUse(_)))
-        .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
+        .map_err(|error| open_failure(args, &error))?;
     backup.want_frames(args.wanted_frames(geometry.segment_size()));
     data_watch::of_server(&args.data);
     Ok((Some(backup), early))
+}
+
+/// Explains why the frames do not open. Without a cluster, nobody knows whether they hold a last copy.
+fn open_failure(args: &ServerArgs, error: &OpenError) -> Failure {
+    let failure = Failure::new(format_args!("cannot open the frames: {error}"));
+    match error {
+        OpenError::File { .. } | OpenError::Io { .. } if superblock(&args.data).is_some() => {
+            failure.because(
+                "if the disk has failed, copy the directory to a good one, and start with the copy",
+            )
+        }
+        _ => failure,
+    }
 }
 
 fn listen(

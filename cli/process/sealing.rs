@@ -3,20 +3,30 @@
 //! # Invariants
 //! 1. The seal begins at once. It never waits for a coordinator.
 //! 2. An operator is told that the server has stopped only after the seal.
+//! 3. The replicas of other masters are sealed before the server saves its own log, which can take long.
+//! 4. A stop succeeds only if the directory has all last copies (SAFETY 136).
 
 use std::time::{Duration, Instant};
 
+use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::BackupService;
 use ramkeep_command_runtime::{Failure, StopSignal};
 use ramkeep_coordinator_client::shell::CrashHold;
-use ramkeep_rpc::{Address, Identity, StopRequests};
+use ramkeep_rpc::{Address, Identity, ProcessHealth, StopRequests, clock};
+use ramkeep_server::core::LastHoldings;
 use ramkeep_wire::stop::{StopResponse, Storage};
 
+use super::data_watch::LOST_FILES;
 use super::stopping::StopCause;
 
 /// After SIGPWR, a server that has sealed keeps its port open until the leader has agreed to
 /// declare no crash, but no longer than this after the signal. The coordinators may have stopped.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The segments of a log that are saved between two syncs, so that each sync ends in time.
+const SAVED_PER_SYNC: usize = 16;
+
+type Holdings = LastHoldings<MappedStore>;
 
 pub(crate) struct Sealer {
     pub(crate) backup: Option<BackupService>,
@@ -28,12 +38,16 @@ pub(crate) struct Sealer {
 
 impl Sealer {
     /// Seals because the server stops, and answers the requests to stop.
-    pub(crate) async fn stop(&self, cause: StopCause) -> Result<(), Failure> {
+    pub(crate) async fn stop(
+        &self,
+        cause: StopCause,
+        last: Option<Holdings>,
+    ) -> Result<(), Failure> {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
         let held = async { Some(hold.as_ref()?.is_granted_within(HOLD_TIMEOUT).await) };
         // Both at once: the power is failing, so the seal must not wait for a coordinator.
-        let (sealed, _) = tokio::join!(self.seal(), held);
+        let (sealed, _) = tokio::join!(self.seal(last), held);
         let outcome = match (&sealed, self.storage) {
             (Err(failure), _) => failure.to_string(),
             (Ok(took), Storage::Disk) => format!("sealed in {} ms", took.as_millis()),
@@ -53,18 +67,57 @@ impl Sealer {
         sealed.map(drop)
     }
 
-    /// Seals, and returns how long that took. The server answers meanwhile.
-    pub(crate) async fn seal(&self) -> Result<Duration, Failure> {
+    /// Seals, saves the last copies, and returns how long that took. The server answers meanwhile.
+    pub(crate) async fn seal(&self, last: Option<Holdings>) -> Result<Duration, Failure> {
         let began = Instant::now();
-        if let Some(backup) = self.backup.clone() {
-            let sealed = tokio::task::spawn_blocking(move || backup.seal()).await?;
-            sealed.map_err(|error| {
-                Failure::new(format_args!(
-                    "cannot seal the replicas in --data: {error}; after a reboot the cluster needs \
-                     their other copies. Check that disk"
-                ))
-            })?;
-        }
+        let backup = self.backup.clone();
+        let sync = move || {
+            backup.as_ref().map_or(Ok(()), BackupService::seal).map_err(|error| error.to_string())
+        };
+        let sealed = tokio::task::spawn_blocking(move || {
+            match last.filter(|last| !last.copies.is_empty()) {
+                Some(last) => keep_last_copies(&last, sync).map_err(|why| loss(&last, &why)),
+                None => sync().map_err(|why| {
+                    format!(
+                        "cannot seal the replicas in --data: {why}; after a reboot the cluster needs \
+                         their other copies. Check that disk"
+                    )
+                }),
+            }
+        });
+        sealed.await?.map_err(Failure::new)?;
         Ok(began.elapsed())
+    }
+}
+
+fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> Result<(), String> {
+    sync()?;
+    if ProcessHealth::now().has_lost_files {
+        return Err(LOST_FILES.to_owned());
+    }
+    if let Some(objects) = last.unsaved_objects() {
+        tracing::warn!(
+            objects,
+            "no running backup has all of this server's data, so it saves its log in --data. Do not \
+             kill it, and start it again with this directory"
+        );
+    }
+    last.save_log(clock::now, SAVED_PER_SYNC, &sync).map_err(|error| error.to_string())?;
+    sync()
+}
+
+/// Says what is lost because the last copies cannot be kept.
+fn loss(last: &Holdings, why: &str) -> String {
+    match last.unsaved_objects() {
+        Some(objects) => format!(
+            "cannot save the last copy of {}: {why}. Up to {objects} objects of this server are LOST, \
+             unless its former backups return with their directories",
+            last.copies
+        ),
+        None => format!(
+            "cannot seal the replicas in --data: {why}. They may be the last copy of {}: before a \
+             reboot, copy the directory to a good disk, and start this server with the copy",
+            last.copies
+        ),
     }
 }

@@ -113,7 +113,7 @@ impl DiskWork {
         let result = touched.and_then(|()| self.file.sync()).map_err(|error| error.to_string());
         if let Err(error) = &result {
             tracing::error!(%error, "the disk of --data has failed: its copies will not outlive a \
-                power failure. Stop this server, and start it on another disk");
+                power failure. `ramkeep status` says when and how to move this server to another disk");
         }
         // Connections register under the core's lock, so each one sees this sync or is woken.
         let holding = {

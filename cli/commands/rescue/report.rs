@@ -53,8 +53,10 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
     lines.push(format!("the group from now on: {}", members.join(", ")));
     if done {
         lines.push(
-            "done: start these with their directories, and servers and clients with their addresses; the \
-             directories of the others can no longer be used"
+            "done: start these coordinators with their directories; those of the others can no longer be \
+             used. Leave the servers running: one may have the only copy of its data in its memory, and \
+             they learn the new addresses from this coordinator. Replace the lost servers, and give the \
+             others the new addresses only after `ramkeep status --wait-whole`"
                 .to_owned(),
         );
     }

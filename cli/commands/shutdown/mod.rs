@@ -6,6 +6,7 @@
 //! 3. The cluster keeps nothing of this command. If it is killed, the hold ends by itself, and the
 //!    servers that have stopped count as crashed.
 
+mod last_copies;
 mod target;
 
 use std::time::Duration;
@@ -35,7 +36,7 @@ const MAX_NAMED: usize = 8;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShutdownArgs {
-    /// Stop a cluster with --replicas 0, although its objects end with its servers
+    /// Stop although objects end with their servers, as with --replicas 0
     #[arg(long)]
     discard_data: bool,
     #[command(flatten)]
@@ -44,7 +45,8 @@ pub(crate) struct ShutdownArgs {
 
 /// Stops the servers, then the coordinators, and reports each.
 pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Failure> {
-    let status = CoordinatorClient::of(&args.connect)?.status().await;
+    let leader = CoordinatorClient::of(&args.connect)?;
+    let status = leader.status().await;
     let advice = "nothing was stopped. SIGPWR stops a process that still runs, and needs no leader";
     let status = status.map_err(|failure| failure.because(advice))?;
     let identity = args.connect.credentials.identity()?;
@@ -53,6 +55,8 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     let targets = connect_all(&status, &identity, time_limit).await;
     let targets = targets.map_err(|failure| failure.because("nothing was stopped"))?;
     check_cluster(args, &status, &targets)?;
+    let copies = leader.copies().await.map_err(|failure| failure.because(advice))?;
+    let saving = last_copies::check(&status, &copies, &identity, args.discard_data, output).await?;
     warn_of_memory(&targets, output);
 
     let mut addresses = parse(&args.connect.addresses())?;
@@ -68,7 +72,8 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     }
     // The coordinators stop last, so that the leader keeps the hold while servers seal.
     let (servers, coordinators) = targets.into_iter().partition(StopTarget::is_server);
-    let mut stopped = stop_all("servers have sealed", servers, args.connect.deadline).await;
+    let mut stopped =
+        stop_all("servers have sealed", servers, args.connect.deadline + saving).await;
     stopped
         .extend(stop_all("coordinators have stopped", coordinators, args.connect.deadline).await);
     drop(hold);

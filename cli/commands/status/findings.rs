@@ -4,9 +4,10 @@ use ramkeep_command_runtime::one_line;
 use ramkeep_monitor::health::{Concern, Finding, Health};
 
 /// The kinds of findings that are printed first.
-pub(super) const TOP_CONCERNS: [Concern; 15] = [
+pub(super) const TOP_CONCERNS: &[Concern] = &[
     Concern::Insecure,
     Concern::ExpiringCertificate,
+    Concern::LastCopy,
     Concern::Degraded,
     Concern::FailingLink,
     Concern::LastingCut,

@@ -86,7 +86,7 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
         is_insecure: credentials.insecure,
         ..Evidence::default()
     });
-    let warnings = findings::lines(&health, &TOP_CONCERNS);
+    let warnings = findings::lines(&health, TOP_CONCERNS);
     let text = format!("{warnings}{}\n{}", server::text(&status), disks::text(&processes, &health));
     let json = with_reports(json::server_status(&status), args, &certificates, &processes);
     Ok(output.line(text.trim_end(), &json)?)
@@ -137,7 +137,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         is_insecure: credentials.insecure,
         ..seen.evidence(expected)
     });
-    let warnings = findings::lines(&health, &TOP_CONCERNS);
+    let warnings = findings::lines(&health, TOP_CONCERNS);
     let listed = if lists_tables { &tables[..] } else { &[] };
     let text = warnings + &text::status(view, processes, &health, listed, args.all);
     let verdict = findings::verdict(&health, &text);

@@ -60,13 +60,20 @@ fn absent_note(status: &ClusterStatus) -> Option<String> {
     let losses = status.recoveries.iter().filter_map(|recovery| recovery.missing.as_ref());
     let dead = BTreeSet::from_iter(losses.flat_map(|loss| &loss.dead));
     let entries = status.servers.iter().map(|server| &server.entry);
-    let absent = entries.filter(|entry| dead.contains(&entry.server));
+    // A master that has stopped without backups has saved its log in its own directory.
+    let has_returned = |id| status.servers.iter().any(|server| server.entry.replaces == Some(id));
+    let lacks_data =
+        |id| status.recoveries.iter().any(|report| report.master == id && report.missing.is_some());
+    let absent = entries.filter(|entry| {
+        dead.contains(&entry.server) || (lacks_data(entry.server) && !has_returned(entry.server))
+    });
     let addresses = BTreeSet::from_iter(absent.filter_map(|entry| entry.addresses.first()));
     let addresses =
         Vec::from_iter(addresses.into_iter().map(|address| one_line(address).to_string()));
     let addresses = addresses.join(", ");
     (!addresses.is_empty()).then(|| {
-        format!("First start the servers that were at {addresses}, with their directories.\n")
+        format!("First start the servers that were at {addresses}, with their directories. If a disk has \
+             failed, copy its directory to a good one, and start with the copy.\n")
     })
 }
 

@@ -12,6 +12,7 @@
 
 mod config;
 mod copies;
+mod last_copy;
 mod moves;
 mod orders;
 mod pump;
@@ -36,6 +37,7 @@ use ramkeep_wire::{
 
 pub use crate::locks::take_has_parked;
 pub use config::MasterConfig;
+pub use last_copy::FinalLog;
 pub use scrub::ScrubRequest;
 pub use scrub_pace::CHUNK;
 

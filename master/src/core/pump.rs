@@ -35,10 +35,11 @@ impl Master {
     /// Sends the due messages to backups. Returns true if the durable or synced position has
     /// advanced, so that held replies can be released.
     pub fn certify_and_send(&self, now: Micros, sink: &mut impl Sink) -> bool {
+        let control = &mut *spin_then_lock(&self.control);
+        // Under the lock, so that no pump follows `final_log`.
         if self.is_fenced() {
             return false;
         }
-        let control = &mut *spin_then_lock(&self.control);
         let mut writer = self.store.writer();
         let replication = &mut control.replication;
         let outputs = &mut control.outputs;

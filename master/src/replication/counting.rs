@@ -11,7 +11,6 @@ use ramkeep_wire::{SegmentId, ServerId};
 
 use super::backups::Health;
 use super::map::ReplicaMap;
-use super::replica::Replica;
 use super::segment::ReplicatedSegment;
 use crate::mutants;
 
@@ -38,6 +37,20 @@ pub(crate) fn count_copies(map: &ReplicaMap, list: &ServerList) -> CopyCount {
     }
 }
 
+/// The fewest backups that hold a segment, among the present and former ones that the caller `trusts`.
+pub(crate) fn count_trusted(map: &ReplicaMap, trusts: &dyn Fn(ServerId) -> bool) -> usize {
+    let needed = map.segments.iter().filter(|(id, segment)| is_needed(map, **id, segment));
+    let counts = needed.map(|(_, segment)| {
+        let all = segment.replicas.iter().chain(&segment.former);
+        let complete = all.filter(|replica| segment.is_complete(replica));
+        let mut holders = Vec::from_iter(complete.map(|replica| replica.backup));
+        holders.sort_unstable();
+        holders.dedup();
+        holders.into_iter().filter(|backup| trusts(*backup)).count()
+    });
+    counts.min().unwrap_or(0)
+}
+
 /// Whether a recovery could need a segment. It needs no new survivor, and no new head until a
 /// backup may have closed the head before it.
 fn is_needed(map: &ReplicaMap, id: SegmentId, segment: &ReplicatedSegment) -> bool {
@@ -53,14 +66,7 @@ fn complete_holders(
     id: SegmentId,
     segment: &ReplicatedSegment,
 ) -> impl Iterator<Item = ServerId> {
-    let is_complete = move |replica: &&Replica| {
-        if segment.closed_everywhere {
-            replica.acked.closed
-        } else {
-            replica.acked.closed || replica.holds(segment.durable.max(1), segment.epoch)
-        }
-    };
-    let complete = segment.replicas.iter().filter(is_complete);
+    let complete = segment.replicas.iter().filter(|replica| segment.is_complete(replica));
     // A replica that is being relocated has left the set, but stays complete on its backup.
     let relocated = map.abandoned.relocated(id).filter(|backup| !segment.is_on(*backup));
     let all = complete.map(|replica| replica.backup).chain(relocated);

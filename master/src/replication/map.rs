@@ -23,7 +23,7 @@ use super::backups::Backups;
 use super::degraded::BackupTarget;
 use super::healing::UnderReplicated;
 use super::paths::BackupPaths;
-use super::segment::ReplicatedSegment;
+use super::segment::{FIRST_EPOCH, ReplicatedSegment};
 use super::{LogSegment, ReplicatedLog, ReplicationConfig};
 use crate::mutants;
 
@@ -102,6 +102,11 @@ impl ReplicaMap {
     /// The backups of a segment, for status and tests.
     pub(crate) fn backups_of(&self, id: SegmentId) -> Vec<ServerId> {
         self.segments.get(&id).map(ReplicatedSegment::backups).unwrap_or_default()
+    }
+
+    /// The highest epoch that the coordinators may have recorded for a segment.
+    pub(crate) fn epoch_of(&self, id: SegmentId) -> ReplicationEpoch {
+        self.segments.get(&id).map_or(FIRST_EPOCH, ReplicatedSegment::wanted_epoch)
     }
 
     /// Whether a backup holds a closed replica of a segment that is closed everywhere.

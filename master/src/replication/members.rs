@@ -101,6 +101,9 @@ impl Replication {
             return;
         }
         self.map.abandon_replica(id, server);
+        if let Some(segment) = self.map.segments.get_mut(&id) {
+            segment.former.retain(|replica| replica.backup != server);
+        }
         self.damaged.add(server, id);
     }
 

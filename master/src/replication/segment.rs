@@ -23,6 +23,9 @@ pub(super) struct ReplicatedSegment {
     max_epoch: ReplicationEpoch,
     pub(super) change: Option<BackupChange>,
     pub(super) replicas: Vec<Replica>,
+    /// The complete replicas that were abandoned, until the segment is closed on k others. A
+    /// backup that has stopped in order still has it.
+    pub(super) former: Vec<Replica>,
     /// Whether it was ever closed on k backups. Lost replicas are then copied without a new epoch.
     pub(super) closed_everywhere: bool,
     /// Whether it is a survivor not yet closed on k backups and synced. Its sources hold its data.
@@ -43,7 +46,7 @@ pub(super) struct ReplicatedSegment {
 }
 
 /// The epoch of a segment's first set of backups.
-const FIRST_EPOCH: ReplicationEpoch = ReplicationEpoch(1);
+pub(super) const FIRST_EPOCH: ReplicationEpoch = ReplicationEpoch(1);
 
 impl ReplicatedSegment {
     pub(super) fn new() -> Self {
@@ -135,10 +138,22 @@ impl ReplicatedSegment {
         let at = self.replicas.iter().position(|r| r.backup == server)?;
         let lost = self.replicas.remove(at);
         self.synced_before = self.synced_before.max(lost.synced.length);
+        if self.is_complete(&lost) {
+            let mut former = std::mem::take(&mut self.former);
+            former.retain(|old| old.backup != server && self.is_complete(old));
+            former.push(lost.clone());
+            self.former = former;
+        }
         if !self.closed_everywhere {
             self.new_attempt();
         }
         Some(lost)
+    }
+
+    /// Whether a recovery could get all of the segment from this replica.
+    pub(super) fn is_complete(&self, replica: &Replica) -> bool {
+        replica.acked.closed
+            || (!self.closed_everywhere && replica.holds(self.durable.max(1), self.epoch))
     }
 
     /// Leaves the first epoch, so that the head's backups are recorded.

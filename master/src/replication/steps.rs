@@ -152,6 +152,9 @@ impl Replication {
             {
                 self.map.lacking.park(id);
             }
+            if segment.replicas.len() == self.map.config.replicas {
+                segment.former = Vec::new();
+            }
             self.map.abandoned.wake();
             if first_time {
                 log.predecessor_closed(id);

@@ -16,6 +16,8 @@ pub struct Domains {
     pub servers: BTreeMap<Domain, Vec<ServerId>>,
     /// The losses that the data survives.
     pub promise: Promise,
+    /// The counts of the live masters, from which the promise follows.
+    pub copies: Vec<(ServerId, CopyCount)>,
     /// The number of domains with a server that is up.
     serving: usize,
 }
@@ -54,7 +56,7 @@ impl Domains {
         };
         let promise = Promise::of(status, possible, draining, copies);
         let serving = BTreeSet::from_iter(known().map(|(.., domain)| domain)).len();
-        Self { servers, promise, serving }
+        Self { servers, promise, copies: copies.to_vec(), serving }
     }
 
     /// Formats the promise as a sentence without its full stop.

@@ -15,6 +15,7 @@ mod front;
 pub mod health;
 pub mod indexes;
 pub mod json;
+pub mod last_copies;
 pub mod outage;
 mod process;
 pub mod prometheus;

@@ -21,6 +21,8 @@ planted::mutants! {
     COMMIT_UNSYNCED_LOCK = "commit-unsynced-lock",
     /// Waits: a master without its lease says that a key is unchanged.
     WAIT_WITHOUT_LEASE = "wait-without-lease",
+    /// Server: stops with the last copy of its log in its memory.
+    STOP_WITHOUT_SAVING = "stop-without-saving",
     /// Server: goes by its wall clock, however far that is from the cluster's time.
     TRUST_WALL_CLOCK = "trust-wall-clock",
 }

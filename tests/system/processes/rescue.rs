@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 
 use ramkeep_cluster::blocking::{Supervised, free_address, kill};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::identity::{flags, with};
-use crate::harness::{Cluster, CommandOutput, await_that, ramkeep, run};
+use crate::harness::{Cluster, CommandOutput, await_that, is_gone, ramkeep, run, send};
 use crate::support::{exit_status, value_of};
 
 const OBJECTS: usize = 300;
@@ -209,6 +210,23 @@ fn a_rescue_keeps_every_kind_of_decision_although_all_servers_have_restarted() {
     assert_eq!(report["silent_servers"], json!([]));
     assert!(stale.cluster.run(&["table", "quota", "t"]).stdout().contains("20"));
     assert!(stale.cluster.run(&["index", "list"]).stdout().contains("field"));
+}
+
+#[test]
+fn the_last_server_may_be_restarted_after_a_rescue() {
+    let mut stale = StaleCluster::start();
+    stale.lose_two_coordinators();
+    for lost in &mut stale.servers[..2] {
+        lost.stop();
+        std::fs::remove_dir_all(lost.directory()).unwrap();
+    }
+    stale.rescue(&[]);
+    let last = stale.servers[2].pid.take().unwrap();
+    send(last, Signal::TERM);
+    await_that("it has stopped", || is_gone(last));
+    stale.servers.iter_mut().rev().for_each(Seat::start);
+    stale.await_whole();
+    stale.assert_has("t", "old");
 }
 
 #[test]

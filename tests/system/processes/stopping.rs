@@ -13,9 +13,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::{
-    Apart, Cluster, CommandOutput, arguments_of, await_that, is_gone, ramkeep, run, send, suspend,
+    Apart, Cluster, CommandOutput, Member, arguments_of, await_that, is_gone, ramkeep, run, send,
+    suspend,
 };
-use crate::support::{exit_status, single_server};
+use crate::support::{exit_status, single_server, value_of};
 
 const SMALL: [&str; 4] = ["--servers", "3", "--poll", "never"];
 
@@ -294,4 +295,50 @@ fn the_flags_for_disks_come_from_variables_and_the_file_and_are_checked_there() 
         show("replica-memory = '15MiB'", command).assert_failed(2, "give 16MiB or more");
         show("sync-every = '2d'", command).assert_failed(2, "comes from the file");
     }
+}
+
+/// Kills these servers, and waits until `status` warns that another has a last copy.
+fn lose_backups(cluster: &Cluster, lost: &[&Member]) {
+    for server in lost {
+        let directory = value_of(&arguments_of(server.pid), "--data");
+        server.kill();
+        fs::remove_dir_all(directory).unwrap();
+    }
+    await_that("status warns", || {
+        cluster.run(&["status"]).stdout().contains("o running backup has all")
+    });
+}
+
+#[test]
+fn shutdown_saves_the_log_of_a_server_without_backups() {
+    let place = Place::on_disk();
+    let mut cluster = place.up(&[]);
+    let before = fill(&cluster);
+    let servers = cluster.of_role("server");
+    // Both must go at once, or the first one's data would move.
+    servers[1..].iter().for_each(|server| suspend(server.pid));
+    lose_backups(&cluster, &servers[1..]);
+    let done = cluster.run(&["shutdown"]);
+    assert!(done.code() == 0 && done.stderr().contains("saves its log"), "{done:?}");
+    exit_status(&mut cluster.up.process);
+    assert_eq!(objects(&place.up(&[])), before);
+}
+
+#[test]
+fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
+    let cluster = Cluster::start(&SMALL);
+    let place = Place::in_memory();
+    let mut master = place.join(&cluster, "--no-backup");
+    cluster.up.until_whole(4).unwrap();
+    fill(&cluster);
+    lose_backups(&cluster, &cluster.of_role("server"));
+    cluster.run(&["shutdown"]).assert_failed(3, "cannot save its log");
+    send(master.process.pid().try_into().unwrap(), Signal::TERM);
+    assert_eq!(exit_status(&mut master.process).code(), Some(5));
+    assert_eq!(
+        place.count(&["last copy", "objects of this server are LOST"]),
+        1,
+        "{}",
+        place.log()
+    );
 }

@@ -117,7 +117,7 @@ fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
     fs::rename(data.join("coordinator-2"), data.join("aside")).unwrap();
     for process in ["server-2", "coordinator-2"] {
         await_that(process, || has_said(process, "was removed"));
-        assert!(has_said(process, "Restart it with an empty directory"));
+        assert!(has_said(process, "restart it with an empty directory"));
     }
     fs::rename(data.join("aside"), data.join("coordinator-2")).unwrap();
     await_that("it is back", || has_said("coordinator-2", "has its files again"));

@@ -260,7 +260,10 @@ impl ServerNode {
 
     /// The process is told to stop: its backup begins to seal.
     pub fn seal(&mut self, context: &mut Context<'_>) {
-        self.is_sealing = true;
+        if !std::mem::replace(&mut self.is_sealing, true) && !self.is_leaving && !self.stopped {
+            self.save_last_copy(context);
+            self.perform_all(context);
+        }
         if let Some(mut backup) = self.backup() {
             backup.seal();
         }
@@ -271,9 +274,20 @@ impl ServerNode {
     pub fn leave(&mut self, context: &mut Context<'_>) -> bool {
         if !self.stopped && !self.is_leaving {
             self.is_leaving = self.core.leave(context.now);
+            if self.is_leaving && !self.is_sealing {
+                self.save_last_copy(context);
+            }
             self.act(context);
         }
         self.is_leaving
+    }
+
+    fn save_last_copy(&mut self, context: &mut Context<'_>) {
+        let last = self.core.begin_stop(context.now);
+        if let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) {
+            let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
+            context.log(format_args!("saves its log: {saved:?}"));
+        }
     }
 
     /// Whether it has begun to leave.
@@ -608,6 +622,9 @@ impl ServerNode {
                 ServerOutput::End(end) => {
                     self.check_exit(context, &end);
                     context.log(format_args!("{:?} ends: {end}", self.server()));
+                    if !self.is_leaving && !self.is_sealing {
+                        self.save_last_copy(context);
+                    }
                     self.connections.stop(context);
                     self.stopped = true;
                     self.has_diverged = matches!(end, ServerEnd::Diverged);

@@ -16,7 +16,7 @@
 //!    or lack of CPU counts, whether of a server or of this leader.
 //! 2. A link must fail for as long as the failure detector's longest timeout.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
-//!    (SAFETY 88).
+//!    (SAFETY 88). A server that may not start again must hold no other last copy either (SAFETY 136).
 //! 4. While all links and disks work and nobody is on probation, nothing here runs.
 //!
 //! # Limits
@@ -36,13 +36,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{FailingLink, FailureReport, MAX_NAMED_LINKS, ServerState};
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::last_copy::{LastCopies, LogCopies};
+use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
 
 use self::fitness::{Connectivity, Unfitness};
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
-use super::checkups::Disks;
+use super::checkups::{DiskFault, Disks};
 use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
@@ -54,6 +55,8 @@ use crate::state::{Server, State};
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
     links: BTreeMap<ServerId, LinkWatch>,
+    /// The newest server list under which each log that awaits its recovery had all its copies.
+    replicated_before_crash: BTreeMap<ServerId, ListVersion>,
     /// Whether `links` has followed the server list yet.
     has_followed: bool,
     /// When the next check is due; `None` while no link is in doubt.
@@ -67,7 +70,11 @@ pub(super) struct Cuts {
 impl Cuts {
     /// Forgets crashed servers, and starts watching new ones, which inherit their directory's record.
     pub(super) fn follow(&mut self, now: Micros, state: &State, addresses: &mut FailedAddresses) {
-        self.links.retain(|server, _| state.live_server(*server).is_ok());
+        let crashed = self.links.extract_if(.., |server, _| state.live_server(*server).is_err());
+        self.replicated_before_crash
+            .extend(crashed.filter_map(|(server, watch)| Some((server, watch.replicated_in?))));
+        self.replicated_before_crash
+            .retain(|id, _| state.servers().by_id(*id).is_some_and(|server| !server.recovered));
         for (server, found) in state.servers().live() {
             if self.links.contains_key(&server) {
                 continue;
@@ -280,8 +287,7 @@ impl Cuts {
             return Err("further links have just begun to fail".to_owned());
         }
         if !mutants::TAKE_OUT_REGARDLESS.is_planted() {
-            let servers = Vec::from_iter(chosen.keys().copied());
-            self.check_recoverable(view, &servers, cluster.replicas)?;
+            self.check_recoverable(view, &chosen)?;
         }
         Ok(chosen)
     }
@@ -289,35 +295,54 @@ impl Cuts {
     fn check_recoverable(
         &self,
         view: &LeaderView<'_>,
-        chosen: &[ServerId],
-        replicas: usize,
+        chosen: &BTreeMap<ServerId, Unfitness>,
     ) -> Result<(), String> {
-        let owners = view.state.tables().owners();
-        for master in chosen.iter().filter(|id| owners.contains(*id)) {
-            if self.backups_lost_by(view.state, *master) + chosen.len() > replicas {
-                return Err(format!("a part of the log of server {master} may have no other copy"));
-            } else if let Some(lack) = shortage_without(view, chosen) {
-                return Err(format!("if server {master} goes, {lack}"));
-            }
+        let state = view.state;
+        let servers = Vec::from_iter(chosen.keys().copied());
+        let owners = state.tables().owners();
+        let logs = state.servers().iter().filter(|(id, server)| match server.is_crashed() {
+            true => server.roles.master && !server.recovered,
+            false => chosen.contains_key(id) && owners.contains(id),
+        });
+        let logs = logs.map(|(master, server)| LogCopies {
+            master,
+            is_running: !server.is_crashed(),
+            backups: usize::from(state.replicas())
+                .saturating_sub(self.backups_lost_by(state, master)),
+        });
+        let mut last = LastCopies::on(&servers, logs);
+        // Any other server enlists again at once, and recoveries can then read its directory.
+        let has_broken_disk =
+            |why: &Unfitness| matches!(why, Unfitness::Disk(DiskFault::Failed | DiskFault::Hung));
+        if !chosen.values().any(has_broken_disk) || mutants::TAKE_OUT_LAST_REPLICA.is_planted() {
+            last.in_directories.clear();
         }
-        Ok(())
+        if !last.is_empty() {
+            return Err(format!("a part of {last} may have no other copy"));
+        }
+        let master = servers.iter().find(|id| owners.contains(*id));
+        match master.and_then(|master| Some((master, shortage_without(view, &servers)?))) {
+            Some((master, lack)) => Err(format!("if server {master} goes, {lack}")),
+            None => Ok(()),
+        }
     }
 
     /// The backups that have crashed since a master's log last had all its copies. If this leader
-    /// has never seen that, it counts those that have not come back.
+    /// has never seen that, it does not count those that have come back to a live master.
     fn backups_lost_by(&self, state: &State, master: ServerId) -> usize {
         let servers = state.servers();
         let replicated_in = self.links(master).and_then(|watch| watch.replicated_in);
+        let replicated_in = replicated_in.or(self.replicated_before_crash.get(&master).copied());
+        let counts_all = replicated_in.is_some() || state.live_server(master).is_err();
         let since = replicated_in.or(servers.by_id(master).map(|server| server.enlisted_in));
         let away = servers.away();
         let crashed =
             servers.iter().filter(|(_, server)| server.roles.backup && server.crashed_in > since);
-        let lost = crashed.filter(|(server, _)| replicated_in.is_some() || away.contains(server));
+        let lost = crashed.filter(|(server, _)| counts_all || away.contains(server));
         let lost = BTreeMap::from_iter(lost);
         // The servers that followed each other in one directory held one copy.
-        let firsts =
-            lost.values().filter(|backup| backup.replaces.is_none_or(|id| !lost.contains_key(&id)));
-        firsts.count()
+        let is_first = |backup: &Server| backup.replaces.is_none_or(|id| !lost.contains_key(&id));
+        lost.iter().filter(|(id, backup)| **id != master && is_first(backup)).count()
     }
 }
 

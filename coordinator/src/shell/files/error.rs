@@ -7,8 +7,8 @@ use crate::journal::JournalError;
 
 /// The advice for a damaged directory. In a group an old copy must not vote: it lacks later
 /// promises and accepts.
-const REMEDY: &str = "where there are other coordinators remove the directory and start again: they take this one in \
-                      as a new member; only a lone coordinator can be restored from a copy";
+const REMEDY: &str = "if the other coordinators have a leader, move the directory aside and start again: they take \
+                      this one in as a new member; only a lone coordinator can be restored from a copy";
 
 /// Why a directory can't be used, or used any longer.
 #[derive(Debug, thiserror::Error)]

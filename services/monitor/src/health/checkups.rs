@@ -21,7 +21,7 @@ pub(super) fn check(
         let probation = evidence.failures.map_or(&[][..], |all| &all.probation);
         for (id, why) in report.excluded.iter().filter(|(id, _)| !probation.contains(id)) {
             let text = format!("{} was taken out, because {why}", named(status, *id));
-            let remedy = "repair its machine, and see that it runs";
+            let remedy = "repair its machine, and start it with its directory or a copy of that";
             found.push(Finding::new(Concern::TakenOut, Problem, text).remedy(remedy));
         }
     }

@@ -92,7 +92,7 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
         }
         DiskState::Good | DiskState::Late | DiskState::AtBudget => return None,
     };
-    Some(finding.of_server(ServerId(id)))
+    Some(finding.of_server(ServerId(id)).giving_up_directory_of(Some(ServerId(id))))
 }
 
 fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {

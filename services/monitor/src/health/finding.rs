@@ -17,11 +17,21 @@ pub struct Finding {
     pub risk: Option<String>,
     /// The server on whose machine the fault lies.
     pub server: Option<ServerId>,
+    /// The server whose directory the remedy would give up.
+    pub(super) gives_up_directory: Option<ServerId>,
 }
 
 impl Finding {
     pub(super) fn new(concern: Concern, severity: Severity, text: impl Into<String>) -> Self {
-        Self { concern, severity, text: text.into(), remedy: None, risk: None, server: None }
+        Self {
+            concern,
+            severity,
+            text: text.into(),
+            remedy: None,
+            risk: None,
+            server: None,
+            gives_up_directory: None,
+        }
     }
 
     pub(super) fn remedy(self, remedy: &str) -> Self {
@@ -30,6 +40,10 @@ impl Finding {
 
     pub(super) fn of_server(self, server: ServerId) -> Self {
         Self { server: Some(server), ..self }
+    }
+
+    pub(super) fn giving_up_directory_of(self, server: Option<ServerId>) -> Self {
+        Self { gives_up_directory: server, ..self }
     }
 
     pub(super) fn risk(self, sentence: String) -> Self {
@@ -75,6 +89,8 @@ pub enum Concern {
     StuckAdoption,
     /// A standby has taken over, and is copying the data.
     Adoption,
+    /// A master has the only copy of a part of its log.
+    LastCopy,
     /// So few servers run that writes get fewer copies.
     Degraded,
     /// Segments lack a copy.
@@ -197,6 +213,7 @@ impl Concern {
             | Self::Adoption
             | Self::NoStandby
             | Self::TakenOut
+            | Self::LastCopy
             | Self::Degraded
             | Self::LackingCopies
             | Self::CorruptMemory

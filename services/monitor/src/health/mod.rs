@@ -16,6 +16,7 @@ mod copies;
 mod disks;
 mod evidence;
 mod finding;
+mod last_copies;
 mod machines;
 mod network;
 mod processes;
@@ -64,6 +65,7 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
     found.extend(machines::limits(evidence.machines));
     found.extend(machines::memory(evidence.machines));
     found.extend(machines::clocks(evidence.machines, evidence.checkups));
+    last_copies::check(evidence, &mut found);
     // Several processes may report the same, such as the end of their authority's certificate.
     let mut texts = BTreeSet::new();
     found.retain(|finding| texts.insert(finding.text.clone()));

@@ -1,5 +1,7 @@
 //! Checks the processes' own reports, and their authentication.
 
+use ramkeep_wire::ServerId;
+
 use super::evidence::Evidence;
 use super::finding::Severity::{Problem, Warning};
 use super::finding::{Concern, Finding};
@@ -46,6 +48,9 @@ pub(super) fn reports(processes: &[Process], found: &mut Vec<Finding>) {
             found.push(
                 Finding::new(Concern::LostFiles, Problem, text)
                     .remedy("its log says what to do")
+                    .giving_up_directory_of(
+                        (process.role == "server").then_some(ServerId(process.id)),
+                    )
                     .risk(sentence(process, "has lost its data directory")),
             );
         }

@@ -15,6 +15,7 @@ use ramkeep_wire::coordinator::{
     Answer, Domain, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
+use ramkeep_wire::last_copy::{LastCopies, LogCopies};
 use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
@@ -30,6 +31,7 @@ use super::probes::Probes;
 use super::pulls::Pulls;
 use super::resolver::Resolver;
 use super::standby::StandbyCalls;
+use super::stopping::{LastHoldings, StoppedPeers};
 use super::surveys::QuotaSurveys;
 use crate::mutants;
 
@@ -76,6 +78,7 @@ pub(super) struct Enlisted<S, C> {
     standby_calls: StandbyCalls,
     surveys: QuotaSurveys,
     coordinator_checks: CoordinatorChecks,
+    pub(super) stopped_peers: StoppedPeers,
     pub(super) standby_from: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
@@ -131,6 +134,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
             surveys: QuotaSurveys::new(OutboundPurpose::Surveys as u8, me),
             coordinator_checks: CoordinatorChecks::new(OutboundPurpose::CoordinatorChecks as u8),
+            stopped_peers: StoppedPeers::default(),
             standby_from: config.standby_from,
             has_claims: false,
             is_leaving: false,
@@ -386,6 +390,28 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let request = Request::Leaving { server: self.me };
         let until = Some(now + SUSPICION_TIMEOUT);
         outbox.leader.ask(now, RequestPurpose::Leaving, request, until).is_ok()
+    }
+
+    /// Tells the peers that this server stops, and finds the copies that only it may have.
+    pub(super) fn begin_stop(&mut self, now: Micros) -> LastHoldings<S> {
+        self.probes.announce_stop();
+        let trusts = |peer| {
+            // A server that was taken out has the bad links itself, so only the leader knows who lives.
+            let is_reached =
+                self.is_crashed || (self.links.is_up(&peer) && !self.probes.is_silent(now, peer));
+            (is_reached && self.probes.knows(peer)) || self.stopped_peers.contains(now, peer)
+        };
+        let own = self.master().and_then(|master| master.log_copies(&trusts));
+        let is_held = |log: &LogCopies| {
+            let backup = self.backup.as_ref().map(|backup| backup.lock());
+            backup.is_some_and(|backup| backup.masters_of_replicas().any(|of| of == log.master))
+        };
+        let crashed = self.list.servers.iter().filter_map(LogCopies::of_crashed).filter(is_held);
+        let copies = LastCopies::on(&[self.me], crashed.chain(own));
+        let master = self.master().filter(|_| !copies.in_memory.is_empty()).cloned();
+        // Saving fences the master, which must not look like a decision of the leader.
+        self.is_leaving |= master.is_some();
+        LastHoldings { copies, master, backup: self.backup.clone() }
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {

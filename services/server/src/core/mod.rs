@@ -34,6 +34,7 @@ mod resolver;
 mod server;
 mod silence;
 mod standby;
+mod stopping;
 mod surveys;
 mod traffic;
 
@@ -48,3 +49,4 @@ pub use mirror::MirrorWrite;
 pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;
+pub use stopping::{LastHoldings, SaveError};

@@ -6,6 +6,7 @@ use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::last_copy::STOP_NOTICE;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -77,7 +78,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             ServerPhase::Enlisted(enlisted) => enlisted,
         };
         match header.kind {
-            Kind::Probe => envelope::append(out, header.reply(Kind::ProbeReply), &[]),
+            Kind::Probe => enlisted.handle_probe(now, envelope, out),
             Kind::Order => {
                 let order = enlisted.read_order(leader_ballot, envelope)?;
                 let reply = match (enlisted.obey(leader_ballot, order.ballot), &order.command) {
@@ -116,6 +117,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
+    fn handle_probe(&mut self, now: Micros, probe: &Envelope<'_>, out: &mut Vec<u8>) {
+        match probe.header.from.as_server() {
+            Some(peer) if probe.payload == STOP_NOTICE => self.stopped_peers.record(now, peer),
+            _ => envelope::append(out, probe.header.reply(Kind::ProbeReply), &[]),
+        }
+    }
+
     /// Answers a request that needs nothing but its reply, with the kind and the payload of that.
     fn handle_query(
         &mut self,

@@ -13,6 +13,7 @@ use ramkeep_rpc::outbound::{
 use ramkeep_wire::coordinator::{Request, ServerList, Symptom};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::last_copy::STOP_NOTICE;
 use ramkeep_wire::{Micros, Party, ServerId};
 
 use super::prober::{ProbeStep, Prober};
@@ -44,6 +45,22 @@ impl Probes {
 
     pub(super) fn is_idle(&self) -> bool {
         self.prober.is_idle()
+    }
+
+    /// Whether the list shows a peer as live.
+    pub(super) fn knows(&self, peer: ServerId) -> bool {
+        self.prober.knows(peer)
+    }
+
+    pub(super) fn is_silent(&self, now: Micros, peer: ServerId) -> bool {
+        self.silences.is_silent(now, peer)
+    }
+
+    /// Sends the [`STOP_NOTICE`] on all connections.
+    pub(super) fn announce_stop(&mut self) {
+        for (peer, _) in self.prober.probed() {
+            self.calls.outbound().send(peer, Kind::Probe, 0, STOP_NOTICE);
+        }
     }
 
     /// Stops probing the servers that the list does not show as live.

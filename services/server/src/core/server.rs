@@ -24,6 +24,7 @@ use super::joining::{self, Joining};
 use super::links::LinkCarrier;
 use super::mirror::{Mirror, MirrorWrite};
 use super::plane::DataPlane;
+use super::stopping::LastHoldings;
 
 #[derive(Debug)]
 pub(super) enum ServerPhase<S, C> {
@@ -230,6 +231,16 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             self.outbox
                 .outputs
                 .push_back(ServerOutput::Foreign { ours: self.identity.cluster(), theirs });
+        }
+    }
+
+    /// Call this first when the process stops, or after the server has ended. Then save the result.
+    pub fn begin_stop(&mut self, now: Micros) -> Option<LastHoldings<S>> {
+        match &mut self.phase {
+            ServerPhase::Enlisted(enlisted) | ServerPhase::Ended(Some(enlisted)) => {
+                Some(enlisted.begin_stop(now))
+            }
+            ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(None) => None,
         }
     }
 

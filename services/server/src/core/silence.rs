@@ -52,6 +52,10 @@ impl Silences {
         self.reached.contains(&peer)
     }
 
+    pub(super) fn is_silent(&self, now: Micros, peer: ServerId) -> bool {
+        self.since.get(&peer).is_some_and(|since| now.since(*since) >= PEER_SILENT_AFTER)
+    }
+
     pub(super) fn retain(&mut self, is_live: impl Fn(ServerId) -> bool) {
         self.since.retain(|peer, _| is_live(*peer));
         self.reached.retain(|peer| is_live(*peer));

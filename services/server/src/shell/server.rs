@@ -27,8 +27,8 @@ use super::stalls::Stalls;
 use super::threads::{Background, ParkedThreads};
 use super::{cleaning, memory, mirroring, populating, standing_by};
 use crate::core::{
-    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT_DELAY, ServerConfig,
-    ServerCore, ServerEnd, ServerOutput,
+    DataConnection, DataPlane, LastHoldings, LinkCarrier, OutboundPurpose, RECONNECT_DELAY,
+    ServerConfig, ServerCore, ServerEnd, ServerOutput,
 };
 
 /// How often the resident memory and the load of the workers are measured.
@@ -220,6 +220,11 @@ impl ServerShell {
             self.standing_by.unpark();
         }
         due
+    }
+
+    /// As [`ServerCore::begin_stop`].
+    pub fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
+        self.with_core(ServerCore::begin_stop)
     }
 
     /// Stops serving permanently, so that the cluster takes over at once. Returns false if the
