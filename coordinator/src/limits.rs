@@ -132,6 +132,10 @@ pub const PROBATION: Backoff =
 pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest interval between checkups while something waits for their answers.
 pub const MIN_CHECKUP_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a follower's answer to a checkup counts.
+pub const MEMBER_REPORT_TTL: Duration = Duration::from_secs(3);
+/// A coordinator that is no member is no longer listed after this much silence.
+pub const LEARNER_TTL: Duration = Duration::from_secs(10);
 /// A checkup that takes longer says too little about the server's clock.
 pub const MAX_CLOCK_ROUND_TRIP: Duration = Duration::from_millis(600);
 /// How long a server must fail to connect to a follower before operators are told.

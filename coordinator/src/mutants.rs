@@ -180,6 +180,8 @@ planted::mutants! {
     TAKE_OUT_THE_FIRST_FULL = "take-out-the-first-full",
     /// Leader: takes the earliest clock after a cold start, whatever the other machines show.
     GUESS_THE_TIME = "guess-the-time",
+    /// Coordinator: keeps the lead although no new connection reaches it.
+    LEAD_OUT_OF_REACH = "lead-out-of-reach",
     /// Coordinator: takes out a server whose failed disk has the last copy of a crashed master's log.
     TAKE_OUT_LAST_REPLICA = "take-out-last-replica",
     /// Leader: takes a decision that a coordinator has learned for one that its disk has.

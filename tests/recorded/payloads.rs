@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::checkup::{MemberCheckup, MemberVitals};
 use ramkeep_wire::coordinator::{Request, Response};
 use ramkeep_wire::data::{self, Items, Op, ResponseItem, ScanBounds, ScanCursor, ScanObject};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
@@ -99,6 +100,9 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::QuotaSurveyReply => postcard::<Vec<QuotaHolding>>(payload, first_word),
         Kind::MirrorRequest => postcard::<u64>(payload, first_word),
         Kind::MirrorResponse => postcard::<MirrorReport>(payload, first_word),
+        Kind::MemberCheckup => postcard::<MemberCheckup>(payload, first_word),
+        Kind::MemberVitals => postcard::<MemberVitals>(payload, first_word),
+        Kind::Probe | Kind::ProbeReply => (payload.to_vec(), String::new()),
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }

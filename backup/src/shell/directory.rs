@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ramkeep_memory::{RegionTaken, SharedFile, SharedFileError};
+use ramkeep_rpc::platform::{BOOT_ID_FILE, boot_id};
 use ramkeep_rpc::private::take_directory;
 use ramkeep_wire::directory::JOURNAL;
 use ramkeep_wire::{BootId, Micros};
@@ -26,7 +27,6 @@ use crate::mapped::MappedStore;
 use crate::store::{Area, FrameStore};
 
 const NEW_FRAME_FILE: &str = "frames.new";
-const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Why a frame directory cannot be used. The messages suggest a remedy where one exists.
 #[derive(Debug, thiserror::Error)]
@@ -129,23 +129,6 @@ fn is_too_new(error: LayoutError) -> bool {
         LayoutError::Format(format) => format > FORMAT,
         error => matches!(error, LayoutError::TooNew(_)),
     }
-}
-
-/// Reads this machine's boot id.
-///
-/// # Errors
-/// If the system has no boot id, or it cannot be read.
-pub fn boot_id() -> io::Result<BootId> {
-    let text = fs::read_to_string(BOOT_ID_FILE)?;
-    parse_boot_id(&text)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "boot id is not a UUID"))
-}
-
-fn parse_boot_id(text: &str) -> Option<BootId> {
-    let digits = text.trim().replace('-', "");
-    let is_uuid = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = u128::from_str_radix(&digits, 16).ok()?;
-    is_uuid.then(|| BootId(number.to_be_bytes()))
 }
 
 /// The frames in a directory, if there are any.
@@ -277,19 +260,4 @@ fn check_slots(file: &File, path: &Path, geometry: Geometry) -> Result<(), OpenE
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_boot_id_is_sixteen_bytes_of_hex() {
-        let id = parse_boot_id("00112233-4455-6677-8899-aabbccddeeff\n").expect("a UUID");
-        assert_eq!(id.to_string(), "00112233445566778899aabbccddeeff");
-        for wrong in ["", "0011", "zz112233-4455-6677-8899-aabbccddeeff"] {
-            assert_eq!(parse_boot_id(wrong), None, "{wrong}");
-        }
-        assert!(boot_id().is_ok());
-    }
 }

@@ -5,6 +5,7 @@ mod disk_threads;
 mod prefaulter;
 mod service;
 
-pub use directory::{OpenError, boot_id, geometry, superblock};
+pub use directory::{OpenError, geometry, superblock};
 pub use prefaulter::Stock;
+pub use ramkeep_rpc::platform::boot_id;
 pub use service::{BackupService, SealError};

@@ -1,6 +1,8 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Path tests: send no large message.
+    SMALL_PATH_TESTS = "small-path-tests",
     /// Connections: neither side checks the addressee.
     IGNORE_SERVER_ID = "ignore-server-id",
     /// Connections: a hello of another cluster is accepted.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::DiskState;
-use crate::ids::{ListVersion, PeerId, ServerId};
+use crate::ids::{Ballot, BootId, ListVersion, PeerId, ServerId};
 use crate::time::Micros;
 
 /// A wall clock is wrong if it differs from the cluster's time by more than this.
@@ -15,6 +15,12 @@ pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 pub const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// With default settings, the leader takes out a sick server within this time.
 pub const TAKE_OUT_TIME: Duration = Duration::from_secs(5);
+/// The same if old connections carry small messages, so that only a path test shows the fault.
+pub const BAD_PATH_TIME: Duration = Duration::from_secs(10);
+/// The most failing paths that a server explains, and the most bytes of each reason. Its report must fit
+/// one small packet.
+pub const MAX_PATH_FAULTS: usize = 3;
+pub const MAX_PATH_REASON: usize = 320;
 /// The maximum number of entries in each list of a [`CheckupReport`].
 pub const MAX_REPORTED: usize = 64;
 
@@ -84,4 +90,54 @@ pub struct CheckupReport {
     pub rechecked_within_us: Option<u64>,
     /// A process for which [`Request::Recheck`](crate::coordinator::Request::Recheck) waits.
     pub unproven: Option<String>,
+    /// These travel only in [`Answer::DetailedCheckups`](crate::coordinator::Answer).
+    #[serde(skip)]
+    pub details: CheckupDetails,
+}
+
+/// What checkups find from cluster version 17 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckupDetails {
+    /// The servers that get no real work through to a peer, with that peer and the reason.
+    pub server_paths: Vec<(ServerId, ServerId, String)>,
+    /// The same among the coordinators.
+    pub member_paths: Vec<(PeerId, PeerId, String)>,
+    /// The coordinators whose disks have no room for their journals to grow.
+    pub full_journals: Vec<PeerId>,
+    pub crowded: Option<CrowdedMachine>,
+}
+
+/// A machine without which the coordinators have no majority.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrowdedMachine {
+    pub coordinators: Vec<PeerId>,
+    /// Whether the cluster has the three machines that a better placement needs.
+    pub is_avoidable: bool,
+}
+
+/// The leader's request for [`MemberVitals`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberCheckup {
+    pub ballot: Ballot,
+    /// Grows whenever the follower must test all its paths anew.
+    pub retests: u64,
+}
+
+/// A follower's answer to a [`MemberCheckup`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberVitals {
+    pub checkup: MemberCheckup,
+    /// The members to which no test has passed since the retest, or whose test is late.
+    pub unproven: Vec<PeerId>,
+    /// Those whose tests keep failing, each with the reason.
+    pub faults: Vec<(PeerId, String)>,
+    pub machine: MemberMachine,
+}
+
+/// The machine of a coordinator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberMachine {
+    pub boot: Option<BootId>,
+    /// Whether its disk has no room for the journal to grow.
+    pub lacks_space: bool,
 }

@@ -106,10 +106,10 @@ kinds! {
     StatusRequest = 40 by ALL_ROLES,
     /// Its answer.
     StatusResponse = 41 by SERVERS,
-    /// A liveness probe from one server to another. Empty.
-    Probe = 42 by SERVERS,
-    /// Answers a probe. Empty.
-    ProbeReply = 43 by SERVERS,
+    /// A probe of a peer. Empty, the padding of a path test, or [`crate::last_copy::STOP_NOTICE`].
+    Probe = 42 by CLUSTER,
+    /// Answers a probe, and repeats its padding.
+    ProbeReply = 43 by CLUSTER,
     /// Asks a server or coordinator for its [`crate::report::ProcessReport`]. Empty, or a `bool`: whether to
     /// describe its machine too.
     ReportRequest = 44 by ALL_ROLES,
@@ -147,6 +147,10 @@ kinds! {
     MirrorRequest = 60 by RESCUERS,
     /// Its answer: [`crate::mirror::MirrorReport`].
     MirrorResponse = 61 by SERVERS,
+    /// From the leader to a follower: [`crate::checkup::MemberCheckup`].
+    MemberCheckup = 62 by COORDINATORS,
+    /// The answer, on the follower's own connection: [`crate::checkup::MemberVitals`].
+    MemberVitals = 63 by COORDINATORS,
 }
 
 impl Kind {
@@ -171,6 +175,7 @@ impl Kind {
             | Self::QuotaSurveyReply
             | Self::MirrorRequest
             | Self::MirrorResponse => ProtocolVersion::V16,
+            Self::MemberCheckup | Self::MemberVitals => ProtocolVersion::V17,
             _ => ProtocolVersion::V12,
         }
     }

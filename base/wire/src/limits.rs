@@ -130,8 +130,10 @@ pub const FRAME_RESERVE_DIVISOR: usize = 4;
 /// a lease adds this margin: a backup before it answers recovery, the coordinator before it treats
 /// a master as fenced. The holder counts the full length, from when it sent the request.
 pub const CLOCK_RATE_PARTS: u64 = 100;
-/// The average time between two probes that a server sends.
+/// The average time between two probes that a server with many peers sends.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The least average time between two probes of one peer.
+pub const PROBE_ROUND: Duration = Duration::from_millis(500);
 /// The timeout of a probe. A probe that times out is a symptom, which the coordinator verifies.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 /// A gap this long between ticks means that the prober itself was paused. The gap does not count as

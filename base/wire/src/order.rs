@@ -315,6 +315,8 @@ pub enum OrderReply {
     Vitals(Vitals),
     /// To `ReportLoad`.
     Load(MasterLoad),
+    /// To `Checkup`, if real work does not get through to these peers, each with the reason.
+    VitalsWithFaults(Vitals, Vec<(ServerId, String)>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -15,6 +15,8 @@ pub(super) const TOP_CONCERNS: &[Concern] = &[
     Concern::Probation,
     Concern::FlappingServer,
     Concern::HungJournal,
+    Concern::FullJournal,
+    Concern::CrowdedCoordinators,
     Concern::StrayClock,
     Concern::IdleLearner,
     Concern::LostFiles,

@@ -22,6 +22,7 @@ mod callers;
 mod calls;
 mod leaderless;
 mod maps;
+mod member_paths;
 mod moved;
 mod peers;
 mod server_requests;
@@ -33,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_rpc::outbound::{Calls, OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_wire::access::Holder;
+use ramkeep_wire::checkup::MemberMachine;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
@@ -47,6 +49,7 @@ use crate::mutants;
 use callers::Callers;
 use calls::ServerRequest;
 use maps::EncodedMap;
+use member_paths::MemberPaths;
 use moved::OldAddressCheck;
 use peers::PeerConnections;
 
@@ -103,6 +106,7 @@ pub struct Gateway {
     /// The list version at which connections to crashed servers were last closed.
     pruned_at: ListVersion,
     peers: PeerConnections,
+    paths: MemberPaths,
     maps: EncodedMap,
     /// The cluster of the last `SetCluster`.
     cluster: ClusterId,
@@ -122,6 +126,15 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    /// The kinds of envelopes for [`Gateway::handle_envelope`].
+    pub const KINDS: &[Kind] = &[
+        Kind::CoordinatorRequest,
+        Kind::Group,
+        Kind::MemberCheckup,
+        Kind::MemberVitals,
+        Kind::Probe,
+    ];
+
     #[must_use]
     pub fn new(core: Coordinator) -> Self {
         let me = core.peer_id();
@@ -136,6 +149,7 @@ impl Gateway {
             congested: BTreeSet::new(),
             pruned_at: ListVersion(0),
             peers: PeerConnections::new(),
+            paths: MemberPaths::new(),
             maps: EncodedMap::default(),
             cluster: ClusterId::default(),
             servers: ListVersion(0),
@@ -166,7 +180,9 @@ impl Gateway {
 
     /// Closes a session. Its pending answers are dropped.
     pub fn close_session(&mut self, now: Micros, session: SessionId) {
-        if let Some(peer) = self.callers.party(session).and_then(Party::as_coordinator) {
+        if !self.paths.close_session(session)
+            && let Some(peer) = self.callers.party(session).and_then(Party::as_coordinator)
+        {
             self.core.handle_peer_left(peer);
         }
         if let Some(server) = self.callers.close(session) {
@@ -201,11 +217,22 @@ impl Gateway {
             return Err(Refusal::Busy);
         }
         self.check_cluster(session)?;
-        match envelope.header.kind {
-            Kind::CoordinatorRequest => self.request(now, session, envelope),
-            Kind::Group => self.handle_peer_message(now, session, envelope),
-            _ => Err(Refusal::Malformed("a coordinator does not serve this message".into())),
+        match (envelope.header.kind, self.callers.party(session).and_then(Party::as_coordinator)) {
+            (Kind::CoordinatorRequest, _) => self.request(now, session, envelope)?,
+            (Kind::Group, _) => self.handle_peer_message(now, session, envelope)?,
+            (Kind::Probe, Some(_)) => self.paths.handle_probe(session, envelope),
+            (Kind::MemberCheckup, Some(leader)) => {
+                let vitals = self.paths.check(now, leader, read(envelope)?, &self.core);
+                self.peers.send_checkup(leader, Kind::MemberVitals, &vitals);
+            }
+            (Kind::MemberVitals, Some(from)) => {
+                self.core.handle_member_vitals(now, from, read(envelope)?)
+            }
+            _ => {
+                return Err(Refusal::Malformed("a coordinator does not serve this message".into()));
+            }
         }
+        Ok(())
     }
 
     /// A caller that connected before this coordinator had a cluster may belong to another cluster
@@ -276,6 +303,8 @@ impl Gateway {
             if moved.is_original(connection, local, peer) {
                 self.last = Some(GatewayEnd::Copy(moved.address().to_owned()));
             }
+        } else if connection.space == member_paths::ID_SPACE {
+            self.paths.tests.handle_up(connection, local, peer);
         } else if !self.peers.handle_up(connection, local, peer) {
             self.server_requests.handle_up(connection, local, peer);
         }
@@ -289,6 +318,8 @@ impl Gateway {
                 Some(true) => self.last = Some(GatewayEnd::Copy(moved.address().to_owned())),
                 Some(false) => self.finish_old_address_check(now),
             }
+        } else if connection.space == member_paths::ID_SPACE {
+            self.paths.tests.handle_down(now, connection, end);
         } else if !self.server_requests_ended(now, connection, end)
             && let Some(gone) = self.peers.handle_down(now, connection, end)
         {
@@ -299,6 +330,11 @@ impl Gateway {
     /// Reports that all records and images up to `seq` are durable.
     pub fn handle_persisted(&mut self, now: Micros, seq: u64) {
         self.core.handle_persisted(now, seq);
+    }
+
+    /// Sets what checkups say of this coordinator's machine.
+    pub fn set_machine(&mut self, machine: MemberMachine) {
+        self.core.set_machine(machine);
     }
 
     /// Runs the timers that are due.
@@ -369,6 +405,9 @@ impl Gateway {
             if let Some(output) = self.poll_outbound() {
                 return Some(GatewayOutput::Outbound(output));
             }
+            if let Some(output) = self.paths.poll_output() {
+                return Some(output);
+            }
             match self.core.poll_output() {
                 Some(output) => {
                     if let Some(output) = self.translate_output(now, output) {
@@ -422,6 +461,9 @@ impl Gateway {
     }
 
     fn poll_outbound(&mut self) -> Option<OutboundAction> {
+        while let Some((follower, checkup)) = self.core.poll_member_checkup() {
+            self.peers.send_checkup(follower, Kind::MemberCheckup, &checkup);
+        }
         let output = self.peers.poll_output();
         output.or_else(|| self.server_requests.outbound().poll_output())
     }

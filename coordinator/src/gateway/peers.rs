@@ -80,6 +80,13 @@ impl PeerConnections {
         }
     }
 
+    /// Sends a checkup or its answer, if the connection is up.
+    pub(super) fn send_checkup(&mut self, to: PeerId, kind: Kind, message: &impl serde::Serialize) {
+        if self.is_up(to) {
+            self.outbound.send(&to, kind, 0, &postcards::encode(message));
+        }
+    }
+
     /// Connects to a coordinator, unless there is a connection or a retry is not due yet.
     fn ensure_connected(&mut self, now: Micros, to: PeerId) {
         let Some(route) = self.routes.get_mut(&to) else {

@@ -56,13 +56,16 @@ impl Gateway {
         }
     }
 
-    /// Handles a server's reply that came on a connection.
+    /// Handles a reply that came on a connection.
     pub fn handle_received(
         &mut self,
         now: Micros,
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
+        if connection.space == super::member_paths::ID_SPACE {
+            return self.paths.tests.handle_received(connection);
+        }
         let Some((server, server_request)) =
             self.server_requests.handle_received(connection, envelope)
         else {

@@ -13,6 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use paxos::Record;
+use ramkeep_rpc::platform::boot_id;
+use ramkeep_wire::checkup::MemberMachine;
 use ramkeep_wire::postcards;
 
 use super::files::{Files, FilesError};
@@ -40,6 +42,7 @@ pub(super) fn start(
 }
 
 fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<(), FilesError> {
+    let boot = boot_id().ok();
     let mut next = None;
     let back_off = || {
         std::thread::sleep(RETRY_DELAY);
@@ -55,7 +58,12 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
             let record = postcards::encode(&job.records);
             retry_until_done(|| files.append(&record), back_off)?;
         }
-        hub.input(|gateway, now| gateway.handle_persisted(now, job.seq));
+        // An idle group decides something every few seconds, so this stays current.
+        let machine = MemberMachine { boot, lacks_space: files.lacks_space() };
+        hub.input(|gateway, now| {
+            gateway.set_machine(machine);
+            gateway.handle_persisted(now, job.seq);
+        });
     }
     Ok(())
 }

@@ -26,7 +26,6 @@ use paxos::limits::Timing;
 use paxos::{Record, Snapshot, Stored};
 use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_wire::coordinator::Settings;
-use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::GroupReport;
 use ramkeep_wire::{Party, PeerId, postcards};
 use tokio::sync::SetOnce;
@@ -89,8 +88,7 @@ impl Running {
         let identity = config.identity.clone().with_party(Party::coordinator(config.peer));
         let pool = WorkerPool::start(1, PollMode::Adaptive)?;
         let (hub, jobs) = Hub::new(Gateway::new(core), identity.clone(), &pool.first_worker());
-        let kinds = [Kind::CoordinatorRequest, Kind::Group];
-        let router = Router::new().route(&kinds, Arc::new(GatewayService(hub.clone())));
+        let router = Router::new().route(Gateway::KINDS, Arc::new(GatewayService(hub.clone())));
         let router = router.reporting(&identity);
         let journal = journal_thread::start(files, jobs, hub.clone())?;
         // Check before listening. Otherwise this process might answer its own check.

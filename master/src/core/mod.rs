@@ -481,6 +481,12 @@ impl Master {
             .collect()
     }
 
+    /// The backups that owe an acknowledgement, each with the time of its last one.
+    #[must_use]
+    pub fn awaited_backups(&self) -> Vec<(ServerId, Micros)> {
+        self.control.lock().replication.map.awaited_backups()
+    }
+
     /// Whether a server is listed, and is not declared crashed.
     #[must_use]
     pub fn is_live(&self, server: ServerId) -> bool {

@@ -104,6 +104,13 @@ impl ReplicaMap {
         self.segments.get(&id).map(ReplicatedSegment::backups).unwrap_or_default()
     }
 
+    /// The backups that owe an acknowledgement, each with the time of its last one.
+    pub(crate) fn awaited_backups(&self) -> Vec<(ServerId, Micros)> {
+        let active = self.active.iter().filter_map(|id| self.segments.get(id));
+        let awaited = active.flat_map(|it| &it.replicas).filter(|it| !it.in_flight.is_empty());
+        awaited.map(|replica| (replica.backup, self.paths.answered_at(replica.backup))).collect()
+    }
+
     /// The highest epoch that the coordinators may have recorded for a segment.
     pub(crate) fn epoch_of(&self, id: SegmentId) -> ReplicationEpoch {
         self.segments.get(&id).map_or(FIRST_EPOCH, ReplicatedSegment::wanted_epoch)

@@ -165,6 +165,11 @@ impl BackupPaths {
         }
     }
 
+    /// When a backup has last answered on its connection.
+    pub(super) fn answered_at(&self, backup: ServerId) -> Micros {
+        self.paths.get(&backup).map_or(Micros(0), |path| path.answered_at)
+    }
+
     /// Whether the network limits the copies to a backup, rather than the machines.
     pub(super) fn is_distant(&self, backup: ServerId) -> bool {
         self.paths.get(&backup).is_some_and(BackupPath::is_distant)

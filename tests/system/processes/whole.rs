@@ -1,8 +1,10 @@
 //! `status --wait-whole` waits until the next process may be stopped.
 
 use ramkeep_cluster::ProcessRole;
+use ramkeep_cluster::blocking::free_address;
 
-use crate::harness::Cluster;
+use super::identity::{flags, with};
+use crate::harness::{Apart, Cluster, await_that};
 use crate::support::add_server;
 
 /// With two copies of each write, the cluster needs all of these servers.
@@ -45,4 +47,40 @@ fn a_cluster_is_whole_again_when_a_killed_server_is_replaced() {
     assert_eq!(status["whole"], true, "{status}");
     assert_eq!(status["memory"]["under_replicated"], 0, "{status}");
     assert_eq!(cluster.run(&["scan", "t"]).stdout().lines().count(), 100);
+}
+
+#[test]
+fn a_cluster_on_three_machines_is_not_whole_with_its_coordinators_on_one() {
+    let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
+    cluster.up.until_whole(SERVERS).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let _elsewhere = ["127.0.0.2", "127.0.0.3"].map(|host| {
+        let line = format!(
+            "server --listen {host}:0 --memory 64MiB --coordinators {} --data {}",
+            cluster.coordinators,
+            directory.path().join(host).display()
+        );
+        Apart::start(&Vec::from_iter(line.split(' ')))
+    });
+    assert_gives_up(&cluster, SERVERS + 2, "coordinators 1, 2, 3 share a machine");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_surplus_coordinator_that_was_stopped_is_not_missed() {
+    let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_address().unwrap().to_string();
+    let place = [
+        ("--id", "9".to_owned()),
+        ("--listen", address.clone()),
+        ("--data", directory.path().join("surplus").display().to_string()),
+    ];
+    let line = with(&flags(cluster.of_role("coordinator")[0].pid), &place);
+    let surplus = Apart::start(&Vec::from_iter(line.iter().map(String::as_str)));
+    let is_listed = || cluster.run(&["status"]).stdout().contains(&address);
+    await_that("it is listed", is_listed);
+    drop(surplus);
+    await_that("it is forgotten", || !is_listed());
+    assert!(!cluster.run(&["doctor"]).stdout().contains(&address));
 }

@@ -81,6 +81,7 @@ async fn checkups(coordinators: &CoordinatorClient) -> Result<Option<CheckupRepo
     }
     match coordinators.ask(&Request::Checkups).await?.answer {
         Answer::Checkups(report) => Ok(Some(report)),
+        Answer::DetailedCheckups(report, details) => Ok(Some(CheckupReport { details, ..report })),
         other => Err(Failure::unexpected(&other)),
     }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::access::Rights;
 use crate::attempts::HeldAttempt;
 use crate::certificate::CertificateKey;
-use crate::checkup::CheckupReport;
+use crate::checkup::{CheckupDetails, CheckupReport};
 use crate::clients::EndedClients;
 use crate::copies::{CopyCount, Redundancy};
 use crate::ids::MoveId;
@@ -129,6 +129,8 @@ pub enum Answer {
     Checkups(CheckupReport),
     /// To `Placements`, by id.
     Placements(Vec<(TableId, Placement)>),
+    /// To `Checkups`, if there are details and the caller can read them.
+    DetailedCheckups(CheckupReport, CheckupDetails),
 }
 
 impl Answer {
@@ -150,7 +152,7 @@ impl Answer {
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
             Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
             Self::Diverged | Self::Checkups(_) => ProtocolVersion::V16,
-            Self::Placements(_) => ProtocolVersion::V17,
+            Self::Placements(_) | Self::DetailedCheckups(..) => ProtocolVersion::V17,
             _ => ProtocolVersion::V12,
         }
     }

@@ -15,7 +15,7 @@ use foldhash::fast::FixedState;
 use ramkeep_coordinator::state::State;
 use ramkeep_coordinator::{Coordinator, GatewayEnd};
 use ramkeep_wire::coordinator::{Answer, Response};
-use ramkeep_wire::envelope::Envelope;
+use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, postcards};
 
 use crate::clock::Clock;
@@ -126,6 +126,9 @@ impl GroupWatch {
 
     /// Checks an answer that a coordinator sends.
     pub fn answers(&mut self, envelope: &Envelope<'_>) {
+        if envelope.header.kind == Kind::ProbeReply {
+            return;
+        }
         match postcards::decode(envelope.payload) {
             Ok(response) => self.check_response(&response),
             Err(error) => self.find(format!("a coordinator's answer cannot be decoded: {error}")),

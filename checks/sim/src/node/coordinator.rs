@@ -70,7 +70,7 @@ impl CoordinatorNode {
             .balancing_by_default(config.balances);
         Self {
             gateway: Gateway::new(core),
-            connections: Connections::new(identity, &[Kind::CoordinatorRequest, Kind::Group]),
+            connections: Connections::new(identity, Gateway::KINDS),
             disk,
             left: BTreeMap::new(),
             ended: false,

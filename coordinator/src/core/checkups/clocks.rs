@@ -86,7 +86,10 @@ impl Clocks {
             // Two servers that disagree keep the time by which the masters have gone so far, also
             // under a new leader.
             let estimates = serving.filter_map(|(id, _)| Some(self.leads.get(&id)?.estimate));
-            self.agreed = majority.or(estimates.min());
+            let before = std::mem::replace(&mut self.agreed, majority.or(estimates.min()));
+            if let Some((before, agreed)) = before.zip(self.agreed) {
+                log_step(agreed.saturating_sub(before) / 1_000_000);
+            }
             return;
         }
         // After a cold start, any guess loses data. A clock that is ahead expires the stored objects.
@@ -176,5 +179,16 @@ impl Clocks {
             let ahead = leads.wall.saturating_sub(self.agreed?);
             (ahead.unsigned_abs() > TOLERANCE_US).then_some((*server, ahead))
         })
+    }
+}
+
+/// Logs a step of the cluster's time. No clock is wrong afterwards, so `status` has nothing to show.
+fn log_step(seconds: i64) {
+    if seconds.unsigned_abs() > CLOCK_TOLERANCE.as_secs() {
+        let effect = if seconds > 0 { "earlier" } else { "later" };
+        tracing::warn!(
+            "most clocks have jumped by {seconds} s, and the cluster's time with them: stored objects \
+             expire that much {effect}"
+        );
     }
 }

@@ -3,15 +3,23 @@
 //! The leader asks each server for its vitals once a second. While something waits for an answer, such
 //! as a server on probation, the rounds begin 5 ms apart and slow down from there. These extra rounds
 //! go only to the servers whose list, links, disk or clock are not confirmed yet.
+//!
+//! When a path that has worked comes into doubt, all processes test all their paths. Otherwise the first
+//! server that notices would look like the sick one.
 
 mod clocks;
+mod crowding;
 mod disks;
 mod journals;
+mod members;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use ramkeep_wire::checkup::{Checkup, CheckupReport, MAX_REPORTED, Vitals};
+use ramkeep_wire::checkup::{
+    Checkup, CheckupDetails, CheckupReport, MAX_PATH_FAULTS, MAX_PATH_REASON, MAX_REPORTED,
+    MemberMachine, MemberVitals, Vitals,
+};
 use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::order::OrderCommand;
@@ -21,6 +29,7 @@ use self::clocks::Clocks;
 pub(super) use self::clocks::UnknownTime;
 pub(super) use self::disks::{DiskFault, Disks};
 use self::journals::Journals;
+use self::members::Members;
 use super::detector::FailureDetector;
 use super::effects::{LeaderEffect, Origin};
 use crate::command::Command;
@@ -33,6 +42,8 @@ struct ServerCheckups {
     /// The server list and the unanswered probes of its last answer.
     list: ListVersion,
     unanswered: Vec<ServerId>,
+    /// The peers to which its work does not get through, each with the reason.
+    faults: Vec<(ServerId, String)>,
     unreached_coordinators: Vec<String>,
     /// A live follower that it has not reached at any address, and since when there is one.
     unreached_follower: Option<(PeerId, Micros)>,
@@ -65,6 +76,10 @@ pub(super) struct Checkups {
     pub(super) clocks: Clocks,
     pub(super) disks: Disks,
     pub(super) journals: Journals,
+    pub(super) members: Members,
+    /// Whether a path has come into doubt, and when all may next be tested for that reason.
+    has_doubt: bool,
+    next_retest: Micros,
     /// The first list that has all live servers, while one of them is on probation.
     awaited_list: ListVersion,
     /// `None` below cluster version 16.
@@ -125,9 +140,27 @@ impl Checkups {
     pub(super) fn recheck(&mut self, now: Micros) {
         if self.next_round.is_some() && self.recheck_since.is_none() {
             self.recheck_since = Some(now);
-            self.disks.begin_sync();
             self.journals.begin_sync();
-            self.hurry(now);
+            self.retest(now);
+        }
+    }
+
+    /// Makes the next checkup of every process a thorough one.
+    fn retest(&mut self, now: Micros) {
+        self.disks.begin_sync();
+        self.members.retest();
+        self.hurry(now);
+    }
+
+    fn doubt_paths(&mut self, now: Micros) {
+        self.has_doubt = true;
+        self.hurry(now);
+    }
+
+    /// Takes a follower's answer.
+    pub(super) fn member_answered(&mut self, now: Micros, from: PeerId, vitals: MemberVitals) {
+        if self.members.record(now, from, vitals) {
+            self.doubt_paths(now);
         }
     }
 
@@ -155,11 +188,17 @@ impl Checkups {
             effects.push(LeaderEffect::Propose(Command::CheckJournals, Origin::Own));
         }
         self.servers.values_mut().for_each(|known| known.find_unreached_follower(now, node));
+        if self.next_retest <= now && std::mem::take(&mut self.has_doubt) {
+            self.next_retest = now + CHECKUP_INTERVAL;
+            self.retest(now);
+        }
+        let awaits_member = state.cluster_version() >= ProtocolVersion::V17
+            && self.members.advance(now, node, is_full);
         if self.unproven(node).is_none() {
             self.rechecked_since = self.recheck_since.take().or(self.rechecked_since);
         }
         self.clocks.agree(state);
-        let mut waits = self.recheck_since.is_some();
+        let mut waits = self.recheck_since.is_some() || awaits_member;
         for (&server, known) in &mut self.servers {
             // A server refuses orders until it has learned its id.
             if state.probation().contains(&server) && detector.heartbeat(server).is_none() {
@@ -187,14 +226,25 @@ impl Checkups {
     pub(super) fn answered(
         &mut self,
         now: Micros,
+        state: &State,
         server: ServerId,
         checkup: &Checkup,
         mut vitals: Vitals,
+        mut faults: Vec<(ServerId, String)>,
     ) -> bool {
         let Some(known) = self.servers.get_mut(&server) else { return false };
         vitals.unanswered.truncate(MAX_PROBED);
         vitals.unreached_coordinators.truncate(MAX_COORDINATORS);
+        faults.truncate(MAX_PATH_FAULTS);
+        faults.retain(|(_, why)| why.len() <= MAX_PATH_REASON);
+        // A thorough checkup and a new peer make paths unproven too, but no test of those is late.
+        let has_worked = |peer: &ServerId| {
+            !known.unanswered.contains(peer)
+                && state.live_server(*peer).is_ok_and(|found| found.enlisted_in <= known.list)
+        };
+        let has_new_doubt = !checkup.is_thorough && vitals.unanswered.iter().any(has_worked);
         *known = ServerCheckups {
+            faults,
             is_in_flight: false,
             list: vitals.list,
             unanswered: vitals.unanswered,
@@ -203,6 +253,9 @@ impl Checkups {
         };
         self.clocks.record(server, checkup.sent, now, vitals.clock);
         self.disks.record(now, server, checkup, vitals.disk);
+        if has_new_doubt {
+            self.doubt_paths(now);
+        }
         self.servers.values().all(|known| !known.is_in_flight)
     }
 
@@ -222,8 +275,33 @@ impl Checkups {
         let owes =
             |id: &&ServerId| !self.disks.has_synced(**id) || self.servers[id].has_unproven_link();
         let server = self.servers.keys().find(owes);
-        let coordinator = || self.journals.awaited(node).map(|peer| format!("coordinator {peer}"));
+        let member = self.journals.awaited(node).or(self.members.unproven());
+        let coordinator = || member.map(|peer| format!("coordinator {peer}"));
         server.map(|server| format!("server {server}")).or_else(coordinator)
+    }
+
+    /// The failing paths between live servers, each with its two ends and the reason.
+    fn server_paths(&self) -> impl Iterator<Item = (ServerId, ServerId, String)> {
+        self.servers.iter().flat_map(|(from, known)| {
+            let faults = known.faults.iter().filter(|(to, _)| self.servers.contains_key(to));
+            faults.map(|(to, why)| (*from, *to, why.clone()))
+        })
+    }
+
+    /// Why real work does not get through to a server.
+    pub(super) fn fault_of(&self, server: ServerId) -> Option<String> {
+        self.server_paths().find(|(_, to, _)| *to == server).map(|(.., why)| why)
+    }
+
+    fn details(&self, state: &State, node: &paxos::Node, own: MemberMachine) -> CheckupDetails {
+        let me = PeerId(node.setup().me.0);
+        let machines = Vec::from_iter(self.members.machines().chain([(me, own)]));
+        CheckupDetails {
+            server_paths: self.server_paths().take(MAX_REPORTED).collect(),
+            member_paths: self.members.faults().take(MAX_REPORTED).collect(),
+            full_journals: machines.iter().filter(|it| it.1.lacks_space).map(|it| it.0).collect(),
+            crowded: crowding::find(state, node, &machines),
+        }
     }
 
     /// The findings for operators, with the reasons for which servers are `excluded`.
@@ -232,6 +310,7 @@ impl Checkups {
         now: Micros,
         state: &State,
         node: &paxos::Node,
+        own: MemberMachine,
         excluded: impl Iterator<Item = (ServerId, String)>,
     ) -> CheckupReport {
         let unreached = self.servers.iter().filter_map(|(server, known)| {
@@ -247,6 +326,7 @@ impl Checkups {
             absent: state.standing().absent_server(state.servers()),
             rechecked_within_us: self.rechecked_since.map(|since| now.0.saturating_sub(since.0)),
             unproven: self.unproven(node),
+            details: self.details(state, node, own),
         }
     }
 }

@@ -11,6 +11,7 @@ mod requests;
 use std::collections::{BTreeSet, VecDeque};
 
 use paxos::{Setup, Slot, Stored};
+use ramkeep_wire::checkup::{MemberCheckup, MemberMachine, MemberVitals};
 use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
 use super::audit::Audit;
@@ -106,6 +107,7 @@ pub struct Coordinator {
     syncs: u64,
     /// A decision was unreadable, so no more are applied.
     stopped: bool,
+    machine: MemberMachine,
     step_down: StepDown,
     recoveries: Recoveries,
     waiting: Waiting,
@@ -155,6 +157,7 @@ impl Coordinator {
             image_after: crate::limits::IMAGE_AFTER,
             syncs: 0,
             stopped: false,
+            machine: MemberMachine::default(),
             step_down: StepDown::default(),
             recoveries: Recoveries::default(),
             waiting: Waiting::default(),
@@ -278,6 +281,30 @@ impl Coordinator {
             tracing::debug!("the disk is far behind: a message is lost");
         } else {
             self.consensus.node_mut().handle_message(time(now), message);
+        }
+        self.reconcile();
+    }
+
+    /// Sets what checkups say of this coordinator's machine.
+    pub(crate) fn set_machine(&mut self, machine: MemberMachine) {
+        self.machine = machine;
+    }
+
+    pub(crate) fn machine(&self) -> MemberMachine {
+        self.machine
+    }
+
+    /// The next checkup for a follower. It may be lost.
+    pub(crate) fn poll_member_checkup(&mut self) -> Option<(PeerId, MemberCheckup)> {
+        let (follower, retests) = self.leader.checkups.members.poll()?;
+        Some((follower, MemberCheckup { ballot: self.ballot(), retests }))
+    }
+
+    pub(crate) fn handle_member_vitals(&mut self, now: Micros, from: PeerId, vitals: MemberVitals) {
+        self.advance_clock(now);
+        if self.leader.ballot == Some(vitals.checkup.ballot) {
+            self.dirty |= !vitals.unproven.is_empty();
+            self.leader.checkups.member_answered(self.now, from, vitals);
         }
         self.reconcile();
     }

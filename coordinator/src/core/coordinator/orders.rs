@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::backup::BackupResponse;
+use ramkeep_wire::checkup::{Checkup, Vitals};
 use ramkeep_wire::order::{OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::placement::MasterLoad;
 use ramkeep_wire::{Ballot, ListVersion, LogPosition, Micros, ServerId, TableId};
@@ -172,11 +173,10 @@ impl Coordinator {
                 }
             }
             (OrderCommand::Checkup(checkup), OrderReply::Vitals(vitals)) => {
-                let is_last = self.leader.checkups.answered(self.now, server, checkup, vitals);
-                if is_last && !self.state.probation().is_empty() {
-                    self.leader.cuts.check_soon(self.now);
-                    self.dirty = true;
-                }
+                self.checkup_answered(server, checkup, vitals, Vec::new());
+            }
+            (OrderCommand::Checkup(checkup), OrderReply::VitalsWithFaults(vitals, faults)) => {
+                self.checkup_answered(server, checkup, vitals, faults);
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
@@ -185,6 +185,22 @@ impl Coordinator {
                 self.leader.growth.confirm(server, *limits);
             }
             (command, reply) => self.move_order_answered(server, command, reply),
+        }
+    }
+
+    fn checkup_answered(
+        &mut self,
+        server: ServerId,
+        checkup: &Checkup,
+        vitals: Vitals,
+        faults: Vec<(ServerId, String)>,
+    ) {
+        let checkups = &mut self.leader.checkups;
+        let is_last = checkups.answered(self.now, &self.state, server, checkup, vitals, faults);
+        self.dirty |= checkups.due() == Some(self.now);
+        if is_last && !self.state.probation().is_empty() {
+            self.leader.cuts.check_soon(self.now);
+            self.dirty = true;
         }
     }
 

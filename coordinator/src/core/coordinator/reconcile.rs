@@ -79,6 +79,7 @@ impl Coordinator {
         if !self.leader.detector.holds_crashes(self.now) {
             let node = self.consensus.node_mut();
             self.step_down.check(self.now, &self.leader.cuts, node);
+            self.step_down.check_paths(self.now, &self.leader.checkups, node);
             self.step_down.check_journal(self.now, &self.leader.checkups, node);
         }
     }
@@ -150,7 +151,8 @@ impl Coordinator {
             }
         }
         let chosen = self.leader.cuts.choose_unfit(&self.view(), &failing);
-        for (server, cause) in self.leader.cuts.take_out(&self.state, chosen) {
+        for (server, cause) in self.leader.cuts.take_out(&self.state, &self.leader.checkups, chosen)
+        {
             self.leader.detector.set_declaring(server, true);
             self.declare_crashed(server, Some(cause));
         }

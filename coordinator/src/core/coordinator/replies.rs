@@ -17,7 +17,7 @@ use super::Coordinator;
 use crate::consensus::peer;
 use crate::core::publishing::Publication;
 use crate::core::{CoreOutput, recovery};
-use crate::limits::CLIENT_LEASE;
+use crate::limits::{CLIENT_LEASE, LEARNER_TTL};
 use crate::mutants;
 
 impl Coordinator {
@@ -204,7 +204,8 @@ impl Coordinator {
             decided: member.decided.map(|slot| slot.0),
             silent_us: member.silent.and_then(micros),
         });
-        let learners = node.learners().into_iter().map(|learner| CoordinatorReport {
+        let learners = node.learners().into_iter().filter(|learner| learner.silent < LEARNER_TTL);
+        let learners = learners.map(|learner| CoordinatorReport {
             peer: PeerId(learner.id.0),
             address: learner.address,
             member: false,
@@ -290,6 +291,7 @@ impl Coordinator {
             self.now,
             &self.state,
             self.node(),
+            self.machine,
             self.leader.cuts.excluded(&self.state),
         )
     }

@@ -1,6 +1,7 @@
 //! Passes each request to its feature, or proposes its command.
 
 use ramkeep_rpc::PeerPrincipal;
+use ramkeep_wire::checkup::CheckupDetails;
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Heartbeat, Refused, Request, Symptom};
 use ramkeep_wire::limits::MAX_HELD_ATTEMPTS;
 use ramkeep_wire::mirror::DecisionId;
@@ -89,7 +90,7 @@ impl Coordinator {
             Request::Together => self.tables_together(token),
             Request::Placements => self.placements(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
-            Request::Checkups => self.reply(token, Answer::Checkups(self.checkups())),
+            Request::Checkups => self.answer_checkups(token, version),
             Request::Recheck => self.recheck(token),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
@@ -360,6 +361,17 @@ impl Coordinator {
     fn tables_together(&mut self, token: u64) {
         let names = self.state.tables_together().map(|table| table.name.clone()).collect();
         self.reply(token, Answer::Together(names));
+    }
+
+    fn answer_checkups(&mut self, token: u64, caller: ProtocolVersion) {
+        let mut report = self.checkups();
+        let details = std::mem::take(&mut report.details);
+        let version = caller.min(self.state.cluster_version());
+        if version < ProtocolVersion::V17 || details == CheckupDetails::default() {
+            self.reply(token, Answer::Checkups(report));
+        } else {
+            self.reply(token, Answer::DetailedCheckups(report, details));
+        }
     }
 
     fn recheck(&mut self, token: u64) {

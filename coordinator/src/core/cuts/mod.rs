@@ -20,8 +20,8 @@
 //! 4. While all links and disks work and nobody is on probation, nothing here runs.
 //!
 //! # Limits
-//! - With TLS, a server that has no room for a new connection looks cut off to the peers that have
-//!   none yet.
+//! - With TLS, a server that has no room for a new connection looks cut off to its peers. Clients and
+//!   strangers cannot cause that, because they are evicted first.
 //! - A move between the two ends of a bad link fails, although both are fit. A drain chooses
 //!   another target.
 //! - A server that cannot reach the leader looks dead, so no link is reported. It enlists again
@@ -43,7 +43,7 @@ use self::fitness::{Connectivity, Unfitness};
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
-use super::checkups::{DiskFault, Disks};
+use super::checkups::{Checkups, DiskFault, Disks};
 use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
@@ -64,7 +64,7 @@ pub(super) struct Cuts {
     named: Vec<FailingLink>,
     obstacle: Option<String>,
     /// The servers that this leader has taken out, until a successor is up.
-    taken_out: BTreeMap<ServerId, Unfitness>,
+    taken_out: BTreeMap<ServerId, String>,
 }
 
 impl Cuts {
@@ -121,7 +121,7 @@ impl Cuts {
     pub(super) fn excluded(&self, state: &State) -> impl Iterator<Item = (ServerId, String)> {
         let is_alone = |id| !state.servers().live().any(|(_, server)| succeeds(state, server, id));
         let gone = Vec::from_iter(self.taken_out.iter().filter(|(id, _)| is_alone(**id)));
-        let gone = gone.into_iter().map(|(id, why)| (*id, why.to_string()));
+        let gone = gone.into_iter().map(|(id, why)| (*id, why.clone()));
         self.verdicts().map(|(id, verdict)| (id, verdict.to_string())).chain(gone)
     }
 
@@ -170,6 +170,7 @@ impl Cuts {
     pub(super) fn take_out(
         &mut self,
         state: &State,
+        checkups: &Checkups,
         chosen: Result<BTreeMap<ServerId, Unfitness>, String>,
     ) -> Vec<(ServerId, FailureCause)> {
         if let (Err(why), None) = (&chosen, &self.obstacle) {
@@ -177,8 +178,11 @@ impl Cuts {
         }
         self.obstacle = chosen.as_ref().err().cloned();
         let taken_out = chosen.into_iter().flatten().map(|(server, why)| {
-            tracing::warn!("taking out {}, because {why}", describe_server(state, server));
-            self.taken_out.insert(server, why);
+            let cause = checkups.fault_of(server).map(|cause| format!(" ({cause})"));
+            let reason = format!("{why}{}", cause.unwrap_or_default());
+            let shown = reason.replace(char::is_control, " ");
+            tracing::warn!("taking out {}, because {shown}", describe_server(state, server));
+            self.taken_out.insert(server, reason);
             let is_one_link = matches!(why, Unfitness::LockedKeys(_));
             (server, if is_one_link { FailureCause::Link } else { FailureCause::Cut })
         });

@@ -2,16 +2,18 @@
 //!
 //! # Invariants
 //! 1. A coordinator steps down at most once in [`STEP_DOWN_COOLDOWN`]. So if all have the same fault,
-//!    one of them stays, and names the links.
+//!    one of them stays, and names the links. Failed path tests need no cooldown, because they show that
+//!    the others are better. A sick coordinator can win a later election.
 
-use ramkeep_wire::Micros;
+use ramkeep_wire::{Micros, PeerId};
 
 use super::Cuts;
 use crate::consensus::{peer, time};
 use crate::core::checkups::Checkups;
 use crate::limits::{CHECKUP_INTERVAL, STEP_DOWN_COOLDOWN};
+use crate::mutants;
 
-/// Minimum number of servers that only the leader cannot reach, for the fault to count as its own.
+/// Minimum number of servers that others reach and the leader does not, for the fault to count as its own.
 const MIN_UNREACHED: usize = 2;
 
 /// The cooldown of stepping down, which outlasts a change of leadership.
@@ -26,12 +28,40 @@ impl StepDown {
         if cuts.obstacle.is_none() || now < self.allowed_at {
             return;
         }
-        let reported = |to| cuts.named.iter().any(|link| link.from.is_some() && link.to == to);
-        let unreached = cuts.named.iter().filter(|link| !reported(link.to)).count();
+        // A server on this leader's machine shares its fault, so one other that gets through is enough.
+        let is_reached = |to| {
+            let mut others = cuts.links.keys().filter(|from| **from != to);
+            others.any(|from| !cuts.is_link_failing(*from, to))
+        };
+        let own = cuts.named.iter().filter(|link| link.from.is_none());
+        let unreached = own.filter(|link| is_reached(link.to)).count();
         if unreached < MIN_UNREACHED || node.members().len() < 2 {
             return;
         }
-        self.step_down(now, node, &format!("only this leader cannot reach {unreached} servers"));
+        self.step_down(
+            now,
+            node,
+            &format!("this leader cannot reach {unreached} servers that others reach"),
+        );
+    }
+
+    /// Steps down if the followers get no new connection or no large message through to this leader. New
+    /// clients and recoveries need both.
+    pub(in crate::core) fn check_paths(
+        &mut self,
+        now: Micros,
+        checkups: &Checkups,
+        node: &mut paxos::Node,
+    ) {
+        if !mutants::LEAD_OUT_OF_REACH.is_planted()
+            && let Some(why) = checkups.members.fault_of(PeerId(node.setup().me.0))
+        {
+            self.step_down(
+                now,
+                node,
+                &format!("the followers' tests of this leader fail: {why:?}"),
+            );
+        }
     }
 
     /// Steps down if only this leader's journal hangs. Its queue of writes would fill, and it would

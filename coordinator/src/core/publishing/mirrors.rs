@@ -113,7 +113,10 @@ impl Mirrors {
             remote.is_listening |= is_up || view.detector.heartbeat(*id).is_some();
             let links = view.cuts.links(*id);
             remote.is_sick = view.checkups.disks.is_slow(*id)
-                || links.is_some_and(|links| links.is_on_probation() && links.is_unreachable());
+                || links.is_some_and(|links| {
+                    links.is_on_probation()
+                        && (links.is_unreachable() || view.checkups.fault_of(*id).is_some())
+                });
             remote.excused_until.take_if(|until| *until <= view.now);
         }
     }

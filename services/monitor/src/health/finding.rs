@@ -109,6 +109,10 @@ pub enum Concern {
     ShortageByDesign,
     /// A coordinator answers, but stores no decisions.
     HungJournal,
+    /// The disk of a coordinator has no room for its journal to grow.
+    FullJournal,
+    /// The majority of the coordinators depends on one of three or more machines.
+    CrowdedCoordinators,
     /// A member of the group does not follow the leader.
     LaggingCoordinator,
     /// A process that the leader lists does not answer.
@@ -129,7 +133,7 @@ pub enum Concern {
     SilentCoordinator,
     /// A coordinator has not confirmed the latest decisions.
     CatchingUp,
-    /// The group has one member.
+    /// The group has one member, or its majority depends on one of two machines.
     SingleCoordinator,
     /// A process answers, but gives no report.
     NoReport,
@@ -234,6 +238,7 @@ impl Concern {
             Self::BadDisk
             | Self::Unproven
             | Self::HungJournal
+            | Self::FullJournal
             | Self::SmallDisk
             | Self::ReplicasInMemory
             | Self::FullDisk
@@ -242,6 +247,7 @@ impl Concern {
             Self::MisplacedCopies
             | Self::CopiesInOneDomain
             | Self::FewDomains
+            | Self::CrowdedCoordinators
             | Self::SingleDomain => HealthCheck::Domains,
             Self::Imbalance => HealthCheck::Balance,
             Self::ExpiringCertificate | Self::Insecure => HealthCheck::Certificates,
@@ -270,6 +276,8 @@ impl Concern {
                 | Self::BadDisk
                 | Self::FullDisk
                 | Self::CopiesInOneDomain
+                | Self::FullJournal
+                | Self::CrowdedCoordinators
                 | Self::HungJournal
                 | Self::StrayClock
                 | Self::LostFiles

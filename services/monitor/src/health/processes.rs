@@ -3,7 +3,7 @@
 use ramkeep_wire::ServerId;
 
 use super::evidence::Evidence;
-use super::finding::Severity::{Problem, Warning};
+use super::finding::Severity::{Note, Problem, Warning};
 use super::finding::{Concern, Finding};
 use crate::Process;
 
@@ -16,15 +16,18 @@ pub(super) fn answers(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
             && coordinators
                 .iter()
                 .any(|report| !report.member && u64::from(report.peer.0) == process.id);
-        let concern = if is_learner { Concern::AbsentLearner } else { Concern::NoAnswer };
         found.push(match process.version {
             None if process.refuses => {
                 let text =
                     format!("{process} runs, but refuses this user, so only the leader checks it");
-                let remedy = "set RAMKEEP_CERTIFICATE to an operator's certificate";
+                let remedy = "set RAMKEEP_CERTIFICATE to an operator's certificate, or check that machine's clock";
                 Finding::new(Concern::NoReport, Warning, text).remedy(remedy)
             }
-            None => Finding::new(concern, Problem, format!("{process} does not answer"))
+            None if is_learner => {
+                let text = format!("{process} does not answer, but it has no vote");
+                Finding::new(Concern::AbsentLearner, Note, text)
+            }
+            None => Finding::new(Concern::NoAnswer, Problem, format!("{process} does not answer"))
                 .remedy("start it, or check the network to it")
                 .risk(sentence(process, "does not answer")),
             Some(_) => {

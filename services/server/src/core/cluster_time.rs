@@ -51,6 +51,10 @@ impl ClusterTime {
     pub(super) fn set(&self, now: Micros, wall: WallTime, origin_us: Option<i64>) -> ClockReading {
         let known = Some(self.origin_us.load(Ordering::Relaxed)).filter(|known| *known != UNSET);
         let origin_us = origin_us.or(known).unwrap_or(wall.0.wrapping_sub(now.0).cast_signed());
+        let seconds = origin_us.saturating_sub(known.unwrap_or(origin_us)) / 1_000_000;
+        if seconds.unsigned_abs() > CLOCK_TOLERANCE.as_secs() {
+            tracing::warn!(seconds, "the time by which this server expires objects has jumped");
+        }
         self.origin_us.store(origin_us, Ordering::Relaxed);
         ClockReading { now, wall_us: wall.0, origin_us }
     }

@@ -10,22 +10,22 @@ use ramkeep_master::core::Master;
 use ramkeep_rpc::outbound::{
     OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable,
 };
-use ramkeep_wire::checkup::{Checkup, Vitals};
+use ramkeep_wire::checkup::{Checkup, MAX_PATH_FAULTS, Vitals};
 use ramkeep_wire::coordinator::{
     Answer, Domain, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
-use ramkeep_wire::order::{Order, OrderCommand};
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
 use super::cluster_time::ClusterTime;
-use super::coordinator_checks::CoordinatorChecks;
 use super::fetching::Fetches;
 use super::interface::{
     OutboundPurpose, Outbox, RequestPurpose, ServerConfig, ServerOutput, SharedBackup,
 };
 use super::links::LinkCarrier;
+use super::paths::WorkPaths;
 use super::plane::DataPlane;
 use super::probes::Probes;
 use super::pulls::Pulls;
@@ -77,7 +77,7 @@ pub(super) struct Enlisted<S, C> {
     resolver: Resolver,
     standby_calls: StandbyCalls,
     surveys: QuotaSurveys,
-    coordinator_checks: CoordinatorChecks,
+    paths: WorkPaths,
     pub(super) stopped_peers: StoppedPeers,
     pub(super) standby_from: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
@@ -133,7 +133,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             resolver: Resolver::new(OutboundPurpose::Votes as u8),
             standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
             surveys: QuotaSurveys::new(OutboundPurpose::Surveys as u8, me),
-            coordinator_checks: CoordinatorChecks::new(OutboundPurpose::CoordinatorChecks as u8),
+            paths: WorkPaths::new(),
             stopped_peers: StoppedPeers::default(),
             standby_from: config.standby_from,
             has_claims: false,
@@ -176,6 +176,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             self.fence();
         }
         self.probes.take_list(list);
+        self.paths.peers.retain(|peer| self.probes.knows(*peer));
         let me = list.servers.iter().find(|entry| entry.server == self.me);
         self.is_crashed |= me.is_some_and(|entry| entry.state == ServerState::Crashed);
     }
@@ -244,7 +245,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn probe(&mut self, now: Micros, outbox: &mut Outbox) {
         let mut requests = self.probes.handle_tick(now);
         if outbox.has_version(ProtocolVersion::V14)
-            && let Some(peers) = self.probes.poll_silent(now)
+            && self.probes.is_round_due(now)
+            && let failing = self.failing_paths(now, outbox)
+            && let Some(peers) = self.probes.poll_silent(now, failing)
         {
             let needed = self.resolver.needed_among(now, &peers);
             requests.push(Request::SilentPeers { by: self.me, peers, needed });
@@ -256,29 +259,54 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
+    /// The peers to which real work does not get through, although they may answer probes.
+    fn failing_paths(&mut self, now: Micros, outbox: &Outbox) -> Vec<ServerId> {
+        // An earlier leader would not test the other paths, and so might blame the wrong end.
+        if !outbox.has_version(ProtocolVersion::V17) {
+            return Vec::new();
+        }
+        let mut awaited = self.master().map(|master| master.awaited_backups()).unwrap_or_default();
+        let unconnected = self.links.keys().filter(|backup| !self.links.is_up(backup));
+        awaited.extend(unconnected.map(|backup| (*backup, Micros(0))));
+        self.paths.watch_replication(now, &awaited);
+        self.paths.peers.handle_tick(now);
+        self.paths.faults(now).into_iter().map(|(peer, _)| peer).collect()
+    }
+
     /// Answers the leader's checkup.
     pub(super) fn vitals(
         &mut self,
         now: Micros,
         wall: WallTime,
         checkup: &Checkup,
-        coordinators: &[String],
-    ) -> Vitals {
+        outbox: &Outbox,
+    ) -> OrderReply {
         // Without a master nothing expires, but the wall clock still has a vote.
         let unused = ClusterTime::default();
         let time = self.plane.as_ref().map_or(&unused, |plane| plane.time());
         let disk =
             self.backup.as_ref().map(|backup| backup.lock().check_disk(now, checkup.is_thorough));
-        Vitals {
+        let anew = checkup.is_thorough;
+        let mut unanswered = self.probes.probe_unanswered(now, anew);
+        if outbox.has_version(ProtocolVersion::V17) {
+            unanswered.extend(self.paths.check_peers(now, &self.probes.probed(), anew));
+            unanswered.sort_unstable();
+            unanswered.dedup();
+        }
+        let coordinators = outbox.leader.conversation().peers().members();
+        let vitals = Vitals {
             list: self.list.version,
-            unanswered: self.probes.probe_unanswered(now, checkup.is_thorough),
-            unreached_coordinators: self.coordinator_checks.check(
-                now,
-                coordinators,
-                checkup.is_thorough,
-            ),
+            unanswered,
+            unreached_coordinators: self.paths.check_coordinators(now, coordinators, anew),
             disk: disk.unwrap_or_default(),
             clock: time.set(now, wall, checkup.origin_us),
+        };
+        let mut faults = self.paths.faults(now);
+        faults.truncate(MAX_PATH_FAULTS);
+        if faults.is_empty() {
+            OrderReply::Vitals(vitals)
+        } else {
+            OrderReply::VitalsWithFaults(vitals, faults)
         }
     }
 
@@ -506,7 +534,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let server = match purpose {
             OutboundPurpose::Control => return,
             OutboundPurpose::CoordinatorChecks => {
-                return self.coordinator_checks.handle_up(connection);
+                return self.paths.coordinators.handle_up(connection, local, peer);
+            }
+            OutboundPurpose::PathTests => {
+                return self.paths.peers.handle_up(connection, local, peer);
             }
             OutboundPurpose::Probes => self.probes.calls.handle_up(connection, local, peer),
             OutboundPurpose::Fetches => self.fetches.calls().handle_up(connection, local, peer),
@@ -539,6 +570,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 | OutboundPurpose::CoordinatorChecks,
                 _,
             ) => {}
+            (OutboundPurpose::PathTests, _) => self.paths.peers.handle_received(connection),
             (OutboundPurpose::Votes, _) => self.resolver.handle_received(connection, envelope),
             (OutboundPurpose::Probes, _) => self.probes.handle_received(connection, envelope),
             // Only a master opens the other connections.
@@ -576,8 +608,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             (OutboundPurpose::Votes, _) => self.resolver.handle_down(now, connection, end),
             (OutboundPurpose::Links, _) => self.backup_lost(outbox, now, connection, end),
             (OutboundPurpose::CoordinatorChecks, _) => {
-                self.coordinator_checks.outbound.handle_down(now, connection);
+                self.paths.coordinators.handle_down(now, connection, end);
             }
+            (OutboundPurpose::PathTests, _) => self.paths.peers.handle_down(now, connection, end),
             (OutboundPurpose::Control, _) | (_, None) => {}
             (OutboundPurpose::Fetches, Some(master)) => {
                 if self.fetches.handle_down(now, master, connection, end) {
@@ -628,7 +661,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let pulls = fetches.or_else(|| self.pulls.calls.outbound().poll_output());
         let votes = pulls.or_else(|| self.resolver.calls.outbound().poll_output());
         let surveys = votes.or_else(|| self.surveys.calls.outbound().poll_output());
-        let checks = surveys.or_else(|| self.coordinator_checks.outbound.poll_output());
-        checks.or_else(|| self.standby_calls.calls.outbound().poll_output())
+        let checks = surveys.or_else(|| self.paths.coordinators.poll_output());
+        let tests = checks.or_else(|| self.paths.peers.poll_output());
+        tests.or_else(|| self.standby_calls.calls.outbound().poll_output())
     }
 }

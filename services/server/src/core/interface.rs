@@ -63,10 +63,12 @@ pub enum OutboundPurpose {
     Surveys,
     /// Handshakes with all coordinators.
     CoordinatorChecks,
+    /// Path tests of other servers.
+    PathTests,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Control,
         Self::Links,
         Self::Probes,
@@ -76,6 +78,7 @@ impl OutboundPurpose {
         Self::Standby,
         Self::Surveys,
         Self::CoordinatorChecks,
+        Self::PathTests,
     ];
 
     /// The purpose of one of this core's connections.

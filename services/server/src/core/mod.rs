@@ -17,7 +17,6 @@
 mod adaptive_timeout;
 mod clients;
 mod cluster_time;
-mod coordinator_checks;
 mod data;
 mod enlisted;
 mod fetching;
@@ -26,6 +25,7 @@ mod joining;
 mod links;
 mod mirror;
 mod orders;
+mod paths;
 mod plane;
 mod prober;
 mod probes;

@@ -3,6 +3,7 @@
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
+use ramkeep_rpc::outbound::echo;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::hello::Refusal;
@@ -85,8 +86,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     (Err(known), _) => OrderReply::StaleBallot(known),
                     (Ok(()), OrderCommand::Mirror(part)) => self.handle_mirror_part(part),
                     (Ok(()), OrderCommand::Checkup(checkup)) => {
-                        let coordinators = self.outbox.leader.conversation().peers().members();
-                        OrderReply::Vitals(enlisted.vitals(now, wall, checkup, coordinators))
+                        enlisted.vitals(now, wall, checkup, &self.outbox)
                     }
                     (Ok(()), OrderCommand::ReportLoad) if let Some(plane) = &enlisted.plane => {
                         OrderReply::Load(plane.master().load(self.busy_percent))
@@ -120,7 +120,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn handle_probe(&mut self, now: Micros, probe: &Envelope<'_>, out: &mut Vec<u8>) {
         match probe.header.from.as_server() {
             Some(peer) if probe.payload == STOP_NOTICE => self.stopped_peers.record(now, peer),
-            _ => envelope::append(out, probe.header.reply(Kind::ProbeReply), &[]),
+            _ => echo(probe, out),
         }
     }
 

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{MAX_PROBED, Request, ServerList, ServerState, Symptom};
-use ramkeep_wire::limits::{PROBE_INTERVAL, PROBE_PAUSE, PROBE_TIMEOUT};
+use ramkeep_wire::limits::{PROBE_INTERVAL, PROBE_PAUSE, PROBE_ROUND, PROBE_TIMEOUT};
 use ramkeep_wire::{ListVersion, Micros, ServerId, SplitMix64};
 
 /// An action that the prober asks for.
@@ -131,7 +131,8 @@ impl Prober {
 
     fn probe(&mut self, now: Micros) {
         // Add jitter, so that the probes of a cluster that started at once spread out.
-        let interval = PROBE_INTERVAL * 3 / 4;
+        let mean = PROBE_ROUND.checked_div(self.peers.len() as u32).unwrap_or_default();
+        let interval = mean.max(PROBE_INTERVAL) - PROBE_INTERVAL / 4;
         let spread = self.random.below((PROBE_INTERVAL / 2).as_micros() as u64);
         self.next = now + interval + Duration::from_micros(spread);
         // Round-robin bounds the time until a failing link is noticed.
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn all_others_are_probed_at_the_interval_and_nobody_who_answers_is_told_of() {
         let mut prober = prober();
-        let time = PROBE_INTERVAL * 100;
+        let time = PROBE_ROUND / 3 * 100;
         let (reports, probed) = run(&mut prober, Micros(0), time, |prober, number, _| {
             prober.handle_answer(number);
         });
@@ -270,7 +271,7 @@ mod tests {
     fn one_that_is_silent_is_told_of_once_for_each_probe() {
         let mut prober = prober();
         let silent = ServerId(3);
-        let time = PROBE_INTERVAL * 50;
+        let time = PROBE_ROUND / 3 * 50;
         let (reports, probed) = run(&mut prober, Micros(0), time, |prober, number, server| {
             if server != silent {
                 prober.handle_answer(number);
@@ -313,7 +314,7 @@ mod tests {
     fn one_whose_ticks_are_always_late_notices_silence_all_the_same() {
         let mut prober = prober();
         let mut reports = 0;
-        for tick in 0..100 {
+        for tick in 0..200 {
             prober.handle_tick(Micros(tick * 40_000));
             while let Some(step) = prober.poll_step() {
                 reports += u32::from(matches!(step, ProbeStep::Report(_)));
@@ -333,7 +334,7 @@ mod tests {
         prober.take_list(&list(2, &[1, 2, 3, 4].map(state)));
         prober.take_list(&list(1, &[1, 2, 3, 4].map(|id| (id, ServerState::Up))));
         prober.handle_closed(dead);
-        let time = PROBE_INTERVAL * 20;
+        let time = PROBE_ROUND / 2 * 20;
         let (reports, probed) = run(&mut prober, Micros(10_000), time, |prober, number, _| {
             prober.handle_answer(number);
         });

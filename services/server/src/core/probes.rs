@@ -93,9 +93,23 @@ impl Probes {
         reports
     }
 
-    /// Probes the peers that owe an answer again. Returns the silent ones if a report is due.
-    pub(super) fn poll_silent(&mut self, now: Micros) -> Option<Vec<ServerId>> {
-        let round = self.silences.poll_round(now);
+    /// The peers that this server probes, with their addresses. The one with the next id is the first.
+    pub(super) fn probed(&self) -> Vec<&(ServerId, Vec<String>)> {
+        self.prober.probed().collect()
+    }
+
+    pub(super) fn is_round_due(&self, now: Micros) -> bool {
+        self.silences.is_round_due(now)
+    }
+
+    /// Probes the peers that owe an answer again. Returns the silent ones if a report is due, with those
+    /// that are `failing` otherwise.
+    pub(super) fn poll_silent(
+        &mut self,
+        now: Micros,
+        failing: Vec<ServerId>,
+    ) -> Option<Vec<ServerId>> {
+        let round = self.silences.poll_round(now, failing);
         for server in round.probes {
             if let Some(addresses) = self.prober.addresses_of(server).map(<[String]>::to_vec) {
                 self.probe(now, None, server, &addresses);

@@ -61,12 +61,20 @@ impl Silences {
         self.reached.retain(|peer| is_live(*peer));
     }
 
-    pub(super) fn poll_round(&mut self, now: Micros) -> SilenceRound {
-        if now < self.next_round {
+    pub(super) fn is_round_due(&self, now: Micros) -> bool {
+        self.next_round <= now
+    }
+
+    /// The peers in `silent` are reported although they may answer.
+    pub(super) fn poll_round(&mut self, now: Micros, mut silent: Vec<ServerId>) -> SilenceRound {
+        if !self.is_round_due(now) {
             return SilenceRound::default();
         }
         self.next_round = now + ROUND_INTERVAL;
-        let silent = self.silent_for(now, PEER_SILENT_AFTER);
+        silent.extend(self.silent_for(now, PEER_SILENT_AFTER));
+        silent.sort_unstable();
+        silent.dedup();
+        silent.truncate(MAX_PROBED);
         let had_reported = std::mem::replace(&mut self.has_reported, !silent.is_empty());
         SilenceRound {
             probes: self.silent_for(now, ROUND_INTERVAL),
@@ -94,14 +102,17 @@ mod tests {
     fn a_silent_peer_is_probed_again_and_reported_until_it_answers() {
         let mut silences = Silences::default();
         silences.probed(at(0), PEER);
-        assert_eq!(silences.poll_round(at(100)), SilenceRound { probes: vec![PEER], report: None });
+        assert_eq!(
+            silences.poll_round(at(100), vec![]),
+            SilenceRound { probes: vec![PEER], report: None }
+        );
         silences.probed(at(100), PEER);
-        assert_eq!(silences.poll_round(at(500)).report, Some(vec![PEER]));
-        assert_eq!(silences.poll_round(at(550)), SilenceRound::default());
-        assert_eq!(silences.poll_round(at(600)).report, Some(vec![PEER]));
+        assert_eq!(silences.poll_round(at(500), vec![]).report, Some(vec![PEER]));
+        assert_eq!(silences.poll_round(at(550), vec![]), SilenceRound::default());
+        assert_eq!(silences.poll_round(at(600), vec![]).report, Some(vec![PEER]));
         silences.answered(PEER);
-        assert_eq!(silences.poll_round(at(700)).report, Some(Vec::new()));
-        assert_eq!(silences.poll_round(at(800)), SilenceRound::default());
+        assert_eq!(silences.poll_round(at(700), vec![]).report, Some(Vec::new()));
+        assert_eq!(silences.poll_round(at(800), vec![]), SilenceRound::default());
     }
 
     #[test]
@@ -111,7 +122,7 @@ mod tests {
         silences.retain(|peer| peer == PEER);
         for ms in (0..4_000).step_by(400) {
             silences.probed(at(ms), PEER);
-            assert_eq!(silences.poll_round(at(ms + 400)).report, None);
+            assert_eq!(silences.poll_round(at(ms + 400), vec![]).report, None);
             silences.answered(PEER);
         }
     }

@@ -10,6 +10,7 @@
 //! With `RAMKEEP_PORTABLE=1`, a client on Linux takes the stream and the TLS of the right column, so that
 //! tests cover them.
 
+mod boot;
 #[cfg(not(unix))]
 pub mod private;
 mod process;
@@ -18,6 +19,7 @@ pub(super) mod stream;
 use std::fs::Metadata;
 use std::time::Duration;
 
+pub use boot::{BOOT_ID_FILE, boot_id};
 pub use process::ProcessMark;
 
 /// Whether the kernel tells which user is at the other end of a local connection.

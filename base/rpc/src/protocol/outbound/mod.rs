@@ -12,6 +12,7 @@
 //!    earliest.
 
 mod calls;
+mod path_tests;
 mod reach;
 mod table;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use ramkeep_wire::Party;
 use ramkeep_wire::hello::Refusal;
 
 pub use calls::{CallLost, CallRules, Calls, EndedCalls};
+pub use path_tests::{PathTests, echo};
 pub use reach::{AddressAttempts, Attempt};
 pub use table::{OutboundRules, OutboundTable};
 

@@ -16,6 +16,10 @@ const UNKNOWN_AUTHORITY: &str = "comes from an authority that is not trusted";
 pub(crate) fn explain(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => format!("the peer's certificate {}", refused(why)),
+        // A process warns of its own expired certificate, so without that the peer's clock is wrong.
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "the peer's clock is wrong, or this process's certificate has expired".to_owned()
+        }
         Error::AlertReceived(alert) => match explain_alert(*alert) {
             Some(why) => format!("the peer says that this process's certificate {why}"),
             None => error.to_string(),
@@ -45,7 +49,6 @@ pub(super) fn refused(why: &Refused) -> String {
 
 fn explain_alert(alert: Alert) -> Option<String> {
     Some(match alert {
-        Alert::CertificateExpired => "has expired, or is not valid yet".to_owned(),
         Alert::BadCertificate => format!("is malformed, or lacks the name {MEMBER}"),
         Alert::AccessDenied => WRONG_ROLE.to_owned(),
         Alert::UnknownCA => format!("{UNKNOWN_AUTHORITY} (UnknownCA)"),
