@@ -70,6 +70,9 @@ struct Arguments {
     /// In each seed one of three or four hosts falls sick, and one is lost as soon as the cluster is whole.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power", "machines", "rescue"])]
     sick: bool,
+    /// In each seed two or three faults strike in a row, and no loss may be offered.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power", "machines", "rescue"])]
+    chain: bool,
     /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
     #[arg(long)]
     standbys: bool,
@@ -232,8 +235,10 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         fronts: arguments.fronts,
         waits: arguments.waits,
         power: arguments.power,
-        network: arguments.network || arguments.sick,
-        sick: arguments.sick,
+        network: arguments.network || arguments.sick || arguments.chain,
+        sick: arguments.sick || arguments.chain,
+        sickness: None,
+        chain: arguments.chain,
         standbys: arguments.standbys,
         machines: arguments.machines,
         rescue: arguments.rescue,

@@ -163,10 +163,14 @@ fn clusters_ride_out_every_sickness() {
     }
 }
 
+fn sick_with(sickness: Sickness, seed: u64) -> Options {
+    Options { network: true, sick: true, sickness: Some(sickness), ..Options::of(seed) }
+}
+
 #[test]
 fn a_server_that_returns_with_a_hung_disk_holds_up_no_recovery() {
     for seed in [185, 915] {
-        run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(seed) });
+        run_clean(Options { standbys: true, ..sick_with(Sickness::HungDisk, seed) });
     }
 }
 
@@ -174,19 +178,19 @@ fn a_server_that_returns_with_a_hung_disk_holds_up_no_recovery() {
 #[test]
 fn a_server_that_returns_with_a_full_disk_holds_up_no_recovery() {
     for seed in [383, 443] {
-        run_clean(Options { network: true, sick: true, standbys: true, ..Options::of(seed) });
+        run_clean(Options { standbys: true, ..sick_with(Sickness::FullDisk, seed) });
     }
 }
 
 /// Four servers avoid the small disk, and three cannot.
 #[test]
 fn a_cluster_is_not_whole_if_a_loss_would_fill_one_disk() {
-    run_clean(Options { network: true, sick: true, ..Options::of(2753) }.with_drawn_switches());
+    run_clean(sick_with(Sickness::FullDisk, 2753).with_drawn_switches());
 }
 
 #[test]
 fn a_draining_backup_stands_in_for_a_full_disk() {
-    run_clean(Options { network: true, sick: true, ..Options::of(2593) }.with_drawn_switches());
+    run_clean(sick_with(Sickness::FullDisk, 2593).with_drawn_switches());
 }
 
 #[test]

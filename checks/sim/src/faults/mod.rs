@@ -9,6 +9,7 @@
 //!    long that it is declared crashed. Long cuts from its backups can still take it out.
 //! 4. A directory is never started while a process runs that has another copy of it.
 
+mod chain_trial;
 mod cuts;
 mod directories;
 mod filler;
@@ -31,6 +32,7 @@ pub(crate) use cuts::{CutPlan, CutTrial};
 pub(crate) use rare::RareFaults;
 pub(crate) use upgrade::Upgrade;
 
+pub(crate) use self::chain_trial::{ChainTrial, Strike};
 pub use self::sick_trial::SickOutcome;
 pub(crate) use self::sick_trial::{SickPlan, SickTrial};
 pub use self::sickness::Sickness;

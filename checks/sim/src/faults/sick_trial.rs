@@ -3,7 +3,7 @@
 //!
 //! # Invariants, each a finding when it does not hold
 //! 1. All keys take writes within [`WRITES_WITHIN`] of the fault, or of a loss beside a busy machine, and
-//!    within [`OUTAGE`] at other times.
+//!    within [`OUTAGE`] at other times. A fault that only path tests show may take [`BAD_PATH_TIME`].
 //! 2. Only the sick machine's server is taken out, and only once. A busy machine's is not.
 //! 3. The cluster is whole within [`WHOLE_WITHIN`] of the repair, unless its clients have filled its memory.
 //! 4. After the loss of a machine of a whole cluster, new writes still reach a disk that works.
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ramkeep_coordinator::state::State;
 use ramkeep_monitor::health::{Concern, Evidence, Expectations, evaluate};
+use ramkeep_wire::checkup::BAD_PATH_TIME;
 use ramkeep_wire::coordinator::{Request, ServerState, ShortageKind};
 use ramkeep_wire::{Micros, ServerId};
 
@@ -80,6 +81,8 @@ pub(crate) struct SickTrial {
     missing: Option<String>,
     /// Whether the last verdict missed nothing but memory for the data of a machine.
     lacks_only_memory: bool,
+    /// Whether the last verdict missed nothing but a recheck.
+    rechecks: bool,
     /// The servers that were up, and that the trial has not killed.
     served: BTreeSet<ServerId>,
     outcome: SickOutcome,
@@ -98,6 +101,7 @@ impl SickTrial {
             next_poll: Micros::NEVER,
             missing: None,
             lacks_only_memory: false,
+            rechecks: false,
             served: BTreeSet::new(),
             outcome: SickOutcome {
                 sickness: plan.machine.sickness,
@@ -188,7 +192,7 @@ impl SickTrial {
         let waited = Some(now.since(self.wait_begins));
         let missing = world.with_coordinator(leader, |node, context| {
             // This also brings the core's clock up to date.
-            node.ask(context, &Request::Recheck);
+            node.ask(context, if self.rechecks { &Request::Recheck } else { &Request::Checkups });
             let core = node.core();
             let Some(status) = core.status() else { return Some("there is no cluster".to_owned()) };
             let list = core.state().list_version();
@@ -204,6 +208,7 @@ impl SickTrial {
                 health.obstacles().all(|found| found.concern == Concern::ShortageAfterCrash)
                     && !status.shortages.is_empty()
                     && status.shortages.iter().all(|lack| lack.kind == ShortageKind::Memory);
+            self.rechecks = health.obstacles().all(|found| found.concern == Concern::Unproven);
             health.missing()
         });
         self.missing = missing.expect("the leader runs");
@@ -217,8 +222,10 @@ impl SickTrial {
         let needs_slow_disks = self.phase == TrialPhase::MachineLost
             && self.plan.machine.sickness == Sickness::Busy
             && self.plan.machine.victim != self.plan.lost;
-        let is_excused = (self.phase == TrialPhase::Sick || needs_slow_disks)
-            && now <= self.phase_began + WRITES_WITHIN;
+        let is_of_paths = self.plan.machine.sickness.is_of_paths();
+        let limit = if is_of_paths { BAD_PATH_TIME } else { WRITES_WITHIN };
+        let is_excused =
+            (self.phase == TrialPhase::Sick || needs_slow_disks) && now <= self.phase_began + limit;
         match is_excused || now <= began + OUTAGE {
             true => Ok(()),
             false => Err(format!("keys have taken no write for {:?}", now.since(began))),

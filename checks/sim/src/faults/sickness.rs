@@ -41,11 +41,19 @@ pub enum Sickness {
     WrongClock,
     /// Its processes stall again and again, and its disks are slow. Nothing is broken.
     Busy,
+    /// Large messages do not arrive there, as with a wrong MTU.
+    LargeInbound,
+    /// They do not leave it either.
+    LargeBothWays,
+    /// It has no new connections, as with a clock by which no certificate is valid.
+    NoNewConnections,
+    /// It cannot connect to the other servers. It reaches their coordinators.
+    NoWayToServers,
 }
 
 impl Sickness {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 14] = [
         Self::ClosedPort,
         Self::OneWay,
         Self::BothWays,
@@ -56,7 +64,21 @@ impl Sickness {
         Self::FailedJournal,
         Self::WrongClock,
         Self::Busy,
+        Self::LargeInbound,
+        Self::LargeBothWays,
+        Self::NoNewConnections,
+        Self::NoWayToServers,
     ];
+
+    /// Whether only a path test may show it, or the leader must step down before it can act.
+    pub(crate) fn is_of_paths(self) -> bool {
+        use Sickness::{LargeBothWays, LargeInbound, NoNewConnections, NoWayToServers};
+        matches!(self, LargeInbound | LargeBothWays | NoNewConnections | NoWayToServers)
+    }
+
+    pub(crate) fn is_of_network(self) -> bool {
+        self.is_of_paths() || matches!(self, Self::ClosedPort | Self::OneWay | Self::BothWays)
+    }
 }
 
 /// A sickness and its place. Machines are named by their servers.
@@ -77,6 +99,7 @@ impl SickMachine {
         match self.sickness {
             OneWay | BothWays => vec![self.victim, self.other],
             ClosedPort | FullDisk | FailedDisk | HungDisk => vec![self.victim],
+            other if other.is_of_paths() => vec![self.victim],
             _ => Vec::from_iter(self.returns_after.map(|_| self.victim)),
         }
     }
@@ -90,10 +113,21 @@ impl SickMachine {
             world.events.at(now + away, Event::Restart(victim));
         }
         let between = |direction| PartialCut::Between(victim, other, direction);
+        let large = |direction| PartialCut::LargeMessages(victim, direction);
         match self.sickness {
             Sickness::ClosedPort => world.links().cut(now, PartialCut::Firewall(victim)),
             Sickness::OneWay => world.links().cut(now, between(Direction::OneWay)),
             Sickness::BothWays => world.links().cut(now, between(Direction::Both)),
+            Sickness::LargeInbound => world.links().cut(now, large(Direction::OneWay)),
+            Sickness::LargeBothWays => world.links().cut(now, large(Direction::Both)),
+            Sickness::NoNewConnections => {
+                world.links().cut(now, PartialCut::NewConnections(victim))
+            }
+            Sickness::NoWayToServers => {
+                let others = Vec::from_iter(world.server_machines().filter(|at| *at != victim));
+                let others = std::array::from_fn(|at| others[at % others.len()]);
+                world.links().cut(now, PartialCut::NoWayTo(victim, others));
+            }
             Sickness::FullDisk => set_free_frames(world, victim, 0),
             Sickness::FailedDisk => self.set_trouble(world, Some(DiskTrouble::Fails)),
             Sickness::HungDisk => self.set_trouble(world, Some(DiskTrouble::StallsSyncs)),
@@ -156,7 +190,7 @@ impl SickMachine {
     }
 }
 
-fn kill(world: &mut World, machine: usize) {
+pub(super) fn kill(world: &mut World, machine: usize) {
     if let Some(process) = world.machines[machine].process {
         world.kill(process, Death::Kill);
     }

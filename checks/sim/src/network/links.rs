@@ -24,6 +24,8 @@ pub(super) const CONNECT_DEADLINE: Duration = Duration::from_millis(700);
 pub(super) const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 /// The time until a burst that a cut has dropped is sent again.
 const RETRANSMIT: Duration = Duration::from_millis(200);
+/// The largest message that passes a wrong MTU.
+const SMALL_MESSAGE: usize = 1_450;
 
 /// What every host's link is like.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,12 @@ pub enum PartialCut {
     Between(usize, usize, Direction),
     /// This host's link is down.
     Unplugged(usize),
+    /// Messages over 1,450 bytes do not arrive at this host, and perhaps do not leave it.
+    LargeMessages(usize, Direction),
+    /// This host makes and accepts no new connection. Its old ones work.
+    NewConnections(usize),
+    /// This host cannot connect to the servers of these machines.
+    NoWayTo(usize, [usize; 3]),
 }
 
 /// One direction of a connection.
@@ -73,6 +81,8 @@ pub(super) struct Flow {
 struct UnsentEvent {
     event: NetEvent,
     bytes_left: usize,
+    /// Since when it has been dropped for its size.
+    dropped_since: Option<Micros>,
 }
 
 #[derive(Debug)]
@@ -151,8 +161,32 @@ impl HostLinks {
     }
 
     /// Whether either direction between a connecting and a listening process is cut.
-    pub(super) fn is_cut(&self, ends: [ProcessId; 2]) -> bool {
+    fn is_cut(&self, ends: [ProcessId; 2]) -> bool {
         self.drops(ends, 0) || self.drops(ends, 1)
+    }
+
+    /// Whether the first process gets no new connection to the second.
+    pub(super) fn drops_connects(&self, ends: [ProcessId; 2]) -> bool {
+        let hosts = ends.map(|end| self.host_of(end));
+        match self.cut {
+            Some((PartialCut::NewConnections(host), _)) => {
+                hosts[0] != hosts[1] && hosts.contains(&host)
+            }
+            _ => self.is_cut(ends),
+        }
+    }
+
+    /// Whether the cut drops the large messages of this side.
+    fn drops_large(&self, ends: [ProcessId; 2], side: usize) -> bool {
+        matches!(self.cut, Some((PartialCut::LargeMessages(host, direction), _))
+            if direction == Direction::Both && self.host_of(ends[side]) == host
+                || self.host_of(ends[1 - side]) == host)
+    }
+
+    /// Whether TCP gives up a flow, because its next message has been dropped for too long.
+    fn is_stalled(&self, flow: Flow) -> bool {
+        let dropped_since = self.flows.get(&flow).and_then(|unsent| unsent.front()?.dropped_since);
+        dropped_since.is_some_and(|since| self.timers.now().since(since) >= UNACKNOWLEDGED)
     }
 
     /// Whether the cut drops what this side sends.
@@ -170,6 +204,10 @@ impl HostLinks {
                     || (direction == Direction::Both && [to, from] == [first, second])
             }
             PartialCut::Unplugged(host) => from == host || to == host,
+            PartialCut::NoWayTo(host, servers) => {
+                side == 0 && from == host && servers.contains(&self.machines[&ends[1]])
+            }
+            PartialCut::LargeMessages(..) | PartialCut::NewConnections(_) => false,
         }
     }
 
@@ -182,7 +220,7 @@ impl HostLinks {
                 idle.insert(VecDeque::new())
             }
         };
-        unsent.push_back(UnsentEvent { event, bytes_left: bytes });
+        unsent.push_back(UnsentEvent { event, bytes_left: bytes, dropped_since: None });
     }
 
     /// Sends a flow's next burst. Returns the events that it completes, each with the time at which
@@ -198,6 +236,11 @@ impl HostLinks {
         while room > 0
             && let Some(first) = unsent.front_mut()
         {
+            if first.bytes_left > SMALL_MESSAGE && self.drops_large(ends, flow.side) {
+                first.dropped_since.get_or_insert(now);
+                break;
+            }
+            first.dropped_since = None;
             let bytes = first.bytes_left.min(room);
             room -= bytes;
             first.bytes_left -= bytes;
@@ -248,6 +291,15 @@ impl Network {
             links.flows.remove(&flow);
             return;
         };
+        if links.is_stalled(flow) {
+            links.flows.remove(&flow);
+            let now = links.timers.now();
+            self.connections.entry(flow.connection).and_modify(|known| known.broken = true);
+            for at in ends {
+                events.at(now, NetEvent::Broken { connection: flow.connection, at }.into());
+            }
+            return;
+        }
         for (passed, event) in links.burst(flow, ends) {
             self.propagate(events, passed, flow, event);
         }

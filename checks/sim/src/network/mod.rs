@@ -206,7 +206,7 @@ impl Network {
             events.at(now + delay, failed(ConnectFailure::PortRefuses).into());
             return connection;
         };
-        if self.links.as_ref().is_some_and(|links| links.is_cut([from, to])) {
+        if self.links.as_ref().is_some_and(|links| links.drops_connects([from, to])) {
             events.at(now + CONNECT_DEADLINE, failed(ConnectFailure::NoAnswer).into());
             return connection;
         }

@@ -282,7 +282,8 @@ impl ServerNode {
         self.is_leaving
     }
 
-    fn save_last_copy(&mut self, context: &mut Context<'_>) {
+    /// Tells the peers that this server stops, and saves its log if no backup has it.
+    pub fn save_last_copy(&mut self, context: &mut Context<'_>) {
         let last = self.core.begin_stop(context.now);
         if let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) {
             let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));

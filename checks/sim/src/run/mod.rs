@@ -40,7 +40,7 @@ use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::check::redis::RedisCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
-use crate::faults::{self, CutOutcome, Fault, Faults, SickOutcome, Upgrade, VictimRole};
+use crate::faults::{self, CutOutcome, Fault, Faults, SickOutcome, Sickness, Upgrade, VictimRole};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
@@ -82,6 +82,10 @@ pub struct Options {
     pub network: bool,
     /// With `network`: one of three or four hosts falls sick instead, and one is lost when all is whole.
     pub sick: bool,
+    /// With `sick`: this is the sickness, whatever the seed says.
+    pub sickness: Option<Sickness>,
+    /// With `sick`: two or three faults strike in a row instead, and no host is lost.
+    pub chain: bool,
     /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
     pub standbys: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
@@ -110,6 +114,8 @@ impl Options {
             power: false,
             network: false,
             sick: false,
+            sickness: None,
+            chain: false,
             standbys: false,
             machines: false,
             rescue: false,

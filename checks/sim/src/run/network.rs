@@ -1,5 +1,5 @@
-//! A run on links with bandwidth and delay. Its only fault is a partial cut or a sick machine, with a
-//! trial that judges it. Then all is repaired, because the last checks need every process.
+//! A run on links with bandwidth and delay. It has a partial cut, a sick machine or a chain of faults,
+//! with a trial that judges them. Then all is repaired, because the last checks need every process.
 //!
 //! With `--network`, each machine has one link of 10 to 1,000 Mbit/s, and round trips take 0.2 to
 //! 20 ms. A connection keeps one burst of bytes in the queues of its links. So connections share a
@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::checkup::BAD_PATH_TIME;
 use ramkeep_wire::coordinator::{Request, Roles};
 
 use super::clients::RunClients;
@@ -16,7 +17,8 @@ use super::setup::INDEX;
 use super::standbys::RunStandbys;
 use super::{FRAMES, Options, Run, SEGMENTS, transactions};
 use crate::faults::{
-    CutKind, CutPlan, CutTrial, Faults, SickMachine, SickPlan, SickTrial, Sickness,
+    ChainTrial, CutKind, CutPlan, CutTrial, Faults, SickMachine, SickPlan, SickTrial, Sickness,
+    Strike,
 };
 use crate::network::LinkShape;
 use crate::rng::Rng;
@@ -38,6 +40,7 @@ const ADMIN: AdminConfig = AdminConfig { number: 0, think: 600_000, rounds: 8, l
 pub(super) enum Trial {
     Cut(CutTrial),
     Sick(SickTrial),
+    Chain(ChainTrial),
 }
 
 impl Run {
@@ -61,9 +64,14 @@ impl Run {
         }
         let memory = INDEX + SEGMENTS * u64::from(segment_size);
         let servers = world.boot_on_links(&roles, FRAMES, memory);
-        let (calm, trial) = if options.sick {
+        let (calm, trial) = if options.chain {
             world.tighten_clocks();
-            let plan = draw_sickness(&mut rng, options.seed, &servers);
+            let calm = rng.micros(600_000..1_500_000);
+            let strikes = draw_chain(&mut rng, &servers);
+            (calm, Trial::Chain(ChainTrial::new(&mut world, calm, strikes)))
+        } else if options.sick {
+            world.tighten_clocks();
+            let plan = draw_sickness(&mut rng, options, &servers);
             (plan.calm, Trial::Sick(SickTrial::new(&mut world, plan)))
         } else {
             let plan = draw_plan(&mut rng, &world, servers);
@@ -106,6 +114,7 @@ impl Run {
         let now = world.events.now();
         let has_ended = match &mut self.trial {
             None => return,
+            Some(Trial::Chain(trial)) => trial.step(world),
             Some(Trial::Cut(trial)) => trial.step(world).map(|outcome| {
                 report.cut = outcome.inspect(|_| trial.repair(world));
                 report.cut.is_some()
@@ -169,8 +178,9 @@ fn draw_plan(rng: &mut Rng, world: &World, mut servers: Vec<usize>) -> CutPlan {
 }
 
 /// Seeds take the sicknesses in turn. The first three hosts have the coordinators.
-fn draw_sickness(rng: &mut Rng, seed: u64, servers: &[usize]) -> SickPlan {
-    let sickness = Sickness::ALL[seed as usize % Sickness::ALL.len()];
+fn draw_sickness(rng: &mut Rng, options: Options, servers: &[usize]) -> SickPlan {
+    let sickness =
+        options.sickness.unwrap_or(Sickness::ALL[options.seed as usize % Sickness::ALL.len()]);
     let is_of_journal = matches!(sickness, Sickness::HungJournal | Sickness::FailedJournal);
     let at = rng.index(if is_of_journal { 3 } else { servers.len() });
     let other = servers[(at + 1 + rng.index(servers.len() - 1)) % servers.len()];
@@ -182,10 +192,36 @@ fn draw_sickness(rng: &mut Rng, seed: u64, servers: &[usize]) -> SickPlan {
         lasts: rng.micros(2_000_000..8_000_000),
         // A busy cluster is whole, so the operator would end its trial at once.
         operator_after: match sickness {
+            // A recheck would find the fault sooner than the regular tests.
+            _ if sickness.is_of_paths() && rng.percent(50) => BAD_PATH_TIME,
             Sickness::Busy => Duration::from_secs(5),
             _ => rng.micros(0..1_500_000),
         },
         lost: *rng.choose(servers),
         restart_after: rng.micros(20_000..1_000_000),
     }
+}
+
+/// Each fault strikes another machine, so the leader's is among them in most seeds.
+fn draw_chain(rng: &mut Rng, servers: &[usize]) -> Vec<(Strike, Duration)> {
+    // Two wrong clocks of three would be the cluster's time, and a busy machine has no fault.
+    let is_drawn = |it: &Sickness| !matches!(it, Sickness::WrongClock | Sickness::Busy);
+    let sicknesses = Vec::from_iter(Sickness::ALL.into_iter().filter(is_drawn));
+    let mut spared = servers.to_vec();
+    let strikes = (0..*rng.choose(&[2, 2, 3])).map(|_| {
+        let victim = spared.swap_remove(rng.index(spared.len()));
+        let other = *servers.iter().find(|at| **at != victim).expect("there are three");
+        let sick =
+            |sickness| Strike::Sick(SickMachine { sickness, victim, other, returns_after: None });
+        let strike = match rng.index(8) {
+            0 => Strike::KillServer(victim),
+            1 => Strike::KillHost(victim),
+            2 => Strike::Stop(victim),
+            3 => sick(Sickness::FailedDisk),
+            _ => sick(*rng.choose(&sicknesses)),
+        };
+        let longest = *rng.choose(&[500_000, 8_000_000]);
+        (strike, rng.micros(0..longest))
+    });
+    strikes.collect()
 }

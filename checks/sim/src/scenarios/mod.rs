@@ -11,11 +11,13 @@ mod end_of_the_log;
 mod fencing;
 mod group;
 mod identities;
+mod last_copies;
 mod leases;
 mod lies;
 mod links;
 mod machines;
 mod moves;
+mod paths;
 mod placement;
 mod power;
 mod promises;
@@ -234,6 +236,13 @@ macro_rules! with_scenarios {
         sickness::safety_133_a_cold_start_waits_until_the_time_is_known,
         sickness::sick_a_partly_freed_disk_does_not_flap,
         sickness::sick_two_of_three_come_back_after_a_power_failure,
+        last_copies::safety_136_a_server_without_backups_saves_its_log,
+        last_copies::safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out,
+        paths::safety_137_a_machine_that_loses_large_messages_is_taken_out,
+        paths::safety_137_a_machine_without_new_connections_is_taken_out,
+        paths::safety_137_a_leader_without_new_connections_steps_down,
+        paths::safety_132_a_cut_between_the_followers_is_named,
+        paths::sick_two_go_on_beside_a_machine_that_reaches_no_server,
         rescue::rescue_beside_a_sick_server,
         links::link_a_drain_at_20_ms_uses_half_of_the_link,
         links::link_a_load_on_100_mbit_replaces_no_backup,

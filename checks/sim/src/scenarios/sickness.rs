@@ -21,7 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR_US: i64 = 3_600_000_000;
 const OBJECTS: Objects = Objects { count: KEYS, bytes: 800 };
 
-fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
+pub(super) fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
     let mut world = World::on_links(1, LinkShape::FAST, 8 << 10, lines);
     world.use_disks_and_degrade(SECOND);
     let mut stage = ScenarioStage::on_links(world, &[Roles::BOTH; 3], 60, 1)?;
@@ -31,7 +31,7 @@ fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
 
 /// Plays a sickness with all checks of [`SickTrial`]. The operator must be `told` its cause.
 fn play(sickness: Sickness, returns_after: Option<Duration>, told: &str, lines: Lines) -> Played {
-    let mut stage = three_hosts(lines)?;
+    let stage = three_hosts(lines)?;
     let leader = stage.world.leaders_host().ok_or("nobody leads")?;
     let followers = Vec::from_iter(stage.backups.iter().copied().filter(|at| *at != leader));
     let plan = SickPlan {
@@ -42,6 +42,10 @@ fn play(sickness: Sickness, returns_after: Option<Duration>, told: &str, lines: 
         lost: followers[1],
         restart_after: SECOND / 5,
     };
+    play_plan(stage, plan, told)
+}
+
+pub(super) fn play_plan(mut stage: ScenarioStage, plan: SickPlan, told: &str) -> Played {
     let mut trial = SickTrial::new(&mut stage.world, plan);
     let outcome = loop {
         match trial.step(&mut stage.world)? {
@@ -51,11 +55,16 @@ fn play(sickness: Sickness, returns_after: Option<Duration>, told: &str, lines: 
     };
     let is_told = outcome.told.as_ref().is_some_and(|text| text.contains(told));
     ensure(is_told, &format!("the operator is not told \"{told}\": {outcome:?}"))?;
-    let is_unfelt = returns_after.is_none() || outcome.stall < SECOND;
+    let is_unfelt = plan.machine.returns_after.is_none() || outcome.stall < SECOND;
     ensure(is_unfelt, &format!("the return has stopped writes: {outcome:?}"))?;
-    let value = "x".repeat(800);
-    (0..KEYS).try_for_each(|key| stage.reads(&format!("k{key}"), &value))?;
+    has_all_keys(&mut stage)?;
     stage.close()
+}
+
+/// Reads what [`three_hosts`] has written.
+pub(super) fn has_all_keys(stage: &mut ScenarioStage) -> Played {
+    let value = "x".repeat(800);
+    (0..KEYS).try_for_each(|key| stage.reads(&format!("k{key}"), &value))
 }
 
 pub(super) fn safety_129_a_server_that_returns_behind_a_closed_port_stops_no_write(
@@ -102,7 +111,7 @@ pub(super) fn safety_132_a_follower_that_a_server_cannot_reach_is_named(lines: L
     stage.close()
 }
 
-fn checkups(stage: &ScenarioStage) -> Result<CheckupReport, String> {
+pub(super) fn checkups(stage: &ScenarioStage) -> Result<CheckupReport, String> {
     Ok(stage.world.coordinator(stage.leader()?).ok_or("the leader is down")?.core().checkups())
 }
 

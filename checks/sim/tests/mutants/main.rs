@@ -309,6 +309,13 @@ const MACHINE_FAULTS: &[(Mutant, &str)] = &[
     (coordinator::TAKE_OUT_THE_FIRST_FULL, "safety_130_disks_that_fill_together_cost_no_copy"),
     (server::TRUST_WALL_CLOCK, "safety_131_a_wrong_clock_does_not_change_a_masters_time"),
     (coordinator::GUESS_THE_TIME, "safety_133_a_cold_start_waits_until_the_time_is_known"),
+    (server::STOP_WITHOUT_SAVING, "safety_136_a_server_without_backups_saves_its_log"),
+    (
+        coordinator::TAKE_OUT_LAST_REPLICA,
+        "safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out",
+    ),
+    (rpc::SMALL_PATH_TESTS, "safety_137_a_machine_that_loses_large_messages_is_taken_out"),
+    (coordinator::LEAD_OUT_OF_REACH, "safety_137_a_leader_without_new_connections_steps_down"),
     (coordinator::LEARNED_IS_STORED, "safety_132_a_cluster_with_a_hung_disk_is_not_whole"),
     (master::DEGRADE_AT_ONCE, "safety_114_no_write_is_degraded_within_the_lease_of_an_answer"),
     (
