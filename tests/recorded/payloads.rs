@@ -42,12 +42,7 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::Proof => postcard::<Proof>(payload, first_word),
         Kind::Refusal => postcard::<Refusal>(payload, first_word),
         Kind::DataRequest => data_request(payload),
-        Kind::DataResponse => {
-            let mut bytes = Vec::new();
-            let items = response_items(payload);
-            items.iter().for_each(|item| item.write(&mut bytes));
-            (bytes, first_word(&items[0].status))
-        }
+        Kind::DataResponse => data_response(payload),
         Kind::Replicate => {
             let mut bytes = Vec::new();
             let message = Replicate::read(payload).unwrap();
@@ -106,6 +101,13 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }
+}
+
+fn data_response(payload: &[u8]) -> (Vec<u8>, String) {
+    let mut bytes = Vec::new();
+    let items = response_items(payload);
+    items.iter().for_each(|item| item.write(&mut bytes));
+    (bytes, first_word(&items[0].status))
 }
 
 fn postcard<T: Serialize + DeserializeOwned>(

@@ -173,7 +173,7 @@ fn a_damaged_journal_is_refused_with_a_word_and_left_as_it_is() {
         bytes[100] ^= 0x10;
         std::fs::write(&path, &bytes).unwrap();
         let refused = group.start(damaged).unwrap_err().to_string();
-        for word in ["journal", "damaged", "remove the directory"] {
+        for word in ["journal", "damaged", "move the directory aside"] {
             assert!(refused.contains(word), "{refused}");
         }
         assert_eq!(std::fs::read(&path).unwrap(), bytes);

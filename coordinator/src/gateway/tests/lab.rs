@@ -195,6 +195,14 @@ impl Lab {
                     self.gateways[to].close_session(self.now, session);
                 }
             }
+            GatewayOutput::Reply { session, bytes }
+                if parsed(&bytes).header.kind == Kind::ProbeReply =>
+            {
+                let tester = self.peer_sessions.iter().find(|(_, end)| **end == (at, session));
+                if let Some((&(from, connection), _)) = tester {
+                    self.gateways[from].handle_received(self.now, connection, &parsed(&bytes));
+                }
+            }
             GatewayOutput::Reply { session, bytes } => {
                 let envelope = parsed(&bytes);
                 let response = postcards::decode(envelope.payload).unwrap();

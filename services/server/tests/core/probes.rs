@@ -9,6 +9,7 @@ use ramkeep_wire::coordinator::ServerState::Up;
 use ramkeep_wire::coordinator::{Request, Symptom};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::PROBE_INTERVAL;
+use ramkeep_wire::limits::PROBE_ROUND;
 
 use crate::stage::{BOTH, ConnectRequest, ME, ONLY_BACKUP, Stage, list};
 
@@ -78,6 +79,7 @@ fn one_that_hangs_is_probed_by_one_probe_at_a_time() {
     stage.up(asked.connection, asked.to);
     stage.run(SECOND / 2);
     assert_eq!(stage.sent.len(), 1);
+    stage.run(3 * PROBE_ROUND);
     let told = symptoms(&mut stage);
     assert!(told.len() > 2 && told.iter().all(|symptom| *symptom == Symptom::Silent));
 }
