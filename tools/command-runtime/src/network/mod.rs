@@ -76,6 +76,8 @@ pub struct NamespaceNetwork {
     is_rate_limited: bool,
     /// The routing rules of the current cuts.
     cuts: Vec<String>,
+    /// The hosts to which large packets are dropped.
+    narrowed: Vec<usize>,
 }
 
 impl NamespaceNetwork {
@@ -94,7 +96,14 @@ impl NamespaceNetwork {
             })?;
         }
         let hosts = (0..hosts).map(|host| join(&middle, host)).collect::<Result<_, _>>()?;
-        Ok(Self { middle, hosts, delay: None, is_rate_limited: false, cuts: Vec::new() })
+        Ok(Self {
+            middle,
+            hosts,
+            delay: None,
+            is_rate_limited: false,
+            cuts: Vec::new(),
+            narrowed: Vec::new(),
+        })
     }
 
     /// The number of hosts.
@@ -155,6 +164,15 @@ impl NamespaceNetwork {
         self.drop_packets(directions, &format!("ipproto 6 dport {port}"))
     }
 
+    /// Drops the packets over this size that go to a host, as a wrong MTU does. It replaces a rate limit.
+    pub fn drop_large_packets(&mut self, host: usize, bytes: usize) -> Result<(), Failure> {
+        // A token bucket drops each packet that exceeds it, and sends no ICMP message.
+        let bucket = format!("tbf rate 100mbit burst {bytes} latency {}ms", MAX_QUEUE.as_millis());
+        tc(&self.middle, [format!("qdisc replace dev {} root {bucket}", device(host))])?;
+        self.narrowed.push(host);
+        Ok(())
+    }
+
     fn drop_packets(&mut self, directions: &[HostPair], selector: &str) -> Result<(), Failure> {
         let rule = |direction: &HostPair| {
             let [from, to] = direction.map(address);
@@ -168,6 +186,9 @@ impl NamespaceNetwork {
 
     /// Removes all cuts and firewalls.
     pub fn heal(&mut self) -> Result<(), Failure> {
+        for host in std::mem::take(&mut self.narrowed) {
+            tc(&self.middle, [format!("qdisc del dev {} root", device(host))])?;
+        }
         ip(&self.middle, self.cuts.drain(..).map(|rule| format!("rule del {rule}")))
     }
 

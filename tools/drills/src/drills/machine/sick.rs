@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use ramkeep_cluster::{ClusterDirectory, command};
+use ramkeep_cluster::{ChildProcess, ClusterDirectory, command};
 use ramkeep_command_runtime::network::NamespaceNetwork;
 use ramkeep_command_runtime::{Failure, Size};
 use ramkeep_wire::Role;
-use ramkeep_wire::checkup::TAKE_OUT_TIME;
-use tokio::time::sleep;
+use ramkeep_wire::checkup::{BAD_PATH_TIME, TAKE_OUT_TIME};
+use tokio::time::{sleep, timeout};
 
 use super::{COORDINATORS, MachineArgs};
 use crate::harness::counts::ms;
@@ -27,6 +27,10 @@ const TIME_TO_LIVE: Duration = Duration::from_secs(3_600);
 const HOLD: Duration = Duration::from_secs(7);
 /// How long `status` may take to name a fault. A full disk matters only when its frames are used up.
 const NAMING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The largest packet that passes a wrong MTU.
+const SMALL_PACKET: usize = 1_450;
+/// How long a new client may take. It may try the sick coordinator first.
+const NEW_CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,10 +45,49 @@ enum Sickness {
     FailedJournal,
     ClockJumps,
     ReturnsWithWrongClock,
+    LargePackets(Seat),
+    ClockBeforeCertificates(Seat),
+    LeaderReachesNoServer,
+    FollowersApart,
+    FullJournal,
+}
+
+/// The coordinator on the sick machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Seat {
+    Leader,
+    Follower,
+}
+
+impl Sickness {
+    /// `None` if the sickness may strike any machine.
+    fn seat(self) -> Option<Seat> {
+        match self {
+            Self::LargePackets(seat) | Self::ClockBeforeCertificates(seat) => Some(seat),
+            Self::LeaderReachesNoServer => Some(Seat::Leader),
+            // A server without a link to the leader's machine looks dead, and not sick.
+            Self::BadLink | Self::FollowersApart => Some(Seat::Follower),
+            _ => None,
+        }
+    }
+
+    /// How soon the other machines must go on.
+    fn time_limit(self) -> Duration {
+        use Sickness::{ClockBeforeCertificates, LargePackets, LeaderReachesNoServer};
+        match self {
+            LargePackets(_) | ClockBeforeCertificates(_) | LeaderReachesNoServer => BAD_PATH_TIME,
+            _ => TAKE_OUT_TIME,
+        }
+    }
+
+    fn is_of_clock(self) -> bool {
+        use Sickness::{ClockBeforeCertificates, ClockJumps, ReturnsWithWrongClock};
+        matches!(self, ClockJumps | ReturnsWithWrongClock | ClockBeforeCertificates(_))
+    }
 }
 
 /// Each sickness with its name, and with what `status` must say of it. Bars separate alternatives.
-const CASES: [(Sickness, &str, &str); 10] = [
+const CASES: [(Sickness, &str, &str); 17] = [
     (Sickness::ClosedPort, "closed-port", "cannot reach"),
     (Sickness::ReturnsBehindClosedPort, "returns-behind-closed-port", "cannot reach"),
     (Sickness::BadLink, "bad-link", "cannot reach"),
@@ -56,6 +99,21 @@ const CASES: [(Sickness, &str, &str); 10] = [
     (Sickness::FailedJournal, "failed-journal", "is silent"),
     (Sickness::ClockJumps, "clock-jumps", "s ahead of"),
     (Sickness::ReturnsWithWrongClock, "returns-with-wrong-clock", "s ahead of"),
+    (Sickness::LargePackets(Seat::Follower), "large-packets", "wrong mtu"),
+    (Sickness::LargePackets(Seat::Leader), "large-packets-at-leader", "wrong mtu"),
+    (
+        Sickness::ClockBeforeCertificates(Seat::Follower),
+        "clock-before-certificates",
+        "clock is wrong",
+    ),
+    (
+        Sickness::ClockBeforeCertificates(Seat::Leader),
+        "clock-before-certificates-at-leader",
+        "clock is wrong",
+    ),
+    (Sickness::LeaderReachesNoServer, "leader-reaches-no-server", "cannot reach"),
+    (Sickness::FollowersApart, "followers-apart", "cannot work with coordinator"),
+    (Sickness::FullJournal, "full-journal", "is full"),
 ];
 
 /// Plays each sickness in a fresh cluster.
@@ -111,8 +169,7 @@ impl<'a> SickCase<'a> {
         let first_three = COORDINATORS as usize;
         let mut victim = round.seed as usize % first_three;
         let root = ClusterDirectory::open(None, 0)?;
-        let clock = root.directory("clock")?.join("offset");
-        std::fs::write(&clock, "+0")?;
+        let clocks = root.directory("clocks")?;
         let hosts = (0..COORDINATORS).chain(0..args.machines);
         let mut setup = SiteSetup {
             hosts: hosts.map(|host| network.host(host as usize)).collect(),
@@ -120,14 +177,19 @@ impl<'a> SickCase<'a> {
             has_default_settings: true,
             ..SiteSetup::default()
         };
-        if matches!(sickness, Sickness::ClockJumps | Sickness::ReturnsWithWrongClock) {
+        // The leader is not known yet, so each machine that may have it gets a clock of its own.
+        for host in (0..first_three).filter(|_| sickness.is_of_clock()) {
+            let clock = clocks.join(host.to_string());
+            std::fs::write(&clock, "+0")?;
             let variables = [
                 format!("LD_PRELOAD={faketime}"),
                 format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
                 "FAKETIME_CACHE_DURATION=1".to_owned(),
                 "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
             ];
-            setup.server_variables = variables.map(|variable| (victim, variable)).to_vec();
+            for process in [host, first_three + host] {
+                setup.variables.extend(variables.clone().map(|variable| (process, variable)));
+            }
         }
         let flags = SiteFlags {
             servers: args.machines,
@@ -137,10 +199,11 @@ impl<'a> SickCase<'a> {
             suspicion: args.suspicion,
         };
         let site = Site::start(&flags, &setup, round.global).await?;
-        // A server without a link to the leader's machine looks dead, and not sick.
-        if sickness == Sickness::BadLink {
-            victim = site.cluster.leader().await?.status.leader.0 as usize % first_three;
+        if let Some(seat) = sickness.seat() {
+            let leader = site.cluster.leader().await?.status.leader.0 as usize - 1;
+            victim = (leader + usize::from(seat == Seat::Follower)) % first_three;
         }
+        let clock = clocks.join(victim.to_string());
         let other = (victim + 1) % first_three;
         Ok(Self { sickness, site, network, victim, other, clock, _root: root })
     }
@@ -159,8 +222,8 @@ impl<'a> SickCase<'a> {
         let mut crashes = watchers::new_crashes(&access).await;
 
         self.fall_sick().await?;
-        let warning = self.until_status_says(told).await?;
-        sleep(HOLD).await;
+        let (warning, newcomer) = tokio::join!(self.watch_status(told), self.try_new_client(&keys));
+        let warning = warning?;
         load.wait_for_progress().await?;
         let is_whole_too_soon = self.wait_whole(args, "2s").await?.status.success();
         let crashed = crashes.finish().await?;
@@ -184,13 +247,38 @@ impl<'a> SickCase<'a> {
         ledger.check(&access, &AllowedLoss::none(), &mut report).await?;
         report.check(facts! {
             faults_unnamed: u64::from(warning.is_none()),
+            new_clients_failed: u64::from(newcomer.is_err()),
             wrong_verdicts: u64::from(is_whole_too_soon),
             expired_early: EXPIRING_KEYS - kept,
             // A server on a failed disk may enlist once more before it gives up.
             needless_crashes: crashed.len().saturating_sub(1 + usize::from(self.sickness == Sickness::FailedDisk)),
         });
-        report.limit_outage(args.within.or(Some(TAKE_OUT_TIME)));
+        report.limit_outage(args.within.or(Some(self.sickness.time_limit())));
         Ok(report)
+    }
+
+    /// Waits until `status` names the fault, and for [`HOLD`] after that.
+    async fn watch_status(&self, told: &str) -> Result<Option<String>, Failure> {
+        let warning = self.until_status_says(told).await?;
+        sleep(HOLD).await;
+        Ok(warning)
+    }
+
+    /// Reads all keys on new connections, when the fault has lasted for as long as it may hold up clients.
+    async fn try_new_client(&self, keys: &[String]) -> Result<(), Failure> {
+        sleep(self.sickness.time_limit()).await;
+        let read = async {
+            let table = self.site.access.connect().await?.table("expiring").await?;
+            Ok(table.multi_read(keys).await.map(drop)?)
+        };
+        timeout(NEW_CLIENT_TIMEOUT, read).await.map_err(Failure::new)?
+    }
+
+    /// Drops what these hosts send to the port of a process on the host `to`.
+    fn block(&mut self, from: &[usize], to: usize, process: usize) -> Result<(), Failure> {
+        let address = self.site.process(process).address().parse::<std::net::SocketAddr>();
+        let inbound = Vec::from_iter(from.iter().map(|host| [*host, to]));
+        self.network.block_port(&inbound, address.map_err(Failure::new)?.port())
     }
 
     async fn fall_sick(&mut self) -> Result<(), Failure> {
@@ -205,12 +293,26 @@ impl<'a> SickCase<'a> {
             self.site.cluster.until_crashed(id).await?;
             sleep(Duration::from_secs(2)).await;
         }
+        let others = Vec::from_iter((0..self.network.hosts()).filter(|host| *host != victim));
         match self.sickness {
             Sickness::ClosedPort | Sickness::ReturnsBehindClosedPort => {
-                let address = self.site.process(server).address().parse::<std::net::SocketAddr>();
-                let others = (0..self.network.hosts()).filter(|host| *host != victim);
-                let inbound = Vec::from_iter(others.map(|host| [host, victim]));
-                self.network.block_port(&inbound, address.map_err(Failure::new)?.port())?;
+                self.block(&others, victim, server)?
+            }
+            Sickness::LeaderReachesNoServer => {
+                for host in others {
+                    self.block(&[victim], host, self.site.first_server() + host)?;
+                }
+            }
+            Sickness::FollowersApart => {
+                self.block(&[victim], other, other)?;
+                self.block(&[other], victim, victim)?;
+            }
+            Sickness::LargePackets(_) => self.network.drop_large_packets(victim, SMALL_PACKET)?,
+            Sickness::ClockBeforeCertificates(_) => self.set_clock("-2d")?,
+            Sickness::FullJournal => {
+                self.site.machines[victim].fill_disk()?;
+                self.site.process(victim).kill().await?;
+                self.site.process(victim).restart().await?;
             }
             Sickness::BadLink => self.network.cut(&[[victim, other], [other, victim]])?,
             Sickness::FullDisk => self.site.machines[server].fill_disk()?,
@@ -230,27 +332,41 @@ impl<'a> SickCase<'a> {
     async fn repair(&mut self) -> Result<(), Failure> {
         let server = self.site.first_server() + self.victim;
         match self.sickness {
-            Sickness::ClosedPort | Sickness::ReturnsBehindClosedPort | Sickness::BadLink => {
-                self.network.heal()
-            }
+            Sickness::ClosedPort
+            | Sickness::ReturnsBehindClosedPort
+            | Sickness::BadLink
+            | Sickness::LargePackets(_)
+            | Sickness::LeaderReachesNoServer
+            | Sickness::FollowersApart => self.network.heal(),
             Sickness::FullDisk => Ok(self.site.machines[server].free_disk()?),
+            Sickness::FullJournal => Ok(self.site.machines[self.victim].free_disk()?),
             Sickness::FailedDisk => self.reboot(server).await,
             Sickness::FrozenDisk => self.site.machines[server].thaw_disk(),
             Sickness::HungJournal => self.site.machines[self.victim].thaw_disk(),
             Sickness::FailedJournal => self.reboot(self.victim).await,
             Sickness::ClockJumps | Sickness::ReturnsWithWrongClock => Ok(self.set_clock("+0")?),
+            // Its server has exited if it has tried to enlist again, and a service manager would start it.
+            Sickness::ClockBeforeCertificates(_) => {
+                self.set_clock("+0")?;
+                self.site.restart_stopped(|| Duration::ZERO).await?;
+                self.unlink_faketime_files();
+                Ok(())
+            }
         }
     }
 
-    /// The library would leave these behind, because the server is killed. It has them open already.
+    /// The library would leave these behind, because the processes are killed. It has them open already.
     fn unlink_faketime_files(&self) {
-        let Some(pid) = self.site.cluster.servers[self.victim].pid() else { return };
-        for name in ["faketime_shm", "sem.faketime_sem"] {
-            let _ = std::fs::remove_file(format!("/dev/shm/{name}_{pid}"));
+        let cluster = &self.site.cluster;
+        for pid in cluster.coordinators.iter().chain(&cluster.servers).filter_map(ChildProcess::pid)
+        {
+            for name in ["faketime_shm", "sem.faketime_sem"] {
+                let _ = std::fs::remove_file(format!("/dev/shm/{name}_{pid}"));
+            }
         }
     }
 
-    /// Replaces the file at once, because the server may read it at any time.
+    /// Replaces the file at once, because a process may read it at any time.
     fn set_clock(&self, offset: &str) -> std::io::Result<()> {
         let new = self.clock.with_extension("new");
         std::fs::write(&new, offset)?;

@@ -55,8 +55,8 @@ pub(crate) struct SiteSetup {
     pub(crate) hosts: Vec<Host>,
     /// The directories of the authority and of the clients' certificate, which hosts need.
     pub(crate) certificates: Option<(PathBuf, PathBuf)>,
-    /// Environment variables as `NAME=VALUE`, each with the index of its server.
-    pub(crate) server_variables: Vec<(usize, String)>,
+    /// Environment variables as `NAME=VALUE`, each with the number of its process.
+    pub(crate) variables: Vec<(usize, String)>,
     /// Whether balancing stays on, and `--backup-wait` is that of `coordinator` instead of `up`.
     pub(crate) has_default_settings: bool,
 }
@@ -120,9 +120,10 @@ impl Site {
             }
             machines.push(machine);
         }
-        for (server, variable) in &setup.server_variables {
+        for (process, variable) in &setup.variables {
+            let mut all = plan.coordinators.iter_mut().chain(&mut plan.servers);
             // The program is `env`, whose first argument names the process.
-            plan.servers[*server].arguments.insert(1, variable.into());
+            all.nth(*process).expect("it is planned").arguments.insert(1, variable.into());
         }
         let cluster = Cluster::start(plan, |_| {}).await?;
         if !setup.has_default_settings {
