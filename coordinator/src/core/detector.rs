@@ -128,6 +128,10 @@ impl FailureDetector {
         let grace = self.grace.at(now, suspected, self.watches.len());
         let reported = self.watches.values().filter(|watch| watch.heartbeat.is_some()).count();
         let have_most_reported = 2 * reported > self.watches.len();
+        // Its memory may have a last copy, and no other server could take over (SAFETY 136).
+        let spares_last = state.replicas() > 0
+            && self.watches.len() == 1
+            && !self.watches.keys().any(|server| self.has_ended(*server));
         let mut probed = Vec::new();
         let mut dead = Vec::new();
         for (server, watch) in self.watches.iter_mut().filter(|(_, watch)| !watch.declaring) {
@@ -141,7 +145,7 @@ impl FailureDetector {
             };
             match watch.check_liveness(now, state.suspect_after(), grace, first_grace) {
                 DetectorVerdict::Healthy | DetectorVerdict::Wait => {}
-                DetectorVerdict::Dead if now >= self.holds_crashes_until => {
+                DetectorVerdict::Dead if now >= self.holds_crashes_until && !spares_last => {
                     watch.declaring = true;
                     dead.push(*server);
                 }

@@ -12,7 +12,7 @@ use crate::trace::Lines;
 const NARROW: LinkShape =
     LinkShape { megabits: 4, round_trip: Duration::from_millis(20), burst: 1_500 };
 
-/// The two other servers are lost with their disks. The third stops in order, and its machine goes off.
+/// The two other servers are lost with their disks. The third stalls, stops in order, and its machine goes off.
 pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let mut lost = stage.backups.clone();
@@ -22,6 +22,13 @@ pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) ->
         stage.world.scrap(machine);
     }
     stage.pass(5_000);
+    let id = stage.server_of(survivor);
+    stage.pause(survivor, Duration::from_secs(5));
+    stage.pass(6_000);
+    ensure(
+        stage.state()?.live_server(id).is_ok(),
+        "the last server is declared crashed for a stall",
+    )?;
     stage.world.seal(survivor);
     stage.until("it has stopped", |stage| stage.world.server(survivor).is_none())?;
     stage.world.start(survivor);
