@@ -35,13 +35,13 @@ pub(super) async fn check(
         let what = format!("no running backup has all data of server {id}");
         match obstacle(&process, &heartbeat, segments) {
             None => {
-                output.warn("last_copy", &format!("{what}, so it saves its log in its directory"))
+                output.warn("last_copy", &format!("{what}, so it saves its log in its directory"));
             }
             Some(_) if discards => {}
             Some(why) => {
                 return Err(FailureKind::Rejected.with_message(format_args!(
                     "{what}, and it cannot save its log, because {why}; nothing was stopped. Start \
-                     another server first, or pass --discard-data"
+                     another server or make room first, or pass --discard-data"
                 )));
             }
         }

@@ -33,7 +33,8 @@ fn absent_server(evidence: &Evidence<'_>) -> Option<Finding> {
     // A caller that names the number of servers knows better.
     let id = evidence.checkups?.absent.filter(|_| evidence.expected.servers.is_none())?;
     let text = format!("server {id} is down, and the others cannot lose a further one");
-    let remedy = format!("start it, or run `ramkeep drain {id}` if it is gone for good");
+    let remedy =
+        format!("start it, or run `ramkeep drain {id}` if it is gone for good and recovered");
     Some(Finding::new(Concern::ShortageAfterCrash, Warning, text).remedy(&remedy))
 }
 

@@ -77,7 +77,8 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
                 disk.error.as_deref().unwrap_or("a sync failed")
             );
             Finding::new(Concern::BadDisk, Problem, text)
-                .remedy("stop that server, and start it with an empty directory on a good disk")
+                .remedy("while all other servers are up, stop that one, and start it with an empty directory on \
+                     a good disk")
                 .risk(format!("Server {id} has a failed disk."))
         }
         DiskState::Slow => {
