@@ -280,12 +280,14 @@ async fn serve_and_seal(
         },
     };
     let mut last = progress.shell.as_ref().and_then(|shell| shell.begin_stop());
+    let mut saved = Ok(());
     // A directory that the cluster has refused may be a copy, which must not establish a log's end.
-    if progress.has_joined
-        && !matches!(ended, Ok(ServerExit::Stopped(_)))
-        && let Err(failure) = sealer.seal(last.take()).await
-    {
-        tracing::error!("{failure}");
+    if progress.has_joined && !matches!(ended, Ok(ServerExit::Stopped(_))) {
+        saved = sealer
+            .seal(last.take())
+            .await
+            .map(drop)
+            .inspect_err(|failure| tracing::error!("{failure}"));
     }
     let cause = match ended {
         Ok(ServerExit::Stopped(cause)) => Some(cause),
@@ -311,7 +313,7 @@ async fn serve_and_seal(
     for listener in progress.listening {
         listener.stop(STOP_GRACE).await;
     }
-    sealed.and(ended).map(|_| ServerExit::Stopped(cause))
+    saved.and(sealed).and(ended).map(|_| ServerExit::Stopped(cause))
 }
 
 /// Joins the cluster, and waits until the server ends by itself. It runs on if this is dropped.

@@ -92,9 +92,6 @@ impl Sealer {
 
 fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> Result<(), String> {
     sync()?;
-    if ProcessHealth::now().has_lost_files {
-        return Err(LOST_FILES.to_owned());
-    }
     if let Some(objects) = last.unsaved_objects() {
         tracing::warn!(
             objects,
@@ -103,7 +100,11 @@ fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> R
         );
     }
     last.save_log(clock::now, SAVED_PER_SYNC, &sync).map_err(|error| error.to_string())?;
-    sync()
+    sync()?;
+    match ProcessHealth::now().has_lost_files {
+        true => Err(format!("{LOST_FILES} (if it was moved, it has all data: move it back)")),
+        false => Ok(()),
+    }
 }
 
 /// Says what is lost because the last copies cannot be kept.

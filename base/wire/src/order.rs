@@ -316,7 +316,7 @@ pub enum OrderReply {
     /// To `ReportLoad`.
     Load(MasterLoad),
     /// To `Checkup`, if real work does not get through to these peers, each with the reason.
-    VitalsWithFaults(Vitals, Vec<(ServerId, String)>),
+    VitalsWithFaults(Box<Vitals>, Vec<(ServerId, String)>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

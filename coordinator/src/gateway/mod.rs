@@ -226,7 +226,7 @@ impl Gateway {
                 self.peers.send_checkup(leader, Kind::MemberVitals, &vitals);
             }
             (Kind::MemberVitals, Some(from)) => {
-                self.core.handle_member_vitals(now, from, read(envelope)?)
+                self.core.handle_member_vitals(now, from, read(envelope)?);
             }
             _ => {
                 return Err(Refusal::Malformed("a coordinator does not serve this message".into()));

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_command_runtime::machine::is_in_memory;
@@ -297,11 +297,12 @@ fn the_flags_for_disks_come_from_variables_and_the_file_and_are_checked_there() 
     }
 }
 
-/// Kills these servers, and waits until `status` warns that another has a last copy.
-fn lose_backups(cluster: &Cluster, lost: &[&Member]) {
+/// Ends these servers, removes their directories, and waits until `status` warns that another has a last copy.
+fn lose_backups(cluster: &Cluster, lost: &[&Member], signal: Signal) {
     for server in lost {
         let directory = value_of(&arguments_of(server.pid), "--data");
-        server.kill();
+        send(server.pid, signal);
+        await_that("it has ended", || is_gone(server.pid));
         fs::remove_dir_all(directory).unwrap();
     }
     await_that("status warns", || {
@@ -311,17 +312,19 @@ fn lose_backups(cluster: &Cluster, lost: &[&Member]) {
 
 #[test]
 fn shutdown_saves_the_log_of_a_server_without_backups() {
-    let place = Place::on_disk();
-    let mut cluster = place.up(&[]);
-    let before = fill(&cluster);
-    let servers = cluster.of_role("server");
-    // Both must go at once, or the first one's data would move.
-    servers[1..].iter().for_each(|server| suspend(server.pid));
-    lose_backups(&cluster, &servers[1..]);
-    let done = cluster.run(&["shutdown"]);
-    assert!(done.code() == 0 && done.stderr().contains("saves its log"), "{done:?}");
-    exit_status(&mut cluster.up.process);
-    assert_eq!(objects(&place.up(&[])), before);
+    for signal in [Signal::KILL, Signal::TERM] {
+        let place = Place::on_disk();
+        let mut cluster = place.up(&[]);
+        let before = fill(&cluster);
+        let servers = cluster.of_role("server");
+        lose_backups(&cluster, &servers[1..], signal);
+        // Servers that stop within half a second count as one stop of the whole cluster.
+        std::thread::sleep(Duration::from_millis(500));
+        let done = cluster.run(&["shutdown"]);
+        assert!(done.code() == 0 && done.stderr().contains("saves its log"), "{done:?}");
+        exit_status(&mut cluster.up.process);
+        assert_eq!(objects(&place.up(&[])), before);
+    }
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
     let mut master = place.join(&cluster, "--no-backup");
     cluster.up.until_whole(4).unwrap();
     fill(&cluster);
-    lose_backups(&cluster, &cluster.of_role("server"));
+    lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
     cluster.run(&["shutdown"]).assert_failed(3, "cannot save its log");
     send(master.process.pid().try_into().unwrap(), Signal::TERM);
     assert_eq!(exit_status(&mut master.process).code(), Some(5));

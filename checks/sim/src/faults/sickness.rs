@@ -121,7 +121,7 @@ impl SickMachine {
             Sickness::LargeInbound => world.links().cut(now, large(Direction::OneWay)),
             Sickness::LargeBothWays => world.links().cut(now, large(Direction::Both)),
             Sickness::NoNewConnections => {
-                world.links().cut(now, PartialCut::NewConnections(victim))
+                world.links().cut(now, PartialCut::NewConnections(victim));
             }
             Sickness::NoWayToServers => {
                 let others = Vec::from_iter(world.server_machines().filter(|at| *at != victim));

@@ -284,7 +284,7 @@ impl ServerNode {
 
     /// Tells the peers that this server stops, and saves its log if no backup has it.
     pub fn save_last_copy(&mut self, context: &mut Context<'_>) {
-        let last = self.core.begin_stop(context.now);
+        let last = self.core.begin_stop(context.now, true);
         if let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) {
             let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
             context.log(format_args!("saves its log: {saved:?}"));

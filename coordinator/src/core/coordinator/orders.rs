@@ -176,7 +176,7 @@ impl Coordinator {
                 self.checkup_answered(server, checkup, vitals, Vec::new());
             }
             (OrderCommand::Checkup(checkup), OrderReply::VitalsWithFaults(vitals, faults)) => {
-                self.checkup_answered(server, checkup, vitals, faults);
+                self.checkup_answered(server, checkup, *vitals, faults);
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);

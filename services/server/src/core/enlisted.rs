@@ -306,7 +306,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if faults.is_empty() {
             OrderReply::Vitals(vitals)
         } else {
-            OrderReply::VitalsWithFaults(vitals, faults)
+            OrderReply::VitalsWithFaults(Box::new(vitals), faults)
         }
     }
 
@@ -420,14 +420,18 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         outbox.leader.ask(now, RequestPurpose::Leaving, request, until).is_ok()
     }
 
-    /// Tells the peers that this server stops, and finds the copies that only it may have.
-    pub(super) fn begin_stop(&mut self, now: Micros) -> LastHoldings<S> {
-        self.probes.announce_stop();
+    /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.
+    pub(super) fn begin_stop(&mut self, now: Micros, has_files: bool) -> LastHoldings<S> {
+        let disk = self.backup.as_ref().map(|backup| backup.lock().disk_report(now));
+        if has_files && disk.is_some_and(|disk| disk.error.is_none()) {
+            self.probes.announce_stop();
+        }
         let trusts = |peer| {
             // A server that was taken out has the bad links itself, so only the leader knows who lives.
             let is_reached =
                 self.is_crashed || (self.links.is_up(&peer) && !self.probes.is_silent(now, peer));
-            (is_reached && self.probes.knows(peer)) || self.stopped_peers.contains(now, peer)
+            let is_live = self.probes.knows(peer);
+            (is_reached && is_live) || self.stopped_peers.stops_too(now, peer, is_live)
         };
         let own = self.master().and_then(|master| master.log_copies(&trusts));
         let is_held = |log: &LogCopies| {

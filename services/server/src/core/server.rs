@@ -235,10 +235,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     }
 
     /// Call this first when the process stops, or after the server has ended. Then save the result.
-    pub fn begin_stop(&mut self, now: Micros) -> Option<LastHoldings<S>> {
+    /// `has_files` says whether its directory is still in its place.
+    pub fn begin_stop(&mut self, now: Micros, has_files: bool) -> Option<LastHoldings<S>> {
         match &mut self.phase {
             ServerPhase::Enlisted(enlisted) | ServerPhase::Ended(Some(enlisted)) => {
-                Some(enlisted.begin_stop(now))
+                Some(enlisted.begin_stop(now, has_files))
             }
             ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(None) => None,
         }

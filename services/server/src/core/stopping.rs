@@ -22,6 +22,8 @@ use crate::mutants;
 
 /// How long the replicas of a stopped peer count. Later, its machine may have been given up.
 const NOTICE_TTL: Duration = Duration::from_secs(60);
+/// The same once the peer is declared crashed. The cluster then goes on, unless all got one signal.
+const NOTICE_TTL_AFTER_CRASH: Duration = Duration::from_millis(500);
 
 /// The peers that have stopped in order, each with the time of its notice.
 #[derive(Debug, Default)]
@@ -33,8 +35,10 @@ impl StoppedPeers {
         self.0.insert(peer, now);
     }
 
-    pub(super) fn contains(&self, now: Micros, peer: ServerId) -> bool {
-        self.0.get(&peer).is_some_and(|at| now.since(*at) < NOTICE_TTL)
+    /// Whether a peer has stopped as a part of the same stop of the whole cluster.
+    pub(super) fn stops_too(&self, now: Micros, peer: ServerId, is_listed_live: bool) -> bool {
+        let ttl = if is_listed_live { NOTICE_TTL } else { NOTICE_TTL_AFTER_CRASH };
+        self.0.get(&peer).is_some_and(|at| now.since(*at) < ttl)
     }
 }
 

@@ -11,7 +11,7 @@ use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    Identity, Link, OutboundDriver, OutboundHandler, Peer, Wake, WorkerHandle, clock,
+    Identity, Link, OutboundDriver, OutboundHandler, Peer, ProcessHealth, Wake, WorkerHandle, clock,
 };
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
@@ -224,7 +224,8 @@ impl ServerShell {
 
     /// As [`ServerCore::begin_stop`].
     pub fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
-        self.with_core(ServerCore::begin_stop)
+        let has_files = !ProcessHealth::now().has_lost_files;
+        self.with_core(|core, now| core.begin_stop(now, has_files))
     }
 
     /// Stops serving permanently, so that the cluster takes over at once. Returns false if the

@@ -296,7 +296,7 @@ impl<'a> SickCase<'a> {
         let others = Vec::from_iter((0..self.network.hosts()).filter(|host| *host != victim));
         match self.sickness {
             Sickness::ClosedPort | Sickness::ReturnsBehindClosedPort => {
-                self.block(&others, victim, server)?
+                self.block(&others, victim, server)?;
             }
             Sickness::LeaderReachesNoServer => {
                 for host in others {
