@@ -18,6 +18,7 @@ use ramkeep_wire::stop::{StopResponse, Storage};
 
 use super::data_watch::LOST_FILES;
 use super::stopping::StopCause;
+use super::systemd;
 
 /// After SIGPWR, a server that has sealed keeps its port open until the leader has agreed to
 /// declare no crash, but no longer than this after the signal. The coordinators may have stopped.
@@ -99,7 +100,8 @@ fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> R
              kill it, and start it again with this directory"
         );
     }
-    last.save_log(clock::now, SAVED_PER_SYNC, &sync).map_err(|error| error.to_string())?;
+    let step = || sync().inspect(|()| systemd::extend_stop());
+    last.save_log(clock::now, SAVED_PER_SYNC, step).map_err(|error| error.to_string())?;
     sync()?;
     match ProcessHealth::now().has_lost_files {
         true => Err(format!("{LOST_FILES} (if it was moved, it has all data: move it back)")),
