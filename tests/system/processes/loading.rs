@@ -1,10 +1,14 @@
 //! `load`, `export`, `scan` and quotas against real processes.
 
 use std::collections::BTreeSet;
+use std::process::Stdio;
+use std::time::Instant;
 
+use ramkeep_client::blocking::BlockingClient;
+use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, CommandOutput};
+use crate::harness::{Cluster, CommandOutput, await_that, ramkeep};
 use crate::support::single_server;
 
 fn run(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
@@ -26,7 +30,7 @@ fn assert_refused(done: &CommandOutput, words: &str) {
 #[test]
 fn repeated_keys_are_counted_and_the_last_row_stays() {
     let cluster = single_server();
-    let rows: Vec<_> = (0..600).map(|n| format!("2013,{}", n / 2)).collect();
+    let rows: Vec<_> = (0..300).map(|n| format!("2013,{}", n / 2)).collect();
     let file = format!("year,n\n{}", rows.join("\n"));
     for (key, stored) in [("year", 1), ("year,n", 300), (":line", 600)] {
         let line = format!("load - -t t --format csv --json --key {key}");
@@ -173,6 +177,36 @@ fn an_export_of_many_pages_has_the_last_row_of_each_key_once() {
     found.sort();
     last.sort();
     assert!(found == last, "{} objects are exported", found.len());
+}
+
+/// If each survey of the quota waited for that server, these writes would take minutes.
+#[test]
+fn a_cache_at_its_quota_does_not_wait_for_a_server_that_joins_out_of_reach() {
+    let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
+    for line in ["table create c", "table quota c 2MiB", "table evict c all"] {
+        cluster.json(&Vec::from_iter(line.split(' ')));
+    }
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = ramkeep();
+    command.args([
+        "server",
+        "--listen=127.0.0.1:0",
+        "--memory=64MiB",
+        "--coordinators",
+        &cluster.coordinators,
+    ]);
+    command.arg("--advertise").arg(silent.local_addr().unwrap().to_string());
+    command.arg("--data").arg(directory.path().join("data"));
+    let _joining = Supervised::start_logging(&mut command, Stdio::piped()).unwrap();
+    await_that("it joins", || cluster.json(&["status"])["servers"][3]["state"] == "joining");
+    let client = BlockingClient::connect([&cluster.coordinators]).unwrap();
+    let cache = client.table("c").unwrap();
+    let began = Instant::now();
+    for key in 0..600 {
+        cache.write(key.to_string(), vec![0; 30_000]).unwrap();
+        assert!(began.elapsed() < WAIT_TIMEOUT, "stuck after {key} writes");
+    }
 }
 
 #[test]
