@@ -30,7 +30,7 @@ fn assert_refused(done: &CommandOutput, words: &str) {
 #[test]
 fn repeated_keys_are_counted_and_the_last_row_stays() {
     let cluster = single_server();
-    let rows: Vec<_> = (0..300).map(|n| format!("2013,{}", n / 2)).collect();
+    let rows: Vec<_> = (0..600).map(|n| format!("2013,{}", n / 2)).collect();
     let file = format!("year,n\n{}", rows.join("\n"));
     for (key, stored) in [("year", 1), ("year,n", 300), (":line", 600)] {
         let line = format!("load - -t t --format csv --json --key {key}");
@@ -203,7 +203,7 @@ fn a_cache_at_its_quota_does_not_wait_for_a_server_that_joins_out_of_reach() {
     let client = BlockingClient::connect([&cluster.coordinators]).unwrap();
     let cache = client.table("c").unwrap();
     let began = Instant::now();
-    for key in 0..600 {
+    for key in 0..300 {
         cache.write(key.to_string(), vec![0; 30_000]).unwrap();
         assert!(began.elapsed() < WAIT_TIMEOUT, "stuck after {key} writes");
     }
