@@ -73,12 +73,13 @@ impl CommandOutput {
         serde_json::from_str(&self.stdout()).unwrap()
     }
 
-    /// Failed with this code, and said so in one line on standard error only.
+    /// Failed with this code, and said so in one line on standard error only. A wait may report its progress.
     pub(crate) fn assert_failed(&self, code: i32, words: &str) {
         assert_eq!(self.code(), code, "{self:?}");
         assert!(self.0.stdout.is_empty(), "{self:?}");
         assert!(self.stderr().contains(words), "{self:?}");
-        assert_eq!(self.stderr().lines().count(), 1, "{self:?}");
+        let is_progress = |line: &str| line.starts_with("ramkeep: repairing: ");
+        assert_eq!(self.stderr().lines().filter(|line| !is_progress(line)).count(), 1, "{self:?}");
     }
 }
 
