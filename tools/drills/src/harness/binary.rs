@@ -89,6 +89,9 @@ impl DrillBinary {
             .args(["--json", "--coordinators", &access.addresses.join(",")])
             .arg(format!("--deadline={}", format_duration(RECOVERY_DEADLINE)))
             .stderr(Stdio::piped());
+        if let Some(certificate) = &access.credentials.certificate {
+            command.arg("--certificate").arg(certificate);
+        }
         Ok(command)
     }
 

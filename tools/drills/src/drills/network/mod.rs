@@ -79,7 +79,7 @@ pub struct NetworkDrillArgs {
     /// How often the link goes down in the case flapping
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(1..=100))]
     flaps: u32,
-    /// The number of the server that is cut off or drained [default: the last]
+    /// The number of the server that is cut off or drained [default: the last one without the leader]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     victim: Option<u32>,
     #[command(flatten)]
@@ -137,7 +137,10 @@ impl NetworkDrillArgs {
         // Keeps the certificates.
         let root = ClusterDirectory::open(None, 0)?;
         let mut testbed = Testbed::begin("network", round, self.setup(network, &root)?).await?;
-        let victim = self.victim.unwrap_or(self.common.cluster.servers) as usize;
+        // A machine without a link to the leader's looks dead, so no link would be named.
+        let last = self.common.cluster.servers;
+        let is_leader = testbed.cluster.leader().await?.status.leader.0 == last;
+        let victim = self.victim.unwrap_or(last - u32::from(is_leader)) as usize;
         let began = Instant::now();
         let mut trial = NetworkTrial { args: self, network, testbed: &mut testbed, victim };
         let has_resumed = trial.run(case).await;
