@@ -72,7 +72,7 @@ step_simulators() {
     target/simulators/sim --network --drawn --seeds 49..53 --jobs "$(nproc)"
     target/simulators/sim --standbys --drawn --seeds 10..14 --jobs "$(nproc)"
     target/simulators/sim --machines --standbys --drawn --seeds 0..8 --jobs "$(nproc)"
-    target/simulators/sim --sick --standbys --drawn --seeds 0..14 --jobs "$(nproc)"
+    target/simulators/sim --sick --standbys --drawn --seeds 0..20 --jobs "$(nproc)"
     target/simulators/sim --chain --standbys --seeds 0..10 --jobs "$(nproc)"
     target/simulators/sim --rescue --standbys --drawn --seeds 0..8 --jobs "$(nproc)"
 }
