@@ -28,7 +28,8 @@ pub(crate) enum RecoveryArgs {
     /// the exact command that gives it up. A command that names only a part is refused. --dead
     /// names the servers whose frames have not come back. Make sure first that none of them runs
     /// and that their frames cannot be restored. A server that still runs could keep acknowledging
-    /// writes that are then lost. A transaction may lose only some of its changes.
+    /// writes that are then lost. The same holds for SERVER itself: if it stopped without backups, its
+    /// own directory has its whole log, so start it first. A transaction may lose only some of its changes.
     AcceptLoss(AcceptLoss),
     /// Give up the latest writes that a power failure cut off, for all servers
     ///
@@ -42,7 +43,7 @@ pub(crate) enum RecoveryArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptLoss {
-    /// The crashed server whose log is incomplete
+    /// The crashed server whose log is incomplete, and whose own directory is back or lost
     server: u64,
     /// The dead servers whose frames are lost
     #[arg(long, value_name = "SERVERS", value_delimiter = ',')]

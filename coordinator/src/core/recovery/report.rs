@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{
-    AcceptedLoss, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused,
+    AcceptedLoss, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused, ServerEntry,
+    ServerState,
 };
 use ramkeep_wire::{Micros, ServerId};
 
@@ -131,7 +132,11 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
         );
     }
     if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
-        return (why.clone() + &describe_damage(progress), true);
+        let mut why = why.clone() + &describe_damage(progress);
+        if progress.missing.is_some() && is_directory_absent(view, master) {
+            why += &format!("; server {master} may have saved its log in its own directory");
+        }
+        return (why, true);
     }
     if let Some(doubt) = progress.doubt.filter(|_| !progress.is_searching()) {
         return (doubt.text(), false);
@@ -148,6 +153,16 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
         }
     };
     (phase, false)
+}
+
+/// Whether a crashed server had a directory, and no live server has brought that back.
+fn is_directory_absent(view: &LeaderView<'_>, crashed: ServerId) -> bool {
+    let list = view.state.server_list();
+    let owner = list.servers.iter().find(|entry| entry.server == crashed);
+    let is_back = |entry: &ServerEntry| {
+        entry.replaces == Some(crashed) && entry.state != ServerState::Crashed
+    };
+    owner.is_some_and(|owner| owner.roles.backup) && !list.servers.iter().any(is_back)
 }
 
 /// Formats a loss for operators.
