@@ -279,12 +279,13 @@ async fn serve_and_seal(
             ended = serve(args, pool, &sealer, &mut progress, output) => ended,
         },
     };
-    let mut last = progress.shell.as_ref().and_then(|shell| shell.begin_stop());
+    let mut unsaved = progress.shell.clone();
+    let mut last_holdings = async || unsaved.take()?.begin_stop().await;
     let mut saved = Ok(());
     // A directory that the cluster has refused may be a copy, which must not establish a log's end.
     if progress.has_joined && !matches!(ended, Ok(ServerExit::Stopped(_))) {
         saved = sealer
-            .seal(last.take())
+            .seal(last_holdings())
             .await
             .map(drop)
             .inspect_err(|failure| tracing::error!("{failure}"));
@@ -299,7 +300,10 @@ async fn serve_and_seal(
     process::systemd::status("sealing its replicas");
     // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
     let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
+    let (found, last) = tokio::sync::oneshot::channel();
     let leaving = async {
+        // This comes first, because a server that has left loses sight of its backups.
+        let _ = found.send(last_holdings().await);
         if let Some(shell) = progress.shell.as_ref().filter(|shell| stops_alone && shell.leave()) {
             // No pending write becomes durable any more, and its client must ask the next master.
             for listener in progress.listening.drain(..) {
@@ -308,7 +312,7 @@ async fn serve_and_seal(
             shell.until_left().await;
         }
     };
-    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause, last));
+    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause, async { last.await.ok()? }));
     // The server runs on meanwhile, until the pending writes are durable.
     for listener in progress.listening {
         listener.stop(STOP_GRACE).await;

@@ -1,7 +1,7 @@
 //! Seals a server's replicas at shutdown, and reports the outcome to the log and the operator.
 //!
 //! # Invariants
-//! 1. The seal begins at once. It never waits for a coordinator.
+//! 1. The seal begins at once. It never waits for a coordinator or a backup.
 //! 2. An operator is told that the server has stopped only after the seal.
 //! 3. The replicas of other masters are sealed before the server saves its own log, which can take long.
 //! 4. A stop succeeds only if the directory has all last copies (SAFETY 136).
@@ -42,7 +42,7 @@ impl Sealer {
     pub(crate) async fn stop(
         &self,
         cause: StopCause,
-        last: Option<Holdings>,
+        last: impl Future<Output = Option<Holdings>>,
     ) -> Result<(), Failure> {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
@@ -69,16 +69,21 @@ impl Sealer {
     }
 
     /// Seals, saves the last copies, and returns how long that took. The server answers meanwhile.
-    pub(crate) async fn seal(&self, last: Option<Holdings>) -> Result<Duration, Failure> {
+    pub(crate) async fn seal(
+        &self,
+        last: impl Future<Output = Option<Holdings>>,
+    ) -> Result<Duration, Failure> {
         let began = Instant::now();
         let backup = self.backup.clone();
         let sync = move || {
             backup.as_ref().map_or(Ok(()), BackupService::seal).map_err(|error| error.to_string())
         };
+        let (replicas, last) = tokio::join!(tokio::task::spawn_blocking(sync.clone()), last);
+        let replicas = replicas?;
         let sealed = tokio::task::spawn_blocking(move || {
             match last.filter(|last| !last.copies.is_empty()) {
-                Some(last) => keep_last_copies(&last, sync).map_err(|why| loss(&last, &why)),
-                None => sync().map_err(|why| {
+                Some(last) => replicas.and_then(|()| keep_last_copies(&last, sync)).map_err(|why| loss(&last, &why)),
+                None => replicas.map_err(|why| {
                     format!(
                         "cannot seal the replicas in --data: {why}; after a reboot the cluster needs \
                          their other copies. Check that disk"
@@ -92,7 +97,6 @@ impl Sealer {
 }
 
 fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> Result<(), String> {
-    sync()?;
     if let Some(objects) = last.unsaved_objects() {
         tracing::warn!(
             objects,

@@ -1,6 +1,7 @@
 //! Orderly stops: `ramkeep shutdown` and the signals, and what servers say of their disks.
 
 use std::fs::{self, File};
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -344,4 +345,38 @@ fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
         "{}",
         place.log()
     );
+}
+
+#[test]
+fn a_server_whose_backups_have_just_fallen_silent_saves_its_log_and_the_recovery_names_it() {
+    let cluster = Cluster::start(&SMALL);
+    let place = Place::in_memory();
+    let socket = place.0.path().join("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let mut command = ramkeep();
+    command.args(place.server(&cluster.coordinators, "")).env("NOTIFY_SOCKET", &socket);
+    let mut server = Supervised::start_logging(&mut command, place.logging()).unwrap();
+    cluster.up.until_whole(4).unwrap();
+    fill(&cluster);
+
+    cluster.of_role("server").iter().for_each(|backup| suspend(backup.pid));
+    send(server.pid().try_into().unwrap(), Signal::TERM);
+    let mut message = [0; 256];
+    while !message.starts_with(b"EXTEND_TIMEOUT_USEC=") {
+        systemd.recv(&mut message).expect("a server that saves asks systemd for time");
+    }
+    assert_eq!(exit_status(&mut server).code(), Some(0));
+    assert_eq!(place.count(&["saves its log"]), 1, "{}", place.log());
+
+    cluster.of_role("server").iter().for_each(|backup| backup.kill());
+    let empty = Place::in_memory();
+    let _new = empty.join(&cluster, "");
+    let is_named = || {
+        let recoveries = cluster.json(&["recovery", "list"]).to_string();
+        recoveries.contains("server 4 may have saved its log")
+    };
+    await_that("the reason names the directory", is_named);
+    let _returned = place.join(&cluster, "");
+    await_that("the log is found", || !is_named());
 }

@@ -15,7 +15,6 @@ use ramkeep_wire::coordinator::{
     Answer, Domain, Heartbeat, Refused, Request, ServerList, ServerState, Settings,
 };
 use ramkeep_wire::envelope::Envelope;
-use ramkeep_wire::last_copy::{LastCopies, LogCopies};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
@@ -31,7 +30,7 @@ use super::probes::Probes;
 use super::pulls::Pulls;
 use super::resolver::Resolver;
 use super::standby::StandbyCalls;
-use super::stopping::{LastHoldings, StoppedPeers};
+use super::stopping::Stops;
 use super::surveys::QuotaSurveys;
 use crate::mutants;
 
@@ -70,22 +69,22 @@ pub(super) struct Enlisted<S, C> {
     /// This server's configured failure domain, and when it may next be registered.
     domain: Option<(String, Micros)>,
     pumped: Micros,
-    links: OutboundTable<ServerId>,
-    probes: Probes,
+    pub(super) links: OutboundTable<ServerId>,
+    pub(super) probes: Probes,
     fetches: Fetches,
     pulls: Pulls,
     resolver: Resolver,
     standby_calls: StandbyCalls,
     surveys: QuotaSurveys,
     paths: WorkPaths,
-    pub(super) stopped_peers: StoppedPeers,
+    pub(super) stops: Stops,
     pub(super) standby_from: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
     /// Whether this server has stopped serving of its own accord.
-    is_leaving: bool,
+    pub(super) is_leaving: bool,
     /// Whether this server was declared crashed.
-    is_crashed: bool,
+    pub(super) is_crashed: bool,
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
@@ -134,7 +133,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
             surveys: QuotaSurveys::new(OutboundPurpose::Surveys as u8, me),
             paths: WorkPaths::new(),
-            stopped_peers: StoppedPeers::default(),
+            stops: Stops::default(),
             standby_from: config.standby_from,
             has_claims: false,
             is_leaving: false,
@@ -154,7 +153,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
-    fn master(&self) -> Option<&Arc<Master>> {
+    pub(super) fn master(&self) -> Option<&Arc<Master>> {
         self.plane.as_ref().map(|plane| plane.master())
     }
 
@@ -418,32 +417,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let request = Request::Leaving { server: self.me };
         let until = Some(now + SUSPICION_TIMEOUT);
         outbox.leader.ask(now, RequestPurpose::Leaving, request, until).is_ok()
-    }
-
-    /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.
-    pub(super) fn begin_stop(&mut self, now: Micros, has_files: bool) -> LastHoldings<S> {
-        let disk = self.backup.as_ref().map(|backup| backup.lock().disk_report(now));
-        if has_files && disk.is_some_and(|disk| disk.error.is_none()) {
-            self.probes.announce_stop();
-        }
-        let trusts = |peer| {
-            // A server that was taken out has the bad links itself, so only the leader knows who lives.
-            let is_reached =
-                self.is_crashed || (self.links.is_up(&peer) && !self.probes.is_silent(now, peer));
-            let is_live = self.probes.knows(peer);
-            (is_reached && is_live) || self.stopped_peers.stops_too(now, peer, is_live)
-        };
-        let own = self.master().and_then(|master| master.log_copies(&trusts));
-        let is_held = |log: &LogCopies| {
-            let backup = self.backup.as_ref().map(|backup| backup.lock());
-            backup.is_some_and(|backup| backup.masters_of_replicas().any(|of| of == log.master))
-        };
-        let crashed = self.list.servers.iter().filter_map(LogCopies::of_crashed).filter(is_held);
-        let copies = LastCopies::on(&[self.me], crashed.chain(own));
-        let master = self.master().filter(|_| !copies.in_memory.is_empty()).cloned();
-        // Saving fences the master, which must not look like a decision of the leader.
-        self.is_leaving |= master.is_some();
-        LastHoldings { copies, master, backup: self.backup.clone() }
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {

@@ -119,7 +119,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn handle_probe(&mut self, now: Micros, probe: &Envelope<'_>, out: &mut Vec<u8>) {
         match probe.header.from.as_server() {
-            Some(peer) if probe.payload == STOP_NOTICE => self.stopped_peers.record(now, peer),
+            Some(peer) if probe.payload == STOP_NOTICE => self.stops.record_notice(now, peer),
             _ => echo(probe, out),
         }
     }

@@ -56,6 +56,16 @@ impl Probes {
         self.silences.is_silent(now, peer)
     }
 
+    /// Discounts all earlier answers, and probes these peers.
+    pub(super) fn probe_anew(&mut self, now: Micros, peers: impl Iterator<Item = ServerId>) {
+        self.silences.forget_answers();
+        peers.for_each(|peer| self.probe_out_of_turn(now, peer));
+    }
+
+    pub(super) fn has_answered(&self, peer: ServerId) -> bool {
+        self.silences.has_reached(peer)
+    }
+
     /// Sends the [`STOP_NOTICE`] on all connections.
     pub(super) fn announce_stop(&mut self) {
         for (peer, _) in self.prober.probed() {
@@ -111,9 +121,7 @@ impl Probes {
     ) -> Option<Vec<ServerId>> {
         let round = self.silences.poll_round(now, failing);
         for server in round.probes {
-            if let Some(addresses) = self.prober.addresses_of(server).map(<[String]>::to_vec) {
-                self.probe(now, None, server, &addresses);
-            }
+            self.probe_out_of_turn(now, server);
         }
         round.report
     }
@@ -129,6 +137,12 @@ impl Probes {
             self.probe(now, None, *peer, addresses);
         }
         new.into_iter().map(|(peer, _)| peer).collect()
+    }
+
+    fn probe_out_of_turn(&mut self, now: Micros, server: ServerId) {
+        if let Some(addresses) = self.prober.addresses_of(server).map(<[String]>::to_vec) {
+            self.probe(now, None, server, &addresses);
+        }
     }
 
     fn probe(&mut self, now: Micros, number: Option<u64>, server: ServerId, addresses: &[String]) {

@@ -234,7 +234,15 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Call this first when the process stops, or after the server has ended. Then save the result.
+    /// Asks whether the backups still run. Before [`Self::begin_stop`], call this until it returns true.
+    pub fn check_backups(&mut self, now: Micros) -> bool {
+        match &mut self.phase {
+            ServerPhase::Enlisted(enlisted) => enlisted.check_backups(now),
+            ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(_) => true,
+        }
+    }
+
+    /// Call this when the process stops, or after the server has ended. Then save the result.
     /// `has_files` says whether its directory is still in its place.
     pub fn begin_stop(&mut self, now: Micros, has_files: bool) -> Option<LastHoldings<S>> {
         match &mut self.phase {

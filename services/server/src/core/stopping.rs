@@ -13,11 +13,14 @@ use std::time::Duration;
 
 use ramkeep_backup::FrameStore;
 use ramkeep_master::core::Master;
-use ramkeep_wire::last_copy::LastCopies;
+use ramkeep_wire::coordinator::PEER_SILENT_AFTER;
+use ramkeep_wire::last_copy::{LastCopies, LogCopies};
 use ramkeep_wire::replicate::flags;
 use ramkeep_wire::{Micros, ServerId};
 
+use super::enlisted::Enlisted;
 use super::interface::SharedBackup;
+use super::links::LinkCarrier;
 use crate::mutants;
 
 /// How long the replicas of a stopped peer count. Later, its machine may have been given up.
@@ -25,20 +28,68 @@ const NOTICE_TTL: Duration = Duration::from_secs(60);
 /// The same once the peer is declared crashed. The cluster then goes on, unless all got one signal.
 const NOTICE_TTL_AFTER_CRASH: Duration = Duration::from_millis(500);
 
-/// The peers that have stopped in order, each with the time of its notice.
+/// What a server knows of its own stop, and of those of its peers.
 #[derive(Debug, Default)]
-pub(super) struct StoppedPeers(BTreeMap<ServerId, Micros>);
+pub(super) struct Stops {
+    /// The peers that have stopped in order, each with the time of its notice.
+    notices: BTreeMap<ServerId, Micros>,
+    /// When this server began to ask whether its backups still run.
+    checks_since: Option<Micros>,
+}
 
-impl StoppedPeers {
-    pub(super) fn record(&mut self, now: Micros, peer: ServerId) {
-        self.0.retain(|_, at| now.since(*at) < NOTICE_TTL);
-        self.0.insert(peer, now);
+impl Stops {
+    pub(super) fn record_notice(&mut self, now: Micros, peer: ServerId) {
+        self.notices.retain(|_, at| now.since(*at) < NOTICE_TTL);
+        self.notices.insert(peer, now);
     }
 
     /// Whether a peer has stopped as a part of the same stop of the whole cluster.
-    pub(super) fn stops_too(&self, now: Micros, peer: ServerId, is_listed_live: bool) -> bool {
+    fn stops_too(&self, now: Micros, peer: ServerId, is_listed_live: bool) -> bool {
         let ttl = if is_listed_live { NOTICE_TTL } else { NOTICE_TTL_AFTER_CRASH };
-        self.0.get(&peer).is_some_and(|at| now.since(*at) < ttl)
+        self.notices.get(&peer).is_some_and(|at| now.since(*at) < ttl)
+    }
+}
+
+impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
+    /// Probes the backups at the first call, because one that has just lost its power looks healthy. Returns
+    /// whether enough have answered, or the others are overdue.
+    pub(super) fn check_backups(&mut self, now: Micros) -> bool {
+        if self.stops.checks_since.is_none() {
+            self.probes.probe_anew(now, self.links.keys().copied());
+        }
+        let waited = now.since(*self.stops.checks_since.get_or_insert(now));
+        waited >= PEER_SILENT_AFTER || LastCopies::on(&[self.me], self.own_copies(now)).is_empty()
+    }
+
+    /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.
+    pub(super) fn begin_stop(&mut self, now: Micros, has_files: bool) -> LastHoldings<S> {
+        let disk = self.backup.as_ref().map(|backup| backup.lock().disk_report(now));
+        if has_files && disk.is_some_and(|disk| disk.error.is_none()) {
+            self.probes.announce_stop();
+        }
+        let is_held = |log: &LogCopies| {
+            let backup = self.backup.as_ref().map(|backup| backup.lock());
+            backup.is_some_and(|backup| backup.masters_of_replicas().any(|of| of == log.master))
+        };
+        let crashed = self.list.servers.iter().filter_map(LogCopies::of_crashed).filter(is_held);
+        let copies = LastCopies::on(&[self.me], crashed.chain(self.own_copies(now)));
+        let master = self.master().filter(|_| !copies.in_memory.is_empty()).cloned();
+        // Saving fences the master, which must not look like a decision of the leader.
+        self.is_leaving |= master.is_some();
+        LastHoldings { copies, master, backup: self.backup.clone() }
+    }
+
+    fn own_copies(&self, now: Micros) -> Option<LogCopies> {
+        self.master()?.log_copies(&|peer| {
+            let answers = match self.stops.checks_since {
+                Some(_) => self.probes.has_answered(peer),
+                None => !self.probes.is_silent(now, peer),
+            };
+            // A server that was taken out has the bad links itself, so only the leader knows who lives.
+            let is_reached = self.is_crashed || (self.links.is_up(&peer) && answers);
+            let is_live = self.probes.knows(peer);
+            (is_reached && is_live) || self.stops.stops_too(now, peer, is_live)
+        })
     }
 }
 

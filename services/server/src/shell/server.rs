@@ -222,8 +222,12 @@ impl ServerShell {
         due
     }
 
-    /// As [`ServerCore::begin_stop`].
-    pub fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
+    /// As [`ServerCore::begin_stop`], once the backups have answered or are overdue.
+    pub async fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        while !self.with_core(ServerCore::check_backups) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let has_files = !ProcessHealth::now().has_lost_files;
         self.with_core(|core, now| core.begin_stop(now, has_files))
     }
