@@ -24,6 +24,6 @@ pub fn last_copies(
 
 /// The servers whose memory has the only copy of a part of their log.
 pub fn without_backups(status: &ClusterStatus, copies: &[(ServerId, CopyCount)]) -> Vec<ServerId> {
-    let each = copies.chunks(1).map(|own| last_copies(own[0].0, status, own));
-    each.flat_map(|last| last.in_memory).collect()
+    let bare = copies.chunks(1).filter(|own| own[0].1.backups == 0);
+    bare.flat_map(|own| last_copies(own[0].0, status, own).in_memory).collect()
 }

@@ -79,7 +79,7 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
             Finding::new(Concern::BadDisk, Problem, text)
                 .remedy("while all other servers are up, stop that one, and start it with an empty directory on \
                      a good disk")
-                .risk(format!("Server {id} has a failed disk."))
+                .risk(format!("Server {id} has a failed disk.")).giving_up_directory_of(Some(ServerId(id)))
         }
         DiskState::Slow => {
             let text = format!(
@@ -88,12 +88,12 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
                 disk.lag_us / 1_000
             );
             Finding::new(Concern::BadDisk, Warning, text)
-                .remedy("see what else uses that disk, or replace it")
+                .remedy("see what else uses that disk, or stop the server and move its directory to a faster one")
                 .risk(format!("Server {id} has a slow disk."))
         }
         DiskState::Good | DiskState::Late | DiskState::AtBudget => return None,
     };
-    Some(finding.of_server(ServerId(id)).giving_up_directory_of(Some(ServerId(id))))
+    Some(finding.of_server(ServerId(id)))
 }
 
 fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {
