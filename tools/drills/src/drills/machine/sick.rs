@@ -1,5 +1,5 @@
 //! `drill machine --faults sick`: one machine falls sick under load, in each way once. The others must
-//! go on, `status` must say why, and the cluster must not call itself whole until the repair. Then it must
+//! go on, `status` and `doctor` must say why, and the cluster must not call itself whole until the repair. Then it must
 //! become whole by itself, and ride out the loss of another machine.
 
 use std::path::PathBuf;
@@ -86,7 +86,7 @@ impl Sickness {
     }
 }
 
-/// Each sickness with its name, and with what `status` must say of it. Bars separate alternatives.
+/// Each sickness with its name, and with what `status` and `doctor` must say of it. Bars separate alternatives.
 const CASES: [(Sickness, &str, &str); 17] = [
     (Sickness::ClosedPort, "closed-port", "cannot reach"),
     (Sickness::ReturnsBehindClosedPort, "returns-behind-closed-port", "cannot reach"),
@@ -222,8 +222,9 @@ impl<'a> SickCase<'a> {
         let mut crashes = watchers::new_crashes(&access).await;
 
         self.fall_sick().await?;
-        let (warning, newcomer) = tokio::join!(self.watch_status(told), self.try_new_client(&keys));
-        let warning = warning?;
+        let (warning, newcomer) =
+            tokio::join!(self.watch_commands(told), self.try_new_client(&keys));
+        let (warning, diagnosis) = warning?;
         load.wait_for_progress().await?;
         let is_whole_too_soon = self.wait_whole(args, "2s").await?.status.success();
         let crashed = crashes.finish().await?;
@@ -242,11 +243,11 @@ impl<'a> SickCase<'a> {
         let ledger = load.finish(SystemTime::now()).await?;
         let mut report = Report::new("machine");
         report.add(
-            facts! { status: warning, unavailable_ms: ms(ledger.slowest()), whole_ms: whole_ms },
+            facts! { status: warning, doctor: diagnosis, unavailable_ms: ms(ledger.slowest()), whole_ms: whole_ms },
         );
         ledger.check(&access, &AllowedLoss::none(), &mut report).await?;
         report.check(facts! {
-            faults_unnamed: u64::from(warning.is_none()),
+            faults_unnamed: u64::from(warning.is_none() || diagnosis.is_none()),
             new_clients_failed: u64::from(newcomer.is_err()),
             wrong_verdicts: u64::from(is_whole_too_soon),
             expired_early: EXPIRING_KEYS - kept,
@@ -257,11 +258,15 @@ impl<'a> SickCase<'a> {
         Ok(report)
     }
 
-    /// Waits until `status` names the fault, and for [`HOLD`] after that.
-    async fn watch_status(&self, told: &str) -> Result<Option<String>, Failure> {
+    /// Waits until `status` names the fault, and for [`HOLD`] after that. Returns its line, and that of `doctor`.
+    async fn watch_commands(
+        &self,
+        told: &str,
+    ) -> Result<(Option<String>, Option<String>), Failure> {
         let warning = self.until_status_says(told).await?;
         sleep(HOLD).await;
-        Ok(warning)
+        let printed = self.run_command(&["doctor"]).await?.stdout;
+        Ok((warning, line_with(&String::from_utf8_lossy(&printed), told)))
     }
 
     /// Reads all keys on new connections, when the fault has lasted for as long as it may hold up clients.
@@ -383,13 +388,11 @@ impl<'a> SickCase<'a> {
     async fn until_status_says(&self, text: &str) -> Result<Option<String>, Failure> {
         let began = Instant::now();
         while began.elapsed() < NAMING_TIMEOUT {
-            let printed = self.status(&[]).await?.stdout;
+            let printed = self.run_command(&["status"]).await?.stdout;
             let printed = String::from_utf8_lossy(&printed);
-            let line = printed
-                .lines()
-                .find(|line| text.split('|').any(|it| line.to_lowercase().contains(it)));
-            if let Some(line) = line.filter(|_| printed.contains("NOT whole")) {
-                return Ok(Some(line.to_owned()));
+            if let Some(line) = line_with(&printed, text).filter(|_| printed.contains("NOT whole"))
+            {
+                return Ok(Some(line));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -398,14 +401,23 @@ impl<'a> SickCase<'a> {
 
     async fn wait_whole(&self, args: &MachineArgs, deadline: &str) -> Result<Output, Failure> {
         let servers = args.machines.to_string();
-        self.status(&["--wait-whole", "--servers", &servers, "--deadline", deadline]).await
+        self.run_command(&["status", "--wait-whole", "--servers", &servers, "--deadline", deadline])
+            .await
     }
 
-    async fn status(&self, flags: &[&str]) -> Result<Output, Failure> {
+    /// Runs a command for its text, as an operator reads it.
+    async fn run_command(&self, arguments: &[&str]) -> Result<Output, Failure> {
         let access = &self.site.access;
-        let mut status = command(None)?;
-        status.args(["status", "--coordinators", &access.addresses.join(",")]).args(flags);
-        status.arg("--certificate").args(&access.credentials.certificate);
-        Ok(status.stderr(Stdio::piped()).output().await?)
+        let mut command = command(None)?;
+        command.args(arguments).args(["--coordinators", &access.addresses.join(",")]);
+        command.arg("--certificate").args(&access.credentials.certificate);
+        Ok(command.stderr(Stdio::piped()).output().await?)
     }
+}
+
+/// The first line with one of the alternatives, which bars separate.
+fn line_with(printed: &str, alternatives: &str) -> Option<String> {
+    let matches =
+        |line: &&str| alternatives.split('|').any(|text| line.to_lowercase().contains(text));
+    printed.lines().find(matches).map(str::to_owned)
 }
