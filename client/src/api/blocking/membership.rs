@@ -78,9 +78,9 @@ impl BlockingMembership {
 pub struct BlockingGroupWatch(GroupWatch);
 
 impl BlockingGroupWatch {
-    /// As `next`, but `None` also if nothing changes within `time`.
+    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Vec<Member>, Error>> {
-        block_on(self.0.next_within(time))
+        block_within(time, self.0.next())
     }
 }
 
@@ -112,9 +112,9 @@ impl BlockingElection {
 pub struct BlockingLeaderWatch(LeaderWatch);
 
 impl BlockingLeaderWatch {
-    /// As `next`, but `None` also if nothing changes within `time`.
+    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Leader>, Error>> {
-        block_within(time, |until, cx| self.0.poll_until(until, cx))
+        block_within(time, self.0.next())
     }
 }
 

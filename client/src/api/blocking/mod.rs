@@ -310,9 +310,9 @@ impl BlockingTable {
 pub struct BlockingWatch(KeyWatch);
 
 impl BlockingWatch {
-    /// As `next`, but `None` also if nothing changes within `time`.
+    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Object>, Error>> {
-        block_within(time, |until, cx| self.0.poll_until(until, cx))
+        block_within(time, self.0.next())
     }
 }
 

@@ -74,9 +74,9 @@ impl<T: Serialize + DeserializeOwned> BlockingTypedTable<T> {
 pub struct BlockingTypedWatch<T>(TypedWatch<T>);
 
 impl<T: DeserializeOwned> BlockingTypedWatch<T> {
-    /// As `next`, but `None` also if nothing changes within `time`.
+    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<TypedObject<T>>, Error>> {
-        block_within(time, |until, cx| self.0.poll_until(until, cx))
+        block_within(time, self.0.next())
     }
 }
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use ramkeep_wire::Micros;
 
 use super::lock::random_number;
 use super::{KeyWatch, LockGuard, Table};
@@ -98,21 +97,13 @@ impl LeaderWatch {
     pub async fn next(&mut self) -> Option<Result<Option<Leader>, Error>> {
         StreamExt::next(self).await
     }
-
-    pub(in crate::api) fn poll_until(
-        &mut self,
-        until: Micros,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<<Self as Stream>::Item>> {
-        let state = ready!(self.0.poll_until(until, cx));
-        Poll::Ready(state.map(|state| Ok(state?.map(|object| Leader::decode(&object.value)))))
-    }
 }
 
 impl Stream for LeaderWatch {
     type Item = Result<Option<Leader>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_until(Micros::NEVER, cx)
+        let state = ready!(self.0.poll_next_unpin(cx));
+        Poll::Ready(state.map(|state| Ok(state?.map(|object| Leader::decode(&object.value)))))
     }
 }

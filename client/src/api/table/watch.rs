@@ -98,20 +98,19 @@ impl KeyWatch {
     pub async fn next(&mut self) -> Option<Result<Option<Object>, Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
+}
 
-    /// As [`KeyWatch::next`], but also returns `None` when the time `until` is reached.
-    pub(in crate::api) fn poll_until(
-        &mut self,
-        until: Micros,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<KeyState>> {
+impl Stream for KeyWatch {
+    type Item = Result<Option<Object>, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(mut follower) = self.follower.take() {
                 let Table { shards, id, name, deadline, .. } = &self.table;
                 let host =
                     WaitingTable(Table::new(shards.for_waits()?, *id, name.clone(), *deadline));
                 self.waiting = Some(Box::pin(async move {
-                    let state = follower.next(&host, until).await;
+                    let state = follower.next(&host, Micros::NEVER).await;
                     (follower, state.transpose())
                 }));
             }
@@ -136,14 +135,6 @@ impl KeyWatch {
             }
             return Poll::Ready(state);
         }
-    }
-}
-
-impl Stream for KeyWatch {
-    type Item = Result<Option<Object>, Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_until(Micros::NEVER, cx)
     }
 }
 

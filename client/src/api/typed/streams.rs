@@ -6,7 +6,6 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use ramkeep_wire::Micros;
 use serde::de::DeserializeOwned;
 
 use super::{TypedObject, TypedTable};
@@ -52,22 +51,14 @@ impl<T: DeserializeOwned> TypedWatch<T> {
     pub async fn next(&mut self) -> Option<Result<Option<TypedObject<T>>, Error>> {
         StreamExt::next(self).await
     }
-
-    pub(in crate::api) fn poll_until(
-        &mut self,
-        until: Micros,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<<Self as Stream>::Item>> {
-        let state = ready!(self.watch.poll_until(until, cx));
-        Poll::Ready(state.map(|state| self.view.decode_found(&self.key, state?.as_ref())))
-    }
 }
 
 impl<T: DeserializeOwned> Stream for TypedWatch<T> {
     type Item = Result<Option<TypedObject<T>>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_until(Micros::NEVER, cx)
+        let state = ready!(self.watch.poll_next_unpin(cx));
+        Poll::Ready(state.map(|state| self.view.decode_found(&self.key, state?.as_ref())))
     }
 }
 
