@@ -90,3 +90,52 @@ async fn a_term_stays_through_new_values_and_changes_with_the_leader() -> Result
     assert!(plain.value == "term of another kind" && plain.term.is_none());
     Ok(())
 }
+
+#[tokio::test]
+async fn a_group_that_always_has_a_member_is_never_shown_empty() -> Result<(), Error> {
+    let cluster = Cluster::start().await?;
+    let (_, table) = open(&cluster).await;
+    let group = table.group("g");
+    let mut member = group.join("0", HOUR).await?;
+    let mut watch = group.watch();
+    assert_eq!(values(&mut watch).await, "0");
+    let relay = async {
+        for round in 1..20 {
+            // The watch begins its wait, and is then busy elsewhere.
+            assert!(tokio::time::timeout(Duration::from_millis(5), watch.next()).await.is_err());
+            member.set_value("changed").await?;
+            let next = group.join(round.to_string(), HOUR).await?;
+            std::mem::replace(&mut member, next).leave().await?;
+            while let shown = values(&mut watch).await
+                && shown != round.to_string()
+            {
+                assert_ne!(shown, "");
+            }
+        }
+        Ok(())
+    };
+    let reader = async {
+        loop {
+            assert_ne!(group.members().await?, []);
+        }
+    };
+    tokio::select! { done = relay => done, failed = reader => failed }
+}
+
+#[tokio::test]
+async fn a_member_restores_a_roster_that_was_removed_within_its_time_to_live() -> Result<(), Error>
+{
+    let cluster = Cluster::start().await?;
+    let (_, table) = open(&cluster).await;
+    let _member = table.group("g").join("a", Duration::from_secs(3)).await?;
+    let mut watch = table.watch(b"g\0roster");
+    // The check that follows the join could mend the first removal.
+    for _ in 0..2 {
+        let removed = table.remove(b"g\0roster").await?;
+        let restored = async {
+            while watch.next().await.unwrap().unwrap().map(|roster| roster.version) <= removed {}
+        };
+        tokio::time::timeout(LONG_DEADLINE / 2, restored).await.unwrap();
+    }
+    Ok(())
+}

@@ -5,6 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// The end of the key that lists a group's members. No policy evicts it, because the members would not notice.
+pub const ROSTER_SUFFIX: &[u8] = b"\0roster";
+
 /// The keys that masters may remove from a table to make room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ramkeep_wire::Micros;
+use ramkeep_wire::{Micros, Version};
 
 use super::roster::RosterEntry;
 use crate::Object;
@@ -38,11 +38,39 @@ struct ListedMember {
 pub struct MemberView {
     listed: Vec<ListedMember>,
     has_changed: bool,
+    /// The version of the roster, or 0 if it is absent.
+    version: Version,
+    /// Whether a member's key was found gone since the roster was read.
+    has_lost_member: bool,
+}
+
+fn version_of(roster: Option<&Object>) -> Version {
+    roster.map_or(Version(0), |roster| roster.version)
 }
 
 impl MemberView {
+    /// Whether the view may have a later roster than this one.
+    #[must_use]
+    pub fn is_ahead_of(&self, roster: Option<&Object>) -> bool {
+        self.version > version_of(roster)
+    }
+
+    /// Whether a member has gone since the roster was read, so that its successor may be missing.
+    #[must_use]
+    pub fn has_lost_member(&self) -> bool {
+        self.has_lost_member
+    }
+
+    /// Whether no listed member is known to live.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.listed.iter().all(|member| member.value.is_none())
+    }
+
     /// Takes a new state of the roster.
     pub fn handle_roster(&mut self, roster: Option<&Object>) {
+        self.version = version_of(roster);
+        self.has_lost_member = false;
         let mut known =
             BTreeMap::from_iter(self.listed.drain(..).map(|member| (member.entry.id, member)));
         for entry in RosterEntry::decode_all(roster.map_or(&[], |roster| &roster.value)) {
@@ -76,6 +104,7 @@ impl MemberView {
             member.next_read = rounded.map_or(Micros::NEVER, Micros);
             let value = object.map(|object| object.value);
             self.has_changed |= member.value != value;
+            self.has_lost_member |= value.is_none();
             member.value = value;
         }
     }

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ramkeep_wire::eviction::ROSTER_SUFFIX;
 
 use super::{LockHost, read};
 use crate::{Error, mutants};
@@ -35,7 +36,7 @@ impl GroupKeys {
     /// The key of the roster.
     #[must_use]
     pub fn roster(&self) -> Bytes {
-        [&self.0[..], b"\0roster"].concat().into()
+        [&self.0[..], ROSTER_SUFFIX].concat().into()
     }
 
     /// The key of a member.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_rpc::clock;
+use ramkeep_wire::Micros;
 use tokio::sync::{mpsc, oneshot};
 
 use super::lock::random_number;
@@ -61,7 +62,8 @@ impl Group {
         }
         let id = random_number()?;
         let (announcements, requests) = mpsc::unbounded_channel();
-        let listing = KeptListing { listing: Listing { keys: self.keys.clone(), id }, requests };
+        let listing =
+            KeptListing { listing: Listing { keys: self.keys.clone(), id }, requests, ttl };
         let key = self.keys.member(id);
         let guard = self.table.contend(&key, value.as_ref(), ttl, false, Some(listing)).await?;
         // Nobody else knows the key, so only an answer that came after its expiry gives no guard.
@@ -77,6 +79,7 @@ impl Group {
     }
 
     /// The members, in the order in which they joined. It has each that is a member during the whole call.
+    /// It is empty only if the group was so at some moment.
     ///
     /// # Errors
     /// As [`Table::read`].
@@ -85,8 +88,7 @@ impl Group {
     /// Cancel safe: the call changes nothing.
     pub async fn members(&self) -> Result<Vec<Member>, Error> {
         let mut view = MemberView::default();
-        view.handle_roster(self.table.read(self.keys.roster()).await?.as_ref());
-        self.read_due(&mut view).await?;
+        self.update(&mut view, true, clock::now() + self.table.deadline).await?;
         Ok(view.members())
     }
 
@@ -95,11 +97,31 @@ impl Group {
         GroupWatch::new(self)
     }
 
-    pub(super) async fn read_due(&self, view: &mut MemberView) -> Result<(), Error> {
-        let asked = clock::now();
-        let keys = Vec::from_iter(view.due(asked).map(|id| self.keys.member(id)));
-        view.handle_reads(asked, self.table.multi_read(&keys).await?);
-        Ok(())
+    /// Reads the members that are due, after the roster if it `needs_roster`.
+    ///
+    /// Say that the roster lists A. Then B joins, A leaves, and the read of A's key finds nothing. Only a
+    /// later roster shows B. So the roster is read again after a loss, and for as long as nobody is left.
+    pub(super) async fn update(
+        &self,
+        view: &mut MemberView,
+        needs_roster: bool,
+        deadline: Micros,
+    ) -> Result<(), Error> {
+        let table =
+            || self.table.with_deadline(deadline.since(clock::now()).min(self.table.deadline));
+        let mut is_repeated = false;
+        loop {
+            if needs_roster || is_repeated {
+                view.handle_roster(table().read(self.keys.roster()).await?.as_ref());
+            }
+            let asked = clock::now();
+            let keys = Vec::from_iter(view.due(asked).map(|id| self.keys.member(id)));
+            view.handle_reads(asked, table().multi_read(&keys).await?);
+            if !view.has_lost_member() || (is_repeated && !view.is_empty()) {
+                return Ok(());
+            }
+            is_repeated = true;
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
 use ramkeep_rpc::clock;
+use ramkeep_wire::Micros;
 
 use super::{Group, KeyWatch, Table};
 use crate::runtime::call::sleep;
@@ -66,11 +67,15 @@ impl GroupFollower {
         let has_reported = std::mem::take(&mut self.has_reported);
         loop {
             self.wait_for_news().await?;
-            if let Some(roster) = self.roster.news.take() {
+            let news = self.roster.news.take();
+            // The watch can lag behind a read, but the roster can also be removed or restored.
+            let is_unclear = self.view.has_lost_member()
+                || news.as_ref().is_some_and(|roster| self.view.is_ahead_of(roster.as_ref()));
+            if let Some(roster) = news.filter(|_| !is_unclear) {
                 self.view.handle_roster(roster.as_ref());
             }
             // An outage may have begun long before these reads, and only the roster's watch knows when.
-            let reads = self.group.read_due(&mut self.view);
+            let reads = self.group.update(&mut self.view, is_unclear, Micros::NEVER);
             select(pin!(reads), pin!(self.roster.receive_until_error())).await.factor_first().0?;
             if self.view.take_has_changed() || !has_reported {
                 self.has_reported = true;
@@ -83,7 +88,7 @@ impl GroupFollower {
     async fn wait_for_news(&mut self) -> Result<(), Error> {
         if !self.roster.is_in_touch {
             return self.roster.receive().await;
-        } else if self.roster.news.is_some() {
+        } else if self.roster.news.is_some() || self.view.has_lost_member() {
             return Ok(());
         }
         // On the client's own shard, a pending timer would keep lone calls from polling.
@@ -123,14 +128,6 @@ impl GroupWatch {
     /// Cancel safe: the watch keeps its waits, so no change is lost.
     pub async fn next(&mut self) -> Option<Result<Vec<Member>, Error>> {
         self.lists.next().await
-    }
-
-    /// As [`GroupWatch::next`], but also returns `None` after `time`.
-    pub(in crate::api) async fn next_within(&mut self, time: Duration) -> Option<MemberList> {
-        match select(self.lists.next(), pin!(sleep(&self.table.shard, time))).await {
-            Either::Left((list, _)) => list,
-            Either::Right(_) => None,
-        }
     }
 }
 

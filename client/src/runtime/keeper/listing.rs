@@ -14,8 +14,9 @@ use crate::Error;
 use crate::session::MAYBE_APPLIED;
 use crate::waiting::{GroupKeys, Listing, LockHost, RosterChange, WaitingHost};
 
-/// The interval between a member's checks of the roster.
-const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// A member checks the roster once in its time to live, within these bounds.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Where the keeper sends the result of a caller's request.
 pub(crate) type KeeperReply = oneshot::Sender<Result<(), Error>>;
@@ -80,6 +81,7 @@ impl RosterEditor {
 pub(crate) struct KeptListing {
     pub(crate) listing: Listing,
     pub(crate) requests: mpsc::UnboundedReceiver<KeeperReply>,
+    pub(crate) ttl: Duration,
 }
 
 impl KeptListing {
@@ -114,7 +116,8 @@ impl KeptListing {
                     if let Err(error) = check.await {
                         tracing::debug!(%error, "the check of a group's roster has failed");
                     }
-                    next_check = Some(host.now() + CHECK_INTERVAL);
+                    next_check =
+                        Some(host.now() + self.ttl.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
                 }
             }
         }
