@@ -170,8 +170,9 @@ pub enum Error {
     /// client is unharmed.
     #[error("this client belongs to the parent process; connect again after a fork")]
     Forked,
-    /// A value is not JSON of the requested type, or cannot be encoded; nothing was changed.
-    #[error("the value does not fit its type: {0}")]
+    /// A value is not JSON of the requested type, or cannot be encoded; nothing was changed. The field
+    /// names the key. `Display` shows only its start, because a key may be a secret such as a session's id.
+    #[error("the value does not fit its type: {}", with_short_key(.0))]
     Json(String),
     /// The text is not a valid position, or the position belongs to another range.
     #[error("this is no position of this range")]
@@ -182,6 +183,18 @@ pub enum Error {
     /// `Client::open_table` has found no table of this name.
     #[error("there is no table \"{0}\"; `create_table` or `ramkeep table create` makes it")]
     UnknownTable(String),
+}
+
+/// Shortens the key at the end of a text such as `EOF (table "t", key "k")`.
+fn with_short_key(text: &str) -> String {
+    const SHOWN_CHARS: usize = 8;
+    const BEFORE_KEY: &str = "\", key \"";
+    let shortened = text.strip_suffix("\")").and_then(|text| {
+        let (start, key) = text.rsplit_once(BEFORE_KEY)?;
+        let (end, _) = key.char_indices().nth(SHOWN_CHARS)?;
+        Some(format!("{start}{BEFORE_KEY}{}...\")", &key[..end]))
+    });
+    shortened.unwrap_or_else(|| text.to_owned())
 }
 
 fn describe_timeout(maybe_applied: bool) -> &'static str {

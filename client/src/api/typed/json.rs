@@ -164,3 +164,11 @@ impl BlockingTransaction {
         encode(table.name(), key.as_ref(), value).map(|bytes| self.write(table, key, bytes))
     }
 }
+
+#[cfg(test)]
+#[test]
+fn an_error_prints_only_the_start_of_its_key() {
+    let error = encode("t", br#"session:", key "7f3a"#, &f64::NAN).expect_err("JSON has no NaN");
+    assert!(error.to_string().ends_with(r#"(table "t", key "session:...")"#), "{error}");
+    assert!(matches!(error, Error::Json(field) if field.contains("7f3a")));
+}
