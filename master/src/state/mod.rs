@@ -57,8 +57,7 @@ pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, wit
 pub(crate) use departures::{Departures, cause_of_expiry};
 pub(crate) use entries::{Entries, LocatedObject};
 pub(crate) use evictor::{
-    AccessTimes, EvictionScope, Evictor, SampledKey, VictimSearch, headroom_divisor,
-    is_mostly_parts,
+    AccessTimes, EvictionScope, Evictor, SampledKey, VictimSearch, is_mostly_parts,
 };
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
 pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};

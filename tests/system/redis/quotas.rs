@@ -1,5 +1,9 @@
 //! A quota holds for a table as a whole, wherever its data lies.
 
+use std::time::Duration;
+
+use ramkeep_client::blocking::BlockingClient;
+
 use super::support::{Connection, cluster_with_front, connect, info};
 use crate::harness::{Cluster, await_that};
 
@@ -94,4 +98,34 @@ fn a_cache_of_a_few_large_values_takes_every_write() {
     }
     // A write evicts its own size, which takes two keys if theirs are shorter.
     assert!([":2", ":3"].contains(&&*redis.ask("DBSIZE")));
+}
+
+#[test]
+fn a_spread_cache_keeps_the_key_that_was_just_written() {
+    let (cluster, mut redis) = spread("--servers 4 --replicas 0");
+    cluster.json(&["table", "quota", "db0", "400KiB"]);
+    cluster.json(&["table", "evict", "db0", "all"]);
+    let mut random = fastrand::Rng::with_seed(1);
+    for at in 0..250 {
+        let value = "v".repeat(random.usize(30_000..90_000));
+        assert_eq!(redis.ask(&format!("SET k{at} {value}")), "+OK");
+        assert_eq!(redis.ask(&format!("EXISTS k{at}")), ":1", "{at}");
+    }
+}
+
+#[test]
+fn a_cache_does_not_evict_the_roster_of_a_group() {
+    let (cluster, mut redis) = spread("--servers 3");
+    cluster.json(&["table", "quota", "db0", "100KiB"]);
+    cluster.json(&["table", "evict", "db0", "all"]);
+    let table = BlockingClient::connect(&cluster.addresses).unwrap().table("db0").unwrap();
+    let member = table.group("g").join("v", Duration::from_secs(600)).unwrap();
+    let own_key = [&b"g\0member"[..], &member.id().to_be_bytes()].concat();
+    for at in 0..300 {
+        assert_eq!(redis.ask(&format!("SET k{at} {}", "v".repeat(1_000))), "+OK");
+        // This keeps the key in use, as frequent renewals would.
+        table.read(&own_key).unwrap();
+    }
+    assert!(info(&mut redis, "evicted_keys") > 100 && member.is_held());
+    assert_eq!(table.group("g").members().unwrap().len(), 1);
 }

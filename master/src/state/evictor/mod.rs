@@ -8,16 +8,16 @@ mod uses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::{EvictionPolicy, Scarcity};
+use ramkeep_wire::{KeyHash, TableId};
 
 use crate::state::quotas::CountedObject;
 use crate::state::tablets::Owned;
 use pressure::SpaceDemand;
 
-pub(crate) use pressure::{headroom_divisor, is_mostly_parts};
+pub(crate) use pressure::is_mostly_parts;
 pub(crate) use search::{SampledKey, VictimSearch};
 pub(crate) use uses::AccessTimes;
 
@@ -52,6 +52,8 @@ impl EvictionScope {
 pub(crate) struct Evictor {
     pub(crate) policies: BTreeMap<TableId, EvictionPolicy>,
     pub(crate) uses: Arc<AccessTimes>,
+    /// The key that was written last.
+    pub(crate) newest: KeyHash,
     /// The memory of `uses`.
     bytes: u64,
     /// Number of masters. If one crashes, its data must fit on the others.
@@ -69,6 +71,7 @@ impl Evictor {
         Self {
             policies: BTreeMap::new(),
             uses,
+            newest: KeyHash(0),
             bytes: 0,
             masters: 1,
             searches: BTreeMap::new(),
@@ -123,12 +126,15 @@ impl Evictor {
         self.gained += gain;
         // The write has found room, so the rest of its demand must not evict its own key.
         if let Some(demand) = self.demands.get_mut(&EvictionScope::Quota(table))
-            && gain >= demand.bytes
+            && bytes(new) >= demand.bytes
         {
             demand.bytes = 0;
         }
         match (old, new) {
-            (_, Some(new)) if !new.is_part => self.uses.record(table, owned.hash()),
+            (_, Some(new)) if !new.is_part => {
+                self.uses.record(table, owned.hash());
+                self.newest = owned.hash();
+            }
             (Some(old), None) if old.is_part => {
                 self.demands.remove(&EvictionScope::Quota(table));
                 self.demands.remove(&EvictionScope::Memory);

@@ -41,17 +41,18 @@ pub(crate) fn is_mostly_parts(counts: &TableCounts) -> bool {
     counts.part_bytes > counts.bytes / 2
 }
 
-/// Eviction keeps one part in this many of a quota free.
-pub(crate) fn headroom_divisor(counts: &TableCounts) -> u64 {
-    if is_mostly_parts(counts) { QUOTA_HEADROOM_WITH_PARTS } else { QUOTA_HEADROOM }
-}
-
 impl Evictor {
-    /// The [`headroom_divisor`] of a table with these counts, if its policy covers something of it here.
+    /// Eviction keeps one part in this many of a table's quota free, if its policy covers something here.
     pub(crate) fn quota_headroom(&self, table: TableId, counts: &TableCounts) -> Option<u64> {
         let policy = self.policies.get(&table)?;
         let keys = if policy.covers(false) { counts.keys } else { counts.expiring };
-        (keys > 0 || is_mostly_parts(counts)).then(|| headroom_divisor(counts))
+        match keys {
+            _ if is_mostly_parts(counts) => Some(QUOTA_HEADROOM_WITH_PARTS),
+            0 => None,
+            // A master's only key may be the newest of the table, so it does not go for mere headroom.
+            1 => Some(u64::MAX),
+            _ => Some(QUOTA_HEADROOM),
+        }
     }
 
     /// The counts of a scope's tables that have a policy, and the number of their evictable keys.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{KeyHash, Spot, WallTime};
 
-use super::uses::AccessTimes;
+use super::Evictor;
 use crate::index::Reference;
 use crate::state::clock::WallTimer;
 
@@ -43,7 +43,7 @@ impl VictimSearch {
     }
 
     /// Moves on after the bucket that ends at `end`. Chooses the victims if the sample is complete.
-    pub(crate) fn end_bucket(&mut self, end: Spot, uses: &AccessTimes, now: WallTime) {
+    pub(crate) fn end_bucket(&mut self, end: Spot, evictor: &Evictor, now: WallTime) {
         self.covered += u128::from(end.0 - self.at.0) + 1;
         self.at = end.next().unwrap_or_default();
         if self.sample.len() < SAMPLE && self.covered <= u64::MAX.into() {
@@ -52,7 +52,7 @@ impl VictimSearch {
         if self.sample.is_empty() {
             self.exhausted = WallTimer::new(now, EXHAUSTED_COOLDOWN);
         }
-        self.sample.sort_by_key(|key| uses.age(key.used));
+        self.sample.sort_by_key(|key| (evictor.uses.age(key.used), key.hash != evictor.newest));
         let spared = self.sample.len() - self.sample.len().div_ceil(VICTIM_DIVISOR);
         self.victims.extend(self.sample.drain(..).skip(spared));
         self.covered = 0;

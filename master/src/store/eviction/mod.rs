@@ -15,7 +15,7 @@ use ramkeep_wire::eviction::Scarcity;
 use ramkeep_wire::standby::max_spreadable_bytes;
 use ramkeep_wire::{TableId, WallTime};
 
-use crate::state::{EvictionScope, ExpiryStep, WorkBudget, headroom_divisor, is_mostly_parts};
+use crate::state::{EvictionScope, ExpiryStep, WorkBudget, is_mostly_parts};
 use crate::store::engine::{Store, Writer};
 use victims::{EvictionGoal, evict_towards};
 
@@ -87,7 +87,7 @@ pub(crate) fn take_excess(writer: &mut Writer, table: TableId) -> Option<(u64, S
 
 /// The amount that this master should evict without a front's request.
 fn local_goal(writer: &Writer, scope: EvictionScope, now: WallTime) -> Option<EvictionGoal> {
-    let (counts, _) =
+    let (counts, keys) =
         Some(writer.evictor.evictable(writer.quotas(), scope)).filter(|(_, keys)| *keys > 0)?;
     let skips_collections = is_mostly_parts(&counts);
     let bytes = if skips_collections {
@@ -96,18 +96,23 @@ fn local_goal(writer: &Writer, scope: EvictionScope, now: WallTime) -> Option<Ev
     } else {
         excess(writer, scope, &counts)
     };
-    (bytes > 0).then_some(EvictionGoal { bytes, keys: u32::MAX, skips_collections })
+    // The last key has another level, so it gets a step of its own.
+    let keys = (keys - 1).clamp(1, u32::MAX.into()) as u32;
+    (bytes > 0).then_some(EvictionGoal { bytes, keys, skips_collections })
 }
 
 /// The bytes by which a scope with these counts is too full.
 fn excess(writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
     let demanded = writer.evictor.demands.get(&scope).map_or(0, |demand| demand.bytes);
-    let free = headroom_divisor(counts);
     let above = match scope {
-        EvictionScope::Quota(table) => writer.quotas().excess(table, free).unwrap_or_else(|| {
-            let level = writer.quota_share(table).map_or(u64::MAX, |share| share - share / free);
-            counts.bytes.saturating_sub(level)
-        }),
+        EvictionScope::Quota(table) => {
+            let free = writer.evictor.quota_headroom(table, counts).unwrap_or(u64::MAX);
+            writer.quotas().excess(table, free).unwrap_or_else(|| {
+                let level =
+                    writer.quota_share(table).map_or(u64::MAX, |share| share - share / free);
+                counts.bytes.saturating_sub(level)
+            })
+        }
         // The objects that wait for the sweep, or for their table to spread, still count as live.
         EvictionScope::Memory if writer.is_sweeping() || writer.is_spreading() => 0,
         EvictionScope::Memory => {

@@ -3,6 +3,7 @@
 use ramkeep_memory::Guard;
 use ramkeep_wire::WallTime;
 use ramkeep_wire::entry::Object;
+use ramkeep_wire::eviction::ROSTER_SUFFIX;
 use ramkeep_wire::redis_keys::{HashDeadlines, id_of_parts, is_part};
 
 use crate::index::Reference;
@@ -99,7 +100,7 @@ impl EvictionStep<'_> {
                 });
             }
         }
-        search.end_bucket(end, &writer.evictor.uses, self.now);
+        search.end_bucket(end, &writer.evictor, self.now);
     }
 
     /// The key of an object, if the object is evictable.
@@ -110,6 +111,7 @@ impl EvictionStep<'_> {
             && HashDeadlines::of(object.value).is_none_or(|hash| hash.of_key.is_some());
         let stays = !self.scope.has(object.table)
             || !policy.covers(expires)
+            || (expires && object.key.ends_with(ROSTER_SUFFIX))
             || (is_part(object.key) && !mutants::EVICT_PARTS.is_planted())
             || (self.skips_collections && id_of_parts(object.value).is_some());
         if stays {
