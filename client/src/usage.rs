@@ -25,8 +25,18 @@ impl UsageOfMasters {
         task: impl Fn(usize) -> Option<EvictionTask>,
         run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
     ) -> Result<Self, Error> {
-        let mut all = Vec::<TableUsage>::new();
-        let mut departures = Vec::new();
+        let mut usage = Self::default();
+        usage.gather(table, task, run).await.map(|()| usage)
+    }
+
+    /// As [`Self::ask`], but an error leaves the answers of the masters before it.
+    pub async fn gather(
+        &mut self,
+        table: TableId,
+        task: impl Fn(usize) -> Option<EvictionTask>,
+        run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
+    ) -> Result<(), Error> {
+        let Self { masters: all, departures } = self;
         let mut hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
         while let Some(&(first, _)) = hashes.first() {
             let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
@@ -55,7 +65,7 @@ impl UsageOfMasters {
             }
             all.push(usage);
         }
-        Ok(Self { masters: all, departures })
+        Ok(())
     }
 
     /// The sums of their counts.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
+use ramkeep_wire::moves::MovedDepartures;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
@@ -39,6 +40,9 @@ impl Master {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
             OrderCommand::TakeRecovered(recovered) => {
+                let tables = recovered.iter().map(|tablet| tablet.range.table);
+                let subscriptions = tables.map(|table| MovedDepartures { table, keys: Vec::new() });
+                self.store.keep_departures(subscriptions.collect());
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
             OrderCommand::Recover(order) => {

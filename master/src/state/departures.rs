@@ -4,21 +4,28 @@
 //! 1. Keys are kept only while a front asks for those of their table, and each is handed out once.
 //! 2. They move with their ranges, because fronts ask only the owners of a table. The target keeps new
 //!    ones from the commit on, because keys can expire there before a front asks (SAFETY 128).
+//! 3. A recovery cannot tell whether fronts had asked, so it subscribes to its tables.
+//! 4. A master that stops in order lets no further key depart, and waits until the fronts have the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ramkeep_wire::data::{Departure, DepartureCause};
+use ramkeep_wire::data::{Departure, DepartureCause, Status};
 use ramkeep_wire::moves::MovedDepartures;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::redis_keys::HashDeadlines;
 use ramkeep_wire::{TableId, WallTime};
 
+use crate::state::RefusedOp;
 use crate::state::clock::WallTimer;
 use crate::state::tablets::{Owned, Tablets};
 
-/// The keys of a table are forgotten when no front has asked for this long.
-const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The keys of a table are forgotten when no front has asked for this long. A front asks the masters
+/// in turn, so this is well above the time for which it waits for one.
+const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An answer counts as received if a front asks again this much later. It waits for the backups.
+const ANSWER_TIME: Duration = Duration::from_millis(40);
 /// Memory for the keys of all tables. Further ones are lost.
 const MAX_BYTES: usize = 16 << 20;
 /// Size in bytes at which an answer takes no further key.
@@ -30,13 +37,19 @@ pub(crate) struct Departures {
     tables: BTreeMap<TableId, SubscribedTable>,
     bytes: usize,
     pub(crate) is_paused: bool,
+    is_draining: bool,
+    next_check: WallTimer,
 }
 
 #[derive(Debug, Default)]
 struct SubscribedTable {
-    /// `None` after a move has brought the table, until the clock is read next.
+    /// `None` after a move or a recovery has brought the table, until the clock is read next.
     timer: Option<WallTimer>,
     queue: VecDeque<Departure>,
+    /// Whether a front has asked this master.
+    is_asked: bool,
+    /// Set while an answer with keys may be under way.
+    answer: Option<WallTimer>,
 }
 
 fn size(departure: &Departure) -> usize {
@@ -69,6 +82,20 @@ impl Departures {
         self.tables.contains_key(&table)
     }
 
+    /// Refuses the departure of a key that no front would learn of.
+    pub(crate) fn admit(&self, table: TableId) -> Result<(), RefusedOp> {
+        let is_refused =
+            self.is_draining && self.tables.get(&table).is_some_and(|table| table.is_asked);
+        if is_refused { Err(RefusedOp(Status::RetryLater)) } else { Ok(()) }
+    }
+
+    /// Admits no further departure. Returns whether the fronts have all earlier ones.
+    pub(crate) fn drain(&mut self) -> bool {
+        self.is_draining = true;
+        let mut asked = self.tables.values().filter(|table| table.is_asked);
+        asked.all(|table| table.queue.is_empty() && table.answer.is_none())
+    }
+
     pub(crate) fn record(&mut self, owned: Owned<'_>, cause: DepartureCause) {
         if self.has_subscriber(owned.table()) {
             self.keep(owned.table(), [Departure { cause, key: owned.key().to_vec() }]);
@@ -88,6 +115,10 @@ impl Departures {
 
     /// Forgets the tables that no front subscribes to any more.
     pub(crate) fn forget_unsubscribed(&mut self, now: WallTime) {
+        if self.next_check.is_active(now) {
+            return;
+        }
+        self.next_check = WallTimer::new(now, TIMEOUT_CHECK_INTERVAL);
         let is_unsubscribed = |_: &TableId, subscribed: &mut SubscribedTable| {
             !subscribed
                 .timer
@@ -104,10 +135,15 @@ impl Departures {
         self.forget_unsubscribed(now);
         let subscribed = self.tables.entry(table).or_default();
         subscribed.timer = Some(WallTimer::new(now, SUBSCRIPTION_TIMEOUT));
+        subscribed.is_asked = true;
+        subscribed.answer.take_if(|answer| !answer.is_active(now));
         if self.is_paused {
             return Vec::new();
         }
         let page = take_page(&mut subscribed.queue);
+        if !page.is_empty() {
+            subscribed.answer = Some(WallTimer::new(now, ANSWER_TIME));
+        }
         self.bytes -= page.iter().map(size).sum::<usize>();
         page
     }

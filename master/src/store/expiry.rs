@@ -155,6 +155,7 @@ impl Store {
     /// Removes some overdue objects. Does nothing before the earliest deadline.
     pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
         let mut writer = self.writer();
+        writer.departures.forget_unsubscribed(now);
         let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
         if !may_append || !(writer.deadlines.is_due(now) || writer.deadlines.is_urgent) {
             return ExpiryStep::default();

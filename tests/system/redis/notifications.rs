@@ -1,8 +1,14 @@
 //! Keyspace notifications.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::support::{Connection, cluster, cluster_without_failover, connect, front, redis};
+use rustix::process::Signal;
+
+use super::support::{
+    Connection, cluster, cluster_with_front, cluster_without_failover, connect, front, redis,
+};
+use crate::harness::{send, suspend};
 
 #[test]
 fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
@@ -69,10 +75,38 @@ fn no_expiry_is_lost_or_repeated_while_its_database_moves() {
             break;
         }
     }
+    assert_each_expires_once(&mut redis, &mut listener, KEYS);
+}
+
+#[test]
+fn no_expiry_is_lost_when_its_master_stops_or_was_killed_before() {
+    const KEYS: usize = 1_000;
+    for (signal, standby_from) in [(Signal::TERM, "0"), (Signal::KILL, "0"), (Signal::KILL, "1GiB")]
+    {
+        let (cluster, address) =
+            cluster_with_front(&format!("--servers 3 --standby-from {standby_from}"));
+        let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));
+        redis.ask("CONFIG SET notify-keyspace-events Egx; SET end 1");
+        listener.ask("PSUBSCRIBE __keyevent@0__:*");
+        let master = cluster.owners_of("db0")[0];
+        let set = |number| format!("SET {number} v PX {}", 1_500 + number);
+        redis.ask(&Vec::from_iter((0..KEYS).map(set)).join("; "));
+        // A master that is killed takes along the keys that it has expired and not handed out.
+        if signal == Signal::KILL {
+            suspend(master.pid);
+        }
+        std::thread::sleep(Duration::from_millis(1_700));
+        send(master.pid, signal);
+        assert_each_expires_once(&mut redis, &mut listener, KEYS);
+    }
+}
+
+/// The removal of the key `end` shows that no further event follows.
+fn assert_each_expires_once(redis: &mut Connection, listener: &mut Connection, keys: usize) {
     let mut expired = BTreeSet::new();
-    while expired.len() < KEYS {
+    while expired.len() < keys {
         let event = listener.receive();
-        let event = event.unwrap_or_else(|| panic!("{} of {KEYS} have come", expired.len()));
+        let event = event.unwrap_or_else(|| panic!("{} of {keys} have come", expired.len()));
         assert_eq!(event.2[2].1, "__keyevent@0__:expired");
         assert!(expired.insert(event.2[3].1.clone()), "{event} has come twice");
     }

@@ -141,6 +141,7 @@ impl Writer {
                 {
                     return Err(RefusedOp(Status::RetryLater));
                 }
+                self.departures.admit(owned.table())?;
                 // A flipped bit in the deadline must not remove the object.
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
@@ -148,7 +149,6 @@ impl Writer {
                 if self.departures.has_subscriber(owned.table()) {
                     let object = self.entries(guard).object(old.reference);
                     let cause = cause_of_expiry(object.map_or(&[], |object| object.value));
-                    self.departures.forget_unsubscribed(wall.now());
                     self.departures.record(owned, cause);
                 }
                 self.quotas.update(owned.table(), |counts| counts.expired += 1);
@@ -363,6 +363,7 @@ impl Writer {
         owned: Owned<'_>,
         old: &CurrentObject,
     ) -> Result<(), RefusedOp> {
+        self.departures.admit(owned.table())?;
         if mutants::EVICT_UNLOGGED.is_planted() {
             self.discard_object(owned.hash(), owned.key().len(), old);
         } else {

@@ -231,6 +231,12 @@ impl Store {
         }
     }
 
+    /// Lets no key expire or be evicted that fronts would announce, because this master is about to stop.
+    /// Returns whether they have taken all such keys.
+    pub fn drain_departures(&self) -> bool {
+        self.writer().departures.drain()
+    }
+
     /// Stops or resumes handing out departures. The commit of a move can close the connections of the
     /// target's clients (SAFETY 61), and an answer that is lost then would take its keys with it.
     pub(crate) fn pause_departures(&self, is_paused: bool) {

@@ -64,6 +64,11 @@ impl CommandFault {
         )
     }
 
+    /// Whether memory or a quota has no room for the changes.
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
+    }
+
     /// Whether nothing was changed, and the same command may succeed later.
     pub(super) fn is_transient(&self) -> bool {
         match self {

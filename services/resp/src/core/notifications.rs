@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select;
+use ramkeep_client::internal::{EncodedOperation, UsageOfMasters};
 use ramkeep_client::{Error, Reject};
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Rights;
@@ -105,12 +106,16 @@ impl Notifications {
 
     /// Takes the expired and evicted keys from the masters of a database. Returns how many there were.
     async fn collect<H: FrontHost>(&self, db: u8, table: &HostTable<H>) -> Result<usize, Error> {
-        let departures = table.usage(|_| Some(EvictionTask::TakeDepartures)).await?.departures;
-        let count = departures.len();
-        for Departure { cause, key } in departures {
+        let run =
+            async |operation: &EncodedOperation| table.run_all(1, |_| operation).await.remove(0);
+        let mut usage = UsageOfMasters::default();
+        // One master's outage must not lose the keys that others have handed out.
+        let asked = usage.gather(table.id, |_| Some(EvictionTask::TakeDepartures), run).await;
+        let count = usage.departures.len();
+        for Departure { cause, key } in usage.departures {
             self.record(KeyEvent::Departed(cause), db, &key.into());
         }
-        Ok(count)
+        asked.map(|()| count)
     }
 
     /// Masters keep keys only once they were asked for them. So a new database is asked before its first
@@ -207,6 +212,7 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
     let Notifications { queue, bytes, queued, .. } = &*front.notifications;
     let caller = Rc::default();
     let mut has_failed = false;
+    let is_outage = |fault: &CommandFault| fault.is_transient() && !fault.is_full();
     loop {
         queued.until(|| !queue.borrow().is_empty()).await;
         let count = queue.borrow().len().min(MAX_GROUP);
@@ -214,8 +220,13 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
             Vec::from_iter(queue.borrow_mut().drain(..count).map(|step| AtomicJob::of(0, step)));
         let size: usize = jobs.iter().map(|job| job.steps[0].size()).sum();
         while !jobs.is_empty() {
-            let results;
-            (results, jobs) = front.submit(&User::Trusted, &caller, jobs).await;
+            let (results, _) = front.submit(&User::Trusted, &caller, jobs.clone()).await;
+            // Events that an outage has kept from being published wait for its end.
+            if results.iter().all(|result| result.as_ref().is_err_and(is_outage)) {
+                front.host.sleep(DEPARTURE_INTERVAL).await;
+                continue;
+            }
+            jobs.drain(..results.len());
             let fault = results.into_iter().find_map(Result::err);
             if !std::mem::replace(&mut has_failed, fault.is_some())
                 && let Some(fault) = fault

@@ -234,10 +234,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Asks whether the backups still run. Before [`Self::begin_stop`], call this until it returns true.
-    pub fn check_backups(&mut self, now: Micros) -> bool {
+    /// Asks whether the backups still run, and hands the expired keys to the fronts.
+    /// Before [`Self::begin_stop`], call this until it returns true.
+    pub fn prepare_stop(&mut self, now: Micros) -> bool {
         match &mut self.phase {
-            ServerPhase::Enlisted(enlisted) => enlisted.check_backups(now),
+            ServerPhase::Enlisted(enlisted) => enlisted.prepare_stop(now),
             ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(_) => true,
         }
     }

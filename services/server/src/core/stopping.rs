@@ -52,13 +52,15 @@ impl Stops {
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Probes the backups at the first call, because one that has just lost its power looks healthy. Returns
-    /// whether enough have answered, or the others are overdue.
-    pub(super) fn check_backups(&mut self, now: Micros) -> bool {
+    /// whether enough have answered and the fronts have the expired keys, or else the time is up.
+    pub(super) fn prepare_stop(&mut self, now: Micros) -> bool {
         if self.stops.checks_since.is_none() {
             self.probes.probe_anew(now, self.links.keys().copied());
         }
         let waited = now.since(*self.stops.checks_since.get_or_insert(now));
-        waited >= PEER_SILENT_AFTER || LastCopies::on(&[self.me], self.own_copies(now)).is_empty()
+        let is_drained = self.master().is_none_or(|master| master.store().drain_departures());
+        let has_copies = LastCopies::on(&[self.me], self.own_copies(now)).is_empty();
+        (is_drained && has_copies) || waited >= PEER_SILENT_AFTER
     }
 
     /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.

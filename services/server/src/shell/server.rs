@@ -222,10 +222,10 @@ impl ServerShell {
         due
     }
 
-    /// As [`ServerCore::begin_stop`], once the backups have answered or are overdue.
+    /// As [`ServerCore::begin_stop`], after [`ServerCore::prepare_stop`].
     pub async fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
         const POLL_INTERVAL: Duration = Duration::from_millis(1);
-        while !self.with_core(ServerCore::check_backups) {
+        while !self.with_core(ServerCore::prepare_stop) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let has_files = !ProcessHealth::now().has_lost_files;
