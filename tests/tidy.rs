@@ -188,8 +188,10 @@ fn every_dependency_between_top_folders_points_down() {
         };
         let manifest = manifest(user);
         for kind in ["dependencies", "dev-dependencies"] {
-            let names =
-                manifest.get(kind).into_iter().flat_map(|all| all.as_table().unwrap().keys());
+            let targets =
+                manifest.get("target").into_iter().flat_map(|all| all.as_table().unwrap().values());
+            let lists = targets.filter_map(|target| target.get(kind)).chain(manifest.get(kind));
+            let names = lists.flat_map(|all| all.as_table().unwrap().keys());
             for used in names.filter_map(folder_of) {
                 if top(used) != top(user) && layer(used).unwrap() >= layer(user).unwrap() {
                     upward.push(format!("{kind} of {user}: {used}"));

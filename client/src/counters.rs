@@ -1,6 +1,6 @@
-//! The client's retry counters.
+//! The client's counters.
 
-/// Counts of the automatic retries of a client and its clones since they connected. Each count only
+/// Counts of the automatic retries and the timeouts of a client and its clones since they connected. Each count only
 /// grows. An operation counts once for each retry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -14,6 +14,10 @@ pub struct Counters {
     pub resends: u64,
     /// Transaction attempts that ended in a conflict.
     pub conflicts: u64,
+    /// Calls that ended with `Timeout` or `Unavailable`. A batch counts once.
+    pub timeouts: u64,
+    /// Connections that broke, or whose server left without answering. The client makes a new one when it needs it.
+    pub reconnects: u64,
 }
 
 impl std::ops::Add for Counters {
@@ -25,6 +29,8 @@ impl std::ops::Add for Counters {
             redirects: self.redirects + other.redirects,
             resends: self.resends + other.resends,
             conflicts: self.conflicts + other.conflicts,
+            timeouts: self.timeouts + other.timeouts,
+            reconnects: self.reconnects + other.reconnects,
         }
     }
 }

@@ -97,3 +97,28 @@ async fn increments_of_shared_keys_count_once_through_a_crash_and_the_loss_of_a_
     assert_eq!([counts.iter().sum(), sum().await], [at_the_loss; 2]);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_large_commit_and_the_renewals_of_its_lock_do_not_starve_each_other() -> Result<(), Error>
+{
+    let cluster = Cluster::start().await?;
+    let client = cluster.client().with_deadline(LONG_DEADLINE);
+    let table = client.create_spread_table("t").await?;
+    let guard = table.lock("the lock", Duration::from_secs(5)).await?;
+    let writing = client.transact(async |tx| {
+        tx.require_lock(&guard);
+        (0..60_000).for_each(|key| tx.write(&table, key.to_string(), ""));
+        Ok::<_, Error>(())
+    });
+    writing.await?;
+    assert!(table.read("59999").await?.is_some());
+
+    let mut late = client.transaction();
+    late.require_lock(&guard);
+    (0..10_000).for_each(|key| late.remove(&table, key.to_string()));
+    assert!(guard.is_held());
+    let (committed, stolen) = join(late.commit(), table.write("the lock", "another's")).await;
+    assert_eq!(stolen.and(committed), Err(Error::LockLost));
+    assert!(table.read("0").await?.is_some());
+    Ok(())
+}

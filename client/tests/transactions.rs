@@ -17,6 +17,7 @@ pub(crate) async fn open(cluster: &Cluster) -> (Client, Table) {
 }
 
 /// Fills every master, with ever smaller objects. Returns the keys of those with 4,000 bytes.
+#[cfg(target_os = "linux")]
 async fn fill(table: &Table) -> Vec<[u8; 4]> {
     let mut keys = (0_u32..).map(u32::to_le_bytes);
     let mut written = Vec::new();
@@ -35,6 +36,7 @@ async fn fill(table: &Table) -> Vec<[u8; 4]> {
     written
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Result<(), Error> {
     let cluster = Cluster::builder().memory(16 << 20).start().await?;

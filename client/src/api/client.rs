@@ -223,7 +223,7 @@ impl Client {
         }
     }
 
-    /// The retry counters of this client and its clones.
+    /// The counters of this client and its clones.
     #[must_use]
     pub fn counters(&self) -> Counters {
         let all = self.shards.all.iter();

@@ -8,10 +8,11 @@ use std::time::Duration;
 use ramkeep_rpc::clock;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
-use tracing::{Instrument, Span, debug_span};
+use tracing::{Instrument, Span};
 
 use super::admission::Ticket;
 use super::shard::{Shard, ShardGuard, ShardState};
+use super::spans::{commit_span, operation_span, record_end, request_span, tables_of};
 use super::turn::Turn;
 use crate::error::Error;
 use crate::operations::AnyOperation;
@@ -89,6 +90,14 @@ enum CallSubject<'a> {
 }
 
 impl CallSubject<'_> {
+    fn tables(self) -> Vec<TableId> {
+        match self {
+            Self::Data(operation) => vec![operation.item(&mut [0; 8]).table],
+            Self::Control(_) => Vec::new(),
+            Self::Commit(prepares) => tables_of(prepares),
+        }
+    }
+
     fn need(self) -> Capacity {
         match self {
             Self::Data(operation) => Capacity::of(operation),
@@ -177,6 +186,16 @@ impl<'a> SingleCall<'a> {
             running: None,
         }
     }
+
+    /// Runs the call in a span, and records its end.
+    #[inline]
+    fn traced(mut self, span: Span) -> impl Future<Output = OpResult> {
+        poll_fn(move |cx| {
+            let result = ready!(span.in_scope(|| Pin::new(&mut self).poll(cx)));
+            record_end(self.shard, &span, || self.subject.tables(), result.as_ref().err());
+            Poll::Ready(result)
+        })
+    }
 }
 
 impl Future for SingleCall<'_> {
@@ -215,25 +234,14 @@ pub(crate) fn run_single<'a>(
     operation: AnyOperation<'a>,
     time: Duration,
 ) -> impl Future<Output = OpResult> {
-    SingleCall::new(shard, CallSubject::Data(operation), time).instrument(span(|| operation, 1))
+    SingleCall::new(shard, CallSubject::Data(operation), time)
+        .traced(operation_span(|| operation, 1))
 }
 
 /// Waits for `time`. The caller may have no runtime, so the timer is a read that is never sent.
 pub(crate) async fn sleep(shard: &Shard, time: Duration) {
     let read = AnyOperation::ReadLater { table: TableId(0), key: b"timer", pause: time };
     drop(SingleCall::new(shard, CallSubject::Data(read), time).await);
-}
-
-/// The span of a call with `count` operations. It has no keys and no values.
-#[inline]
-fn span<'o>(first: impl Fn() -> AnyOperation<'o>, count: usize) -> Span {
-    debug_span!(
-        target: "ramkeep_client",
-        "operation",
-        op = ?first().item(&mut [0; 8]).op,
-        table = first().item(&mut [0; 8]).table.0,
-        count
-    )
 }
 
 /// Runs a commit.
@@ -243,8 +251,16 @@ pub(super) async fn run_commit(
     time: Duration,
 ) -> Result<(), Error> {
     let call = SingleCall::new(shard, CallSubject::Commit(prepares), time);
-    let span = debug_span!(target: "ramkeep_client", "commit", count = prepares.keys.len());
-    call.instrument(span).await.map(drop)
+    call.traced(commit_span(prepares)).await.map(drop)
+}
+
+/// Runs a commit for other callers, each of which has its own span.
+pub(super) async fn run_merged_commit(
+    shard: &Shard,
+    prepares: &Prepares,
+    time: Duration,
+) -> Result<(), Error> {
+    SingleCall::new(shard, CallSubject::Commit(prepares), time).await.map(drop)
 }
 
 /// Fails unless the cluster has transactions and indexes. If that is not known, it asks the leader.
@@ -264,7 +280,7 @@ pub(crate) async fn require_transactions(
 /// Runs one request to the coordinators.
 pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Result<Answer, Error> {
     let call = SingleCall::new(shard, CallSubject::Control(&request), time);
-    match (call.instrument(debug_span!(target: "ramkeep_client", "coordinator_request"))).await? {
+    match call.traced(request_span()).await? {
         Outcome::Answer(answer) => Ok(*answer),
         _ => Err(Error::unexpected("a coordinator's answer")),
     }
@@ -354,7 +370,7 @@ pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
     let mut results = Vec::with_capacity(count);
     let span = match count {
         0 => Span::none(),
-        _ => span(|| operation(0), count),
+        _ => operation_span(|| operation(0), count),
     };
     while results.len() < count && clock::now() < batch.deadline && shard.check_process().is_ok() {
         let rest = results.len()..count;
@@ -367,6 +383,12 @@ pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
     }
     // These operations never began, so their error says that they were not applied.
     results.resize_with(count, || shard.check_process().and(Err(DEADLINE_EXCEEDED)));
+    record_end(
+        shard,
+        &span,
+        || CallSubject::Data(operation(0)).tables(),
+        results.iter().find_map(|result| result.as_ref().err()),
+    );
     results
 }
 
@@ -378,7 +400,10 @@ pub(crate) async fn refresh_map(shard: &Shard, time: Duration) -> Result<(), Err
         Shard::release(state);
         number
     };
-    wait_for_map(shard, number, time).await
+    let span = request_span();
+    let result = wait_for_map(shard, number, time).instrument(span.clone()).await;
+    record_end(shard, &span, Vec::new, result.as_ref().err());
+    result
 }
 
 /// Waits until the refresh of this number was answered.

@@ -35,6 +35,7 @@ pub(crate) mod park;
 mod required_lock;
 pub(crate) mod shard;
 pub(crate) mod shards;
+mod spans;
 mod spin;
 pub(crate) mod transaction;
 mod turn;

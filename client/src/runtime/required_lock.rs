@@ -6,6 +6,9 @@
 //!
 //! A transaction never reserves the lock's key, because that would delay renewals.
 //!
+//! A large commit can outlast several renewals. It locks the lock's key last, at the version of that moment, and
+//! unlocks it first. So neither starves the other.
+//!
 //! # Invariants
 //! 1. The commit checks that the lock's key has a version which its holder has made (SAFETY 111).
 //! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.
@@ -17,17 +20,22 @@ use bytes::Bytes;
 use ramkeep_rpc::clock;
 use ramkeep_wire::{ClusterId, Micros, TableId, Version};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tracing::Instrument;
 
 use super::call::{require_transactions, run_commit, run_single, sleep};
 use super::keeper::{CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, unless};
 use super::shard::Shard;
+use super::spans::{commit_span, record_end, tables_of};
 use super::transaction::TransactionRunner;
 use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
-use crate::transaction::{Ending, Prepares};
+use crate::transaction::{Ending, Prepares, RenewedVersion};
 use crate::{Error, Operation, Outcome};
 
 /// The permits that only the keeper takes.
 const KEEPER_PERMITS: usize = 6;
+
+/// The tries of a large commit. Each may see a renewal, which is seldom the cause of its conflict.
+const LARGE_TRIES: u32 = 2;
 
 /// A lock's key, and what its keeper knows of it. This does not keep the lock held.
 #[derive(Debug)]
@@ -37,6 +45,7 @@ pub(crate) struct LockView {
     pub(super) key: Bytes,
     pub(crate) state: watch::Receiver<LockState>,
     pub(super) gate: Arc<CommitGate>,
+    pub(super) version: RenewedVersion,
     pub(super) queue: mpsc::UnboundedSender<Box<QueuedCommit>>,
 }
 
@@ -105,13 +114,21 @@ pub(super) async fn end_under(
 ) -> Result<(), Error> {
     // Keys that have had a conflict are likely to have another, which would fail a whole group.
     let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
+    let mut conflicts = 0;
     loop {
+        let mut is_large = false;
         let required = locks.iter().map(RequiredLock::new).collect::<Result<Arc<[_]>, _>>()?;
         for RequiredLock { lock, version } in required.iter() {
             transaction.attempt.require_version(lock.table, lock.key.clone(), *version);
         }
         let tried = match transaction.attempt.ending(clock::now()) {
-            Ok(Ending::Commit(prepares)) => {
+            Ok(Ending::Commit(mut prepares)) => {
+                is_large = prepares.is_large();
+                for lock in locks.iter().filter(|_| is_large) {
+                    if transaction.attempt.only_requires(lock.table, lock.key.clone()) {
+                        prepares.follow_renewals(lock.table, &lock.key, &lock.version);
+                    }
+                }
                 try_commit(transaction, prepares, &required, max_group).await?
             }
             Ok(validation) => CommitTry::Ended(transaction.finish(validation).await),
@@ -127,7 +144,10 @@ pub(super) async fn end_under(
                     Box::pin(lock.verify(&transaction.shard, transaction.attempt.deadline()))
                         .await?;
                 }
-                if !required.iter().any(RequiredLock::is_renewed) {
+                conflicts += 1;
+                if !required.iter().any(RequiredLock::is_renewed)
+                    || (is_large && conflicts == LARGE_TRIES)
+                {
                     return Err(error);
                 }
             }
@@ -154,7 +174,7 @@ async fn try_commit(
     }
     // The permits of some locks must not stay taken while this commit waits for another's.
     drop(permits);
-    let is_on_one_master = shard.lock_own()?.session.commits_in_one_phase(&prepares);
+    let masters = shard.lock_own()?.session.masters_of_two_phases(&prepares);
     let (reply, replied) = oneshot::channel();
     let queued = QueuedCommit {
         client: transaction.shards.clone(),
@@ -163,7 +183,7 @@ async fn try_commit(
         prepares: prepares.clone(),
         locks: locks.clone(),
         deadline: transaction.attempt.deadline(),
-        is_on_one_master,
+        masters,
         max_group,
         reply,
     };
@@ -172,5 +192,13 @@ async fn try_commit(
     let queue = &busiest.expect("a lock has had no permit").lock.queue;
     queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
     // The keeper may have sent the commit before it ended.
-    replied.await.map_err(|_| MAYBE_APPLIED)
+    let span = commit_span(&prepares);
+    let tried = replied.instrument(span.clone()).await.map_err(|_| MAYBE_APPLIED)?;
+    match &tried {
+        CommitTry::Ended(result) => {
+            record_end(shard, &span, || tables_of(&prepares), result.as_ref().err())
+        }
+        CommitTry::Again { .. } => _ = span.record("outcome", "Retried"),
+    }
+    Ok(tried)
 }

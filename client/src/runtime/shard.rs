@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::platform::ProcessMark;
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
-use ramkeep_wire::Micros;
+use ramkeep_wire::{Micros, TableId};
 
 use super::admission::AdmissionQueue;
 use super::spin::{CallRhythm, PollWindow};
@@ -234,6 +234,20 @@ impl Shard {
     #[inline]
     pub(crate) fn lock(&self) -> ShardGuard<'_> {
         self.state.lock()
+    }
+
+    /// The name of a table in the cached map.
+    pub(super) fn table_name(&self, table: TableId) -> Option<String> {
+        self.lock_own().ok()?.session.table_name(table).map(str::to_owned)
+    }
+
+    /// Counts a call that has ended with this error, if it has run out of time.
+    pub(crate) fn count_timeout(&self, error: &Error) {
+        if matches!(error, Error::Timeout { .. } | Error::Unavailable { .. })
+            && let Ok(mut state) = self.lock_own()
+        {
+            state.session.counters_mut().timeouts += 1;
+        }
     }
 
     /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the session has work for

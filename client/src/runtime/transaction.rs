@@ -102,7 +102,12 @@ impl TransactionRunner {
         }
         let ended = self.end().await;
         let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
-        let Some(fetches) = self.attempt.settle(clock::now(), commits, ended, draw)? else {
+        let has_conflicted = ended == Err(Error::Conflict);
+        let settled = self.attempt.settle(clock::now(), commits, ended, draw);
+        if has_conflicted && let Err(error) = &settled {
+            self.shard.count_timeout(error);
+        }
+        let Some(fetches) = settled? else {
             return Ok(true);
         };
         let results = self.run(&fetches, self.time_to_read()).await;
@@ -120,7 +125,7 @@ impl TransactionRunner {
             Box::pin(end_under(self, &locks)).await
         };
         if ended == Err(Error::Conflict) {
-            self.shard.lock_own()?.session.count_conflict();
+            self.shard.lock_own()?.session.counters_mut().conflicts += 1;
         }
         ended
     }

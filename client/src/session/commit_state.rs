@@ -42,6 +42,8 @@ pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
 /// One key of a commit under way.
 #[derive(Clone, Copy, Debug)]
 struct CommitKey {
+    /// Its index in the plan.
+    planned: usize,
     table: TableId,
     hash: KeyHash,
     shrinks: Shrinks,
@@ -60,9 +62,10 @@ pub(super) struct OpenCommit {
     /// The id under which the caller waits for the result.
     request: OpId,
     prepares: Prepares,
-    /// The index of the primary in `prepares`. `keys` begins there, and wraps around.
-    primary: usize,
+    /// In the order of their prepares, so the primary is first.
     keys: Vec<CommitKey>,
+    /// The index of the first key that is renewed. Decisions begin there, so that renewals hardly wait.
+    first_renewed: usize,
     first: RpcId,
     lease: ClientLease,
     deadline: Micros,
@@ -134,8 +137,9 @@ impl OpenCommit {
                 .zip(prepares.shrinks())
                 .for_each(|(key, shrinks)| key.shrinks = shrinks);
         }
-        let primary = prepares.primary();
-        keys.rotate_left(primary);
+        if prepares.is_large() {
+            keys = prepares.order().map(|at| keys[at]).collect();
+        }
         // All ids are taken at once, even for later windows, because a key's id must be the first
         // plus its index.
         let first = dispatcher.allocate_rpc(now, cluster);
@@ -143,7 +147,7 @@ impl OpenCommit {
         let mut commit = Self {
             id,
             request,
-            primary,
+            first_renewed: keys.partition_point(|key| prepares.keys[key.planned].renewed.is_none()),
             round: CommitRound::new(None, keys.len()),
             keys,
             first,
@@ -258,7 +262,8 @@ impl OpenCommit {
         let mut peers = Vec::new();
         let mut value = Vec::new();
         while self.round.may_send() && dispatcher.free_capacity().slots > 0 {
-            let index = self.keys.len() - self.round.unsent;
+            let start = self.round.decision.map_or(0, |_| self.first_renewed);
+            let index = (start + self.keys.len() - self.round.unsent) % self.keys.len();
             let owner = StepOwner { id: self.id, index: index as u16 };
             self.round.unsent -= 1;
             if let Some(decision) = self.round.decision {
@@ -311,7 +316,7 @@ impl OpenCommit {
     }
 
     fn planned(&self, index: usize) -> &PlannedKey {
-        &self.prepares.keys[(self.primary + index) % self.keys.len()]
+        &self.prepares.keys[self.keys[index].planned]
     }
 
     fn rpc(&self, index: usize) -> RpcId {
@@ -348,7 +353,7 @@ impl OpenCommit {
         prepare.write(value);
         Item {
             rpc: self.rpc(index),
-            rules: planned.rules,
+            rules: planned.current_rules(),
             attributes: planned.attributes,
             ..bare_item(Op::Prepare, planned.table, &planned.key, value)
         }
@@ -418,7 +423,8 @@ fn check_commit(
     free: Capacity,
     cluster: &KnownCluster,
 ) -> Result<Vec<CommitKey>, NotStarted> {
-    let keys = Vec::from_iter(prepares.keys.iter().map(|planned| CommitKey {
+    let keys = Vec::from_iter(prepares.keys.iter().enumerate().map(|(at, planned)| CommitKey {
+        planned: at,
         table: planned.table,
         hash: cluster.routes().hasher().hash(planned.table, &planned.key),
         shrinks: Shrinks::default(),
@@ -473,7 +479,8 @@ mod tests {
         let Ok(Ending::Commit(prepares)) = attempt.ending(Micros(0)) else {
             panic!("it has changes")
         };
-        let key = CommitKey {
+        let key = |planned| CommitKey {
+            planned,
             table: TableId(1),
             hash: KeyHash(0),
             shrinks: Shrinks::default(),
@@ -484,8 +491,8 @@ mod tests {
         OpenCommit {
             id: OpId::control(1),
             request: OpId::control(1),
-            primary: 0,
-            keys: vec![key; 2],
+            first_renewed: 2,
+            keys: vec![key(0), key(1)],
             first: RpcId(1),
             lease: ClientLease::NONE,
             deadline: Micros::NEVER,

@@ -356,6 +356,12 @@ impl Attempt {
         }
     }
 
+    /// Whether the attempt has neither read nor changed a key whose version it requires.
+    #[cfg(feature = "shell")]
+    pub(crate) fn only_requires(&self, table: TableId, key: Bytes) -> bool {
+        self.keys.get(&(table, key)).is_some_and(|usage| usage.is_only_required)
+    }
+
     /// Makes the attempt validate even a single read, because other reads depend on it.
     pub fn check_every_read(&mut self) {
         self.checks_every_read = true;
@@ -596,6 +602,7 @@ fn planned(table: TableId, key: &Bytes, usage: &KeyUse) -> PlannedKey {
         change: pending.map_or(Change::Read, |pending| pending.change),
         value: pending.map(|pending| pending.value.clone()).unwrap_or_default(),
         attributes: pending.map(|pending| pending.attributes).unwrap_or_default(),
+        renewed: None,
         before: match &usage.seen {
             None => StoredSize::Unknown,
             Some(seen) if seen.version == Version(0) => StoredSize::Absent,

@@ -11,3 +11,5 @@ pub use self::attempt::{Attempt, Ending, PendingChange, Stamp};
 pub(crate) use self::merging::{MergeRefusal, MergedCommit};
 pub use self::plan::{CommitKind, Prepares, WrittenVersions};
 pub(crate) use self::plan::{PlannedKey, StoredSize};
+#[cfg(feature = "shell")]
+pub(crate) use plan::RenewedVersion;

@@ -5,6 +5,7 @@
 //!    unless its caller has declared it, or others change a key that it has not read.
 
 use std::panic::RefUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -31,6 +32,10 @@ pub(crate) enum StoredSize {
     Value(usize),
 }
 
+/// The version that the holder of a lock has last given its key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RenewedVersion(pub(crate) Arc<AtomicU64>);
+
 /// One key of a commit.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedKey {
@@ -41,6 +46,8 @@ pub(crate) struct PlannedKey {
     pub(crate) value: Bytes,
     pub(crate) attributes: Attributes,
     pub(crate) before: StoredSize,
+    /// Set for a lock that a large commit requires.
+    pub(crate) renewed: Option<RenewedVersion>,
 }
 
 /// What a commit of several keys waits for, if backups have disks.
@@ -73,6 +80,13 @@ pub struct Prepares {
 }
 
 impl PlannedKey {
+    /// The rules of a prepare that is sent at this moment.
+    pub(crate) fn current_rules(&self) -> RejectRules {
+        let renewed =
+            self.renewed.as_ref().map(|version| Version(version.0.load(Ordering::Acquire)));
+        RejectRules { unless_version: renewed.or(self.rules.unless_version), ..self.rules }
+    }
+
     /// The bytes of its key and its new value.
     pub(crate) fn size(&self) -> usize {
         self.key.len() + self.value.len()
@@ -152,10 +166,29 @@ impl Prepares {
         time.saturating_sub(BASE_COMMIT_TIME).min(MAX_COMMIT_GRACE_PERIOD)
     }
 
-    /// The index of the primary key. A long list of peers needs a short value beside it.
-    pub(crate) fn primary(&self) -> usize {
-        let indexes = (0..self.keys.len()).filter(|_| self.keys.len() > COMMIT_WINDOW_KEYS);
-        indexes.min_by_key(|at| self.keys[*at].size()).unwrap_or(0)
+    /// Lets a large commit require a lock at the version that it has when its prepare is sent.
+    #[cfg(feature = "shell")]
+    pub(crate) fn follow_renewals(
+        &mut self,
+        table: TableId,
+        key: &Bytes,
+        version: &RenewedVersion,
+    ) {
+        let is_lock = |planned: &&mut PlannedKey| planned.table == table && planned.key == key;
+        if let Some(planned) = Arc::make_mut(&mut self.keys).iter_mut().find(is_lock) {
+            planned.renewed = Some(version.clone());
+        }
+    }
+
+    /// The indexes of the keys in the order of their prepares. The primary is first, and its long list of
+    /// peers needs a short value beside it. Keys that are renewed come last.
+    pub(crate) fn order(&self) -> impl Iterator<Item = usize> {
+        let all = 0..self.keys.len();
+        let plain = all.clone().filter(|at| self.keys[*at].renewed.is_none());
+        let has_many = self.keys.len() > COMMIT_WINDOW_KEYS;
+        let primary = plain.clone().filter(|_| has_many).min_by_key(|at| self.keys[*at].size());
+        let renewed = all.filter(|at| self.keys[*at].renewed.is_some());
+        primary.into_iter().chain(plain.filter(move |at| Some(*at) != primary)).chain(renewed)
     }
 
     /// Whether one master can check and apply the commit in one step. A key that grows although it
@@ -199,6 +232,7 @@ mod tests {
             value: vec![0; after.unwrap_or(0)].into(),
             attributes: Attributes::NONE,
             before,
+            renewed: None,
         }
     }
 

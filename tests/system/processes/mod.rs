@@ -2,12 +2,14 @@
 //! its test.
 
 mod backups;
+mod bystanders;
 mod certificates;
 mod clocks;
 mod cluster;
 mod cold;
 mod command_line;
 mod crowd;
+mod deadlines;
 mod deployment;
 mod domains;
 pub(crate) mod drills;

@@ -219,12 +219,14 @@ fn a_call_of_the_client_has_a_span_without_its_key() {
         let table = client.create_table("t").unwrap();
         table.write("secret", "secret").unwrap();
         table.multi_read(&["secret"; 3]).unwrap();
+        table.increment("secret", 1).unwrap_err();
     });
     let log = std::fs::read_to_string(log.path()).unwrap();
     for span in [
         "coordinator_request",
-        "operation{op=Write table=1 count=1}",
-        "operation{op=Read table=1 count=3}",
+        r#"operation{op=Write table=1 count=1 table_name="t" outcome="Ok"}"#,
+        r#"table_name="t" outcome="NotACounter"}"#,
+        r#"operation{op=Read table=1 count=3 table_name="t" outcome="Ok"}"#,
     ] {
         assert!(log.contains(span) && !log.contains("secret"), "{log}");
     }

@@ -152,7 +152,9 @@ impl Table {
                 handle,
                 process: ProcessMark::current(),
             })),
-            Ok(LockState::Over { end, .. }) => end.map(|_| None),
+            Ok(LockState::Over { end, .. }) => {
+                end.map(|_| None).inspect_err(|error| self.shard.count_timeout(error))
+            }
             _ => Err(keeper_has_failed()),
         }
     }
@@ -209,7 +211,10 @@ impl LockGuard {
         replied: oneshot::Receiver<Result<(), Error>>,
     ) -> Result<(), Error> {
         let ended = unless(sleep(&self.table.shard, self.table.deadline), replied).await;
-        ended.and_then(Result::ok).unwrap_or(Err(MAYBE_APPLIED))
+        ended
+            .and_then(Result::ok)
+            .unwrap_or(Err(MAYBE_APPLIED))
+            .inspect_err(|error| self.table.shard.count_timeout(error))
     }
 
     /// Frees the lock. Returns false if it was lost before.
@@ -229,10 +234,13 @@ impl LockGuard {
         // After a success, this also waits until the keeper has left the queue.
         let has_failed =
             |state: &LockState| matches!(state, LockState::Over { end, .. } if *end != Ok(true));
-        drop(state.wait_for(has_failed).await);
-        match &*state.borrow() {
+        let ended = async { drop(state.wait_for(has_failed).await) };
+        let is_late = unless(sleep(&self.table.shard, self.table.deadline), ended).await.is_none();
+        let end = match &*state.borrow() {
             LockState::Over { end, .. } => end.clone(),
+            _ if is_late => Err(MAYBE_APPLIED),
             _ => Err(keeper_has_failed()),
-        }
+        };
+        end.inspect_err(|error| self.table.shard.count_timeout(error))
     }
 }

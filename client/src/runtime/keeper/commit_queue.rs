@@ -7,18 +7,20 @@
 //! # Invariants
 //! 1. A commit is tried again only if it has surely not taken effect.
 //! 2. A group has one client, whose rights it uses, and the earliest deadline of its members.
+//! 3. The members of a group have the same masters, and such groups take only some permits. So a master that
+//!    is down holds up only the commits that need it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_rpc::clock;
-use ramkeep_wire::Micros;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use ramkeep_wire::{Micros, ServerId};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::unless;
 use crate::Error;
-use crate::runtime::call::run_commit;
+use crate::runtime::call::run_merged_commit;
 use crate::runtime::required_lock::{RequiredLock, try_permits};
 use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
@@ -29,6 +31,10 @@ pub(in crate::runtime) const LARGE_GROUP: usize = 256;
 const SMALL_GROUP: usize = 16;
 /// A member gives up at most its remaining time divided by this for the deadline of its group.
 const DEADLINE_SLACK_DIVISOR: u32 = 8;
+/// The groups with the same masters that run at a time, if they take two phases.
+const GROUPS_PER_MASTERS: usize = 2;
+/// How often new commits are looked at while all others wait for such groups.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often deadlines are checked while no permit is free.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -39,8 +45,8 @@ pub(in crate::runtime) struct QueuedCommit {
     pub(in crate::runtime) prepares: Prepares,
     pub(in crate::runtime) locks: Arc<[RequiredLock]>,
     pub(in crate::runtime) deadline: Micros,
-    /// Such commits stay among themselves, because together they still take only one phase.
-    pub(in crate::runtime) is_on_one_master: bool,
+    /// The masters of its keys, sorted. Empty if it takes one phase, on the master of its lock.
+    pub(in crate::runtime) masters: Vec<ServerId>,
     pub(in crate::runtime) max_group: usize,
     pub(in crate::runtime) reply: oneshot::Sender<CommitTry>,
 }
@@ -65,7 +71,7 @@ impl QueuedCommit {
     fn may_join(&self, first: &Self, now: Micros) -> bool {
         let slack = self.deadline.min(first.deadline).since(now) / DEADLINE_SLACK_DIVISOR;
         self.max_group == first.max_group
-            && self.is_on_one_master == first.is_on_one_master
+            && self.masters == first.masters
             && Arc::ptr_eq(&self.client, &first.client)
             && Duration::from_micros(self.deadline.0.abs_diff(first.deadline.0)) <= slack / 2
     }
@@ -80,6 +86,8 @@ pub(super) struct CommitQueue {
     permits: Arc<Semaphore>,
     arrivals: mpsc::UnboundedReceiver<Box<QueuedCommit>>,
     waiting: VecDeque<Box<QueuedCommit>>,
+    /// The masters of each group that runs.
+    running: watch::Sender<Vec<Vec<ServerId>>>,
 }
 
 impl CommitQueue {
@@ -87,7 +95,7 @@ impl CommitQueue {
         permits: Arc<Semaphore>,
         arrivals: mpsc::UnboundedReceiver<Box<QueuedCommit>>,
     ) -> Self {
-        Self { permits, arrivals, waiting: VecDeque::new() }
+        Self { permits, arrivals, waiting: VecDeque::new(), running: watch::Sender::default() }
     }
 
     /// Serves the queue until `holding` ends.
@@ -121,21 +129,40 @@ impl CommitQueue {
                     commit.send_back();
                 }
             }
-            if let Ok(Ok(permit)) = permit {
-                self.start_group(now, vec![permit]);
+            let Ok(Ok(permit)) = permit else { continue };
+            if let Some(first) = self.take_first() {
+                self.start_group(now, first, vec![permit]);
+            } else {
+                drop(permit);
+                let _ = tokio::time::timeout(ARRIVAL_INTERVAL, self.running.subscribe().changed())
+                    .await;
             }
         }
     }
 
-    /// Starts the oldest commit, together with all that fit it.
-    fn start_group(&mut self, now: Micros, mut permits: Vec<OwnedSemaphorePermit>) {
-        let Some(first) = self.waiting.pop_front() else { return };
+    /// Takes the oldest commit whose masters may get a further group.
+    fn take_first(&mut self) -> Option<QueuedCommit> {
+        let running = self.running.borrow();
+        let at = self.waiting.iter().position(|commit| {
+            let same = running.iter().filter(|masters| **masters == commit.masters);
+            commit.masters.is_empty() || same.count() < GROUPS_PER_MASTERS
+        })?;
+        Some(*self.waiting.remove(at)?)
+    }
+
+    /// Starts a commit, together with all that fit it.
+    fn start_group(
+        &mut self,
+        now: Micros,
+        first: QueuedCommit,
+        mut permits: Vec<OwnedSemaphorePermit>,
+    ) {
         if !try_permits(&first.locks, 0, &mut permits) {
             // It queues at its other lock next.
             return first.send_back();
         }
         let mut merged = MergedCommit::new(&first.prepares);
-        let mut members = vec![*first];
+        let mut members = vec![first];
         for mut next in std::mem::take(&mut self.waiting) {
             if members.len() < next.max_group
                 && next.may_join(&members[0], now)
@@ -153,13 +180,20 @@ impl CommitQueue {
             }
             self.waiting.push_back(next);
         }
-        tokio::task::spawn_local(commit_group(members, merged.finish().holding(permits)));
+        let masters = members[0].masters.clone();
+        let running = self.running.clone();
+        running.send_modify(|all| all.push(masters.clone()));
+        tokio::task::spawn_local(async move {
+            commit_group(members, merged.finish().holding(permits)).await;
+            running.send_modify(|all| _ = all.extract_if(.., |other| *other == masters).next());
+        });
     }
 }
 
 async fn commit_group(members: Vec<QueuedCommit>, prepares: Prepares) {
     let deadline = members.iter().map(|member| member.deadline).fold(Micros::NEVER, Micros::min);
-    let result = run_commit(&members[0].shard, &prepares, deadline.since(clock::now())).await;
+    let result =
+        run_merged_commit(&members[0].shard, &prepares, deadline.since(clock::now())).await;
     let tried = match (&result, members.len()) {
         // A group that may have committed must not run again.
         (Ok(()) | Err(Error::Timeout { maybe_applied: true }), _) | (_, 1) => {

@@ -36,6 +36,7 @@ use super::shard::Shard;
 use super::shards::{Shards, no_thread};
 use crate::error::Error;
 use crate::limits::{MAX_LOCKS, MAX_PENDING};
+use crate::transaction::RenewedVersion;
 use crate::waiting::{Contender, LockQueue};
 
 /// Maximum number of locks on one shard. A lock needs several slots, because a wait keeps its slot
@@ -153,6 +154,7 @@ impl LockKeeper {
         };
         let state = watch::Sender::new(LockState::Wanted);
         let interest = watch::Sender::new(());
+        let version = RenewedVersion::default();
         let gate = Arc::new(CommitGate::new());
         let (commits, arrivals) = mpsc::unbounded_channel();
         let view = Arc::new(LockView {
@@ -161,12 +163,13 @@ impl LockKeeper {
             key: contender.key.clone(),
             state: state.subscribe(),
             gate: gate.clone(),
+            version: version.clone(),
             queue: commits,
         });
         let (values, changes) = mpsc::unbounded_channel();
         let handle = LockHandle { view, values, _interest: interest.subscribe() };
         let commits = CommitQueue::new(gate.permits.clone(), arrivals);
-        let request = LockRequest { host, contender, waits, state, interest, gate };
+        let request = LockRequest { host, contender, waits, state, interest, gate, version };
         let duties = LockDuties { queue, commits, changes, listing };
         let _ = keeper.tasks.send(KeeperTask::Lock(Box::new(request), Box::new(duties)));
         Ok(handle)

@@ -7,6 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -19,6 +20,7 @@ use super::commit_queue::CommitQueue;
 use super::host::{KeeperHost, unless};
 use super::listing::{KeeperReply, KeptListing};
 use crate::error::Error;
+use crate::transaction::RenewedVersion;
 use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
 
 /// Backoff of a waiter after an operation has failed in an outage.
@@ -73,6 +75,7 @@ pub(super) struct LockRequest {
     /// Closes when the caller no longer wants the lock.
     pub(super) interest: watch::Sender<()>,
     pub(super) gate: Arc<CommitGate>,
+    pub(super) version: RenewedVersion,
 }
 
 impl LockRequest {
@@ -97,6 +100,15 @@ impl LockRequest {
 
     /// Reports to the caller how the lock has ended. Only the first report counts.
     fn finish(&self, end: Result<bool, Error>) {
+        let before = self.state.borrow().clone();
+        if let (LockState::Held(tenure), Ok(false)) = (before, &end) {
+            let why = match clock::now() < tenure.ends {
+                true => "its key was changed or removed, or its renewal was refused",
+                false => "no renewal has succeeded in time",
+            };
+            let table = self.host.own.all[0].table_name(self.host.table);
+            tracing::warn!(table, token = tenure.token.0, why, "a lock or membership is lost");
+        }
         self.state.send_modify(|state| match state {
             LockState::Wanted => *state = LockState::Over { token: None, end },
             LockState::Held(tenure) => *state = LockState::Over { token: Some(tenure.token), end },
@@ -159,6 +171,7 @@ impl LockRequest {
         self.state.send_if_modified(|state| {
             let is_in_time = matches!(state, LockState::Wanted) || state.tenure().is_some();
             if is_in_time {
+                self.version.0.store(tenure.version.0, Ordering::Release);
                 *state = LockState::Held(tenure);
             }
             is_in_time

@@ -137,10 +137,21 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.routes().is_on_one_master(table)
     }
 
-    /// Whether the cached map lets a commit take one phase.
+    /// The sorted masters of a commit's keys, or none if the cached map lets it take one phase.
     #[cfg(feature = "shell")]
-    pub(crate) fn commits_in_one_phase(&self, prepares: &Prepares) -> bool {
-        crate::session::one_phase::is_possible(prepares, &self.cluster)
+    pub(crate) fn masters_of_two_phases(&self, prepares: &Prepares) -> Vec<ServerId> {
+        if crate::session::one_phase::is_possible(prepares, &self.cluster) {
+            return Vec::new();
+        }
+        let mut masters = Vec::from_iter(
+            prepares
+                .keys
+                .iter()
+                .map(|planned| self.master_of(planned.table, &planned.key).unwrap_or_default()),
+        );
+        masters.sort_unstable();
+        masters.dedup();
+        masters
     }
 
     /// Begins a commit of at least one key.

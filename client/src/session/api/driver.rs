@@ -101,6 +101,9 @@ impl<L: Clone> ClientSession<L> {
 
     /// The connection of this number is lost, or could not be made.
     pub fn lost(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
+        if self.is_up(target, number) {
+            self.record_loss(target, reason);
+        }
         if self.connections.handle_lost(target, number) {
             self.handle_broken(now, target, reason);
             self.end_event(now);
@@ -374,8 +377,12 @@ impl<L: Clone> ClientSession<L> {
     fn follow_map(&mut self, now: Micros) {
         for server in self.dispatcher.servers_mut().follow_map(self.cluster.routes()) {
             let target = Target::Server(server);
+            let reason = "the server left the cluster";
+            if self.connections.up().contains_key(&target) && self.expects(target) {
+                self.record_loss(target, reason);
+            }
             self.connections.close(target);
-            self.handle_broken(now, target, "the server left the cluster");
+            self.handle_broken(now, target, reason);
             self.dispatcher.servers_mut().remove(server);
         }
         self.dispatcher.reroute(now, &mut self.cluster, &mut self.calls);
@@ -386,6 +393,12 @@ impl<L: Clone> ClientSession<L> {
         self.connections.close(target);
         self.handle_broken(now, target, reason);
         self.end_event(now);
+    }
+
+    /// Reports the end of a connection that was up.
+    fn record_loss(&mut self, peer: Target, reason: &str) {
+        self.counters.reconnects += 1;
+        tracing::info!(?peer, reason, "a connection is lost");
     }
 
     /// A connection broke or could not be made. Its unanswered operations are sent again.

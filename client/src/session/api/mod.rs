@@ -28,8 +28,8 @@ pub struct ClientSession<L> {
     connections: SessionConnections<L>,
     /// Whether something has begun to wait for a timer or a coordinator since the driver last asked.
     needs_driver: bool,
-    /// The number of transaction attempts that ended in a conflict.
-    conflicts: u64,
+    /// The counts that the dispatcher does not keep.
+    counters: Counters,
 }
 
 impl<L: Clone> ClientSession<L> {
@@ -44,7 +44,7 @@ impl<L: Clone> ClientSession<L> {
             commits: OpenCommits::default(),
             connections: SessionConnections::new(),
             needs_driver: false,
-            conflicts: 0,
+            counters: Counters::default(),
         };
         session.refresh_map();
         session
@@ -78,6 +78,11 @@ impl<L: Clone> ClientSession<L> {
     #[must_use]
     pub fn table_named(&self, name: &str) -> Option<TableId> {
         self.cluster.routes().table_named(name)
+    }
+
+    #[cfg(feature = "shell")]
+    pub(crate) fn table_name(&self, table: TableId) -> Option<&str> {
+        Some(&self.cluster.routes().table(table)?.name)
     }
 
     /// The tables of the latest map.
@@ -151,14 +156,14 @@ impl<L: Clone> ClientSession<L> {
         peers.addresses().map(|(_, address)| address.clone()).collect()
     }
 
-    /// The session's retry counters.
+    /// The session's counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        Counters { conflicts: self.conflicts, ..self.dispatcher.counters() }
+        self.counters + self.dispatcher.counters()
     }
 
     #[cfg(feature = "shell")]
-    pub(crate) fn count_conflict(&mut self) {
-        self.conflicts += 1;
+    pub(crate) fn counters_mut(&mut self) -> &mut Counters {
+        &mut self.counters
     }
 }

@@ -16,6 +16,10 @@ use crate::net::transport::{Stream, Transport};
 /// kernel's first retransmission, so a new attempt is quicker than waiting.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
+/// Windows retries a refused connection for 2 s, so a closed port looks like a silent machine.
+const NO_ANSWER: &str =
+    if cfg!(windows) { "no answer, or the port is closed" } else { "no answer" };
+
 /// The destination of a stream, and its transport.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Endpoint<'a> {
@@ -47,6 +51,6 @@ pub(super) async fn within<T>(
     time: Duration,
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, NO_ANSWER));
     timeout(time, step).await.unwrap_or_else(late)
 }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | stream | system calls or shared memory, polled | tokio's TCP, never polled |
 //! | local peers | the kernel vouches for them | TLS, like all others |
-//! | clock | `CLOCK_BOOTTIME` | macOS's `CLOCK_MONOTONIC`, or Windows's performance counter |
+//! | clock | `CLOCK_BOOTTIME` | macOS's `CLOCK_MONOTONIC_RAW`, or Windows's performance counter |
 //! | forks | counted by a handler | seen in the process id |
 //!
 //! With `RAMKEEP_PORTABLE=1`, a client on Linux takes the stream and the TLS of the right column, so that
@@ -32,16 +32,22 @@ pub fn is_portable() -> bool {
 }
 
 /// Microseconds on a clock that never goes back, and that goes on while the machine sleeps.
-#[cfg(unix)]
+#[cfg(all(unix, not(target_vendor = "apple")))]
 #[inline]
 pub(super) fn uptime_micros() -> u64 {
     use rustix::time::{ClockId, clock_gettime};
     #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::Boottime);
-    // On macOS, `Instant` stands still during sleep, and this clock does not.
     #[cfg(not(target_os = "linux"))]
     let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1_000
+}
+
+/// On macOS, `Instant` stands still during sleep, and `CLOCK_MONOTONIC` is derived from the wall clock.
+#[cfg(target_vendor = "apple")]
+pub(super) fn uptime_micros() -> u64 {
+    let clock = nix::time::ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW);
+    Duration::from(clock.now().expect("macOS has this clock")).as_micros() as u64
 }
 
 #[cfg(not(unix))]
