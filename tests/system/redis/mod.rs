@@ -28,6 +28,7 @@
 mod applications;
 mod bench;
 mod blocking;
+mod bystanders;
 mod channels;
 pub(crate) mod client;
 mod closing;

@@ -1,8 +1,7 @@
 //! Lets the jobs of a front that begin with the same key wait for each other, and share a transaction.
 //! So a hot list does not conflict with itself.
 //!
-//! Pipelines of `GET`s and `SET`s have many keys, and any of them may be hot. After one has conflicted, all
-//! such pipelines of its database use one *shared queue*, for as long as they keep it busy.
+//! Pipelines of `GET`s and `SET`s can meet on [any of their keys](super::overlaps).
 //!
 //! Say that 50 clients push to one list. As rivals, 49 of them would retry after each commit. Instead:
 //!
@@ -36,9 +35,10 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::limits::MAX_KEY;
 
 use super::jobs::SubmittedJob;
+use super::overlaps::Overlaps;
 use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, Step, User};
 use crate::data::{CHANNELS, DbKey, LOG_HEAD};
-use crate::limits::{DATABASES, MAX_GROUP};
+use crate::limits::MAX_GROUP;
 
 /// Maximum number of keys with which a command may join the queue of any of them. The workers of
 /// job queues shuffle their keys.
@@ -46,10 +46,6 @@ const MAX_CANDIDATE_KEYS: usize = 16;
 /// A running job gets a grace period of the deadline divided by this. An ordinary commit has ended
 /// by then, with a more exact error.
 const GRACE_DIVISOR: u32 = 8;
-/// The key of a database's shared queue. Commands on the empty key wait there too, which does no harm.
-const SHARED_QUEUE: Bytes = Bytes::new();
-/// How long pipelines use the shared queue after one has conflicted, or has found it busy.
-const SHARING_PERIOD: Duration = Duration::from_secs(1);
 
 /// The results of the first jobs, at least one, and the jobs that have not run.
 pub type SubmitResults = (Vec<Result<JobOutcome, CommandFault>>, Vec<AtomicJob>);
@@ -71,19 +67,18 @@ impl WaitingJobs {
     }
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum QueueName {
+    Key(DbKey),
+    /// Pipelines that overlap, by the number of their queue.
+    Pipelines(u64),
+}
+
 /// The queue of waiting jobs for each key that a running transaction holds.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    by_key: RefCell<HashMap<DbKey, VecDeque<WaitingJobs>>>,
-    /// For each database, until when its pipelines use the shared queue.
-    sharing_until: [Cell<Micros>; DATABASES as usize],
-}
-
-/// Whether jobs are plain commands on several strings. None of them is slow, or waits for a disk.
-fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) -> bool {
-    let is_plain = |job: &AtomicJob| job.has_one_key() && job.steps[0].command.native.is_some();
-    let mut keys = jobs.clone().map(|job| &job.steps[0].request[1]);
-    jobs.clone().all(is_plain) && keys.next().is_some_and(|first| keys.any(|key| key != first))
+    by_key: RefCell<HashMap<QueueName, VecDeque<WaitingJobs>>>,
+    pub(super) overlaps: Overlaps,
 }
 
 fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
@@ -93,19 +88,9 @@ fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
 impl Queues {
     /// Chooses the key in whose queue these jobs wait. It belongs to their first command with keys.
     /// Jobs that publish use the head of the message log, because they all change it.
-    fn choose(&self, now: Micros, jobs: &[AtomicJob]) -> Option<DbKey> {
+    fn choose(&self, jobs: &[AtomicJob]) -> Option<DbKey> {
         if jobs.iter().any(|job| job.steps.iter().any(Step::publishes)) {
             return Some((CHANNELS, LOG_HEAD.into()));
-        }
-        let db = jobs.first()?.db;
-        if let Some(until) = self.sharing_until.get(usize::from(db))
-            && now < until.get()
-            && is_string_pipeline(&jobs.iter())
-        {
-            if self.has(db, &SHARED_QUEUE) {
-                until.set(now + SHARING_PERIOD);
-            }
-            return Some((db, SHARED_QUEUE));
         }
         let mut steps = jobs.iter().flat_map(|job| job.steps_in_db().map(|step| (job.db, step)));
         steps.find_map(|(db, step)| {
@@ -117,25 +102,16 @@ impl Queues {
         })
     }
 
-    /// Records that the transaction of these jobs runs again.
-    pub(super) fn record_conflict(&self, now: Micros, jobs: &[SubmittedJob]) {
-        if is_string_pipeline(&jobs.iter().map(|submitted| &submitted.job))
-            && let Some(until) = self.sharing_until.get(usize::from(jobs[0].job.db))
-        {
-            until.set(now + SHARING_PERIOD);
-        }
-    }
-
     /// Whether transactions of this front have a key. A plain operation would seldom find it unlocked.
     pub(super) fn has(&self, db: u8, key: &Bytes) -> bool {
         let all = self.by_key.borrow();
-        !all.is_empty() && all.contains_key(&(db, key.clone()))
+        !all.is_empty() && all.contains_key(&QueueName::Key((db, key.clone())))
     }
 
     /// Fails the queued jobs whose deadlines have passed. Returns the next deadline in the queue.
-    fn time_out(&self, db_key: &DbKey, now: Micros, limit: Duration) -> Option<Micros> {
+    fn time_out(&self, name: &QueueName, now: Micros, limit: Duration) -> Option<Micros> {
         let mut queues = self.by_key.borrow_mut();
-        let queue = queues.get_mut(db_key)?;
+        let queue = queues.get_mut(name)?;
         while queue.front()?.jobs[0].deadline? <= now {
             let mut late = queue.pop_front()?;
             late.answer((vec![Err(CommandFault::Late(limit)); late.jobs.len()], Vec::new()));
@@ -144,11 +120,11 @@ impl Queues {
     }
 
     /// Dequeues the next waiters that have the same user. Removes the queue if it is empty.
-    fn next_group(&self, db_key: &DbKey) -> Vec<WaitingJobs> {
+    fn next_group(&self, name: &QueueName) -> Vec<WaitingJobs> {
         let mut all = self.by_key.borrow_mut();
         let mut group = Vec::<WaitingJobs>::new();
         let mut count = 0;
-        while let Some(next) = all.get_mut(db_key).and_then(|queue| {
+        while let Some(next) = all.get_mut(name).and_then(|queue| {
             queue.pop_front_if(|next| {
                 group.first().is_none_or(|first| {
                     first.user == next.user && count + next.jobs.len() <= MAX_GROUP
@@ -160,7 +136,7 @@ impl Queues {
         }
         // An empty queue stays while its last group runs, because it marks the key as taken.
         if group.is_empty() {
-            all.remove(db_key);
+            all.remove(name);
         }
         group
     }
@@ -175,17 +151,22 @@ impl<H: FrontHost> FrontCore<H> {
         jobs: Vec<AtomicJob>,
     ) -> SubmitResults {
         let began = self.host.now();
-        let db_key =
-            self.queues.choose(began, &jobs).filter(|(db, _)| self.databases.may_write(user, *db));
+        let key = self.queues.choose(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
+        let registration = key.as_ref().and_then(|_| self.queues.overlaps.register(began, &jobs));
+        let name = match &registration {
+            Some(registration) => Some(QueueName::Pipelines(registration.queue)),
+            None => key.map(QueueName::Key),
+        };
         let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
             caller: caller.clone(),
             began,
+            growth: Cell::default(),
             deadline: (!job.only_walks()).then(|| began + self.deadline),
             job,
         }));
         caller.is_waiting.set(true);
-        let results = match db_key {
-            Some(db_key) => self.enqueue(db_key, user, jobs).await,
+        let results = match name {
+            Some(name) => self.enqueue(name, user, jobs).await,
             None => {
                 // Without the box, each job in a queue would carry this large future too.
                 let results = Box::pin(self.run_first(user, &jobs)).await;
@@ -199,13 +180,13 @@ impl<H: FrontHost> FrontCore<H> {
 
     async fn enqueue(
         self: &Rc<Self>,
-        db_key: DbKey,
+        name: QueueName,
         user: &User,
         jobs: Vec<SubmittedJob>,
     ) -> SubmitResults {
         let (results, ended) = oneshot::channel();
         let waiting = WaitingJobs { user: user.clone(), jobs, results: Some(results) };
-        match self.queues.by_key.borrow_mut().entry(db_key) {
+        match self.queues.by_key.borrow_mut().entry(name) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
             Entry::Vacant(free) => {
                 // The queue has a task of its own, so it goes on if this connection is killed.
@@ -220,7 +201,7 @@ impl<H: FrontHost> FrontCore<H> {
     /// their deadlines. `counts` says how many of the running `jobs` each member of the `group` has.
     async fn enforce_deadlines(
         &self,
-        db_key: &DbKey,
+        name: &QueueName,
         group: &mut [WaitingJobs],
         counts: &[usize],
         jobs: &[SubmittedJob],
@@ -229,7 +210,7 @@ impl<H: FrontHost> FrontCore<H> {
             let now = self.host.now();
             // A job that comes later has a later deadline.
             let mut next =
-                self.queues.time_out(db_key, now, self.deadline).unwrap_or(now + self.deadline);
+                self.queues.time_out(name, now, self.deadline).unwrap_or(now + self.deadline);
             let mut first = 0;
             for (member, count) in group.iter_mut().zip(counts) {
                 let job = &jobs[first];
@@ -248,9 +229,9 @@ impl<H: FrontHost> FrontCore<H> {
         }
     }
 
-    async fn drain_queue(self: Rc<Self>, db_key: DbKey) {
+    async fn drain_queue(self: Rc<Self>, name: QueueName) {
         loop {
-            let mut group = self.queues.next_group(&db_key);
+            let mut group = self.queues.next_group(&name);
             let Some(user) = group.first().map(|first| first.user.clone()) else {
                 return;
             };
@@ -260,8 +241,7 @@ impl<H: FrontHost> FrontCore<H> {
             let mut results = {
                 let running = Box::pin(self.run_first(&user, &jobs));
                 if jobs.iter().any(|job| job.caller.is_blocking()) {
-                    let timeouts =
-                        pin!(self.enforce_deadlines(&db_key, &mut group, &counts, &jobs));
+                    let timeouts = pin!(self.enforce_deadlines(&name, &mut group, &counts, &jobs));
                     let Either::Left((results, _)) = select(running, timeouts).await;
                     results
                 } else {
@@ -276,7 +256,7 @@ impl<H: FrontHost> FrontCore<H> {
                     // A waiter that was told of a timeout must not run later.
                     if waiter.results.is_some() {
                         let mut queues = self.queues.by_key.borrow_mut();
-                        queues.entry(db_key.clone()).or_default().push_front(waiter);
+                        queues.entry(name.clone()).or_default().push_front(waiter);
                     }
                     continue;
                 }

@@ -1,7 +1,7 @@
 //! Runs jobs as transactions of the cluster.
 //!
 //! Jobs of different clients share a commit, but one job's fault must not fail the others. The error
-//! does not name the job, so the group is bisected. If the third of 4 jobs exceeds a quota:
+//! does not name the job, so the group is bisected. If the third of 4 jobs lacks a right:
 //!
 //! ```text
 //!  [1 2 3 4] fails -> [1 2] commits -> [3 4] fails -> [3] gets the error -> [4] commits
@@ -30,6 +30,7 @@ use super::eviction::evicting_growth;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::purger::{MAX_PURGED_FIELDS, purge_job};
+use super::refusals::infer_refusals;
 use super::throttle::RefusedWrite;
 use super::{
     AtomicJob, CommandFault, FrontCore, FrontHost, HostTransaction, JobAttempt, JobOutcome, User,
@@ -48,8 +49,13 @@ const MIN_TIME_DIVISOR: u32 = 10;
 /// The results of the first jobs, at least one.
 pub(super) type JobResults = Vec<Result<JobOutcome, CommandFault>>;
 
-fn is_full(fault: &CommandFault) -> bool {
-    matches!(fault, CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
+/// What the refusals in a group have shown, since its last commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum KnownSpace {
+    Unknown,
+    Full,
+    /// A job has waited for garbage to go, so no other needs to.
+    FullOfLiveData,
 }
 
 /// Whether each database grows by less than the parts of the values that the changes replace. Those
@@ -91,6 +97,7 @@ impl<H: FrontHost> FrontCore<H> {
             caller: Rc::clone(&caller),
             began: self.host.now(),
             deadline: None,
+            growth: Cell::default(),
         }));
         let mut all = Vec::new();
         while all.len() < jobs.len() {
@@ -102,27 +109,31 @@ impl<H: FrontHost> FrontCore<H> {
     /// Runs jobs in their order. They share a transaction unless one of them makes that fail. Once they have
     /// taken long or their replies are large, the rest does not run.
     pub(super) async fn run_first(&self, user: &User, jobs: &[SubmittedJob]) -> JobResults {
-        self.run_or_bisect(user, jobs, &mut true).await
+        self.run_or_bisect(user, jobs, true, &mut KnownSpace::Unknown).await
     }
 
-    /// Runs a part of a group, and bisects it if one job may have caused a failure. After a refusal
-    /// for lack of space, `awaits_space` is false, because waiting for garbage is useless until
-    /// another part has committed.
+    /// Runs a part of a group, and bisects it if one job may have caused a failure. With `probes`, the first job
+    /// of a part that lacks space is tried alone: mostly it lacks space too, and then decides for the rest.
     async fn run_or_bisect(
         &self,
         user: &User,
         jobs: &[SubmittedJob],
-        awaits_space: &mut bool,
+        probes: bool,
+        space: &mut KnownSpace,
     ) -> JobResults {
-        let done = self.transact(user, jobs, *awaits_space).await;
-        *awaits_space = !done.as_ref().is_err_and(is_full);
+        let done = self.transact(user, jobs, *space).await;
+        *space = match done.as_ref().is_err_and(CommandFault::is_full) {
+            false => KnownSpace::Unknown,
+            true if jobs.len() == 1 => KnownSpace::FullOfLiveData,
+            true => KnownSpace::Full.max(*space),
+        };
         let fault = match done {
             Ok(all) => return all.into_iter().map(Ok).collect(),
             Err(fault) => fault,
         };
         if let [SubmittedJob { job, .. }] = jobs
             && let Some(databases) =
-                job.only_flushes().filter(|_| is_too_large(&fault) || is_full(&fault))
+                job.only_flushes().filter(|_| is_too_large(&fault) || fault.is_full())
         {
             let flushed = self.databases.flush(user, databases).await;
             return vec![flushed.map(|()| Some((vec![Reply::OK], job.db)))];
@@ -131,8 +142,9 @@ impl<H: FrontHost> FrontCore<H> {
             let failed = self.count_failed(jobs, &fault);
             return vec![Err(fault); failed];
         }
-        let (first, second) = jobs.split_at(jobs.len() / 2);
-        let mut all = Box::pin(self.run_or_bisect(user, first, awaits_space)).await;
+        let (first, second) =
+            jobs.split_at(if probes && fault.is_full() { 1 } else { jobs.len() / 2 });
+        let mut all = Box::pin(self.run_or_bisect(user, first, false, space)).await;
         let replies = all.iter().flatten().flatten().flat_map(|(replies, _)| replies);
         // The second half must not overtake jobs of the first that have not run. After a slow job,
         // the finished replies leave first.
@@ -140,7 +152,22 @@ impl<H: FrontHost> FrontCore<H> {
             && fault != CommandFault::Slow
             && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES;
         if goes_on {
-            all.extend(Box::pin(self.run_or_bisect(user, second, awaits_space)).await);
+            let refusals = infer_refusals(&self.databases, first, &all, second);
+            let open = second.iter().zip(&refusals).filter(|(_, refusal)| refusal.is_none());
+            let open = Vec::from_iter(open.map(|(job, _)| job.clone()));
+            let mut results = match open.is_empty() {
+                true => Vec::new().into_iter(),
+                false => {
+                    Box::pin(self.run_or_bisect(user, &open, open.len() < second.len(), space))
+                        .await
+                        .into_iter()
+                }
+            };
+            all.extend(
+                refusals
+                    .into_iter()
+                    .map_while(|refusal| refusal.map(Err).or_else(|| results.next())),
+            );
         }
         all
     }
@@ -164,7 +191,7 @@ impl<H: FrontHost> FrontCore<H> {
         &self,
         user: &User,
         jobs: &[SubmittedJob],
-        awaits_space: bool,
+        space: KnownSpace,
     ) -> Result<Vec<JobOutcome>, CommandFault> {
         // The oldest job comes first.
         let deadline = jobs[0].deadline;
@@ -174,13 +201,14 @@ impl<H: FrontHost> FrontCore<H> {
         let shrinks = Cell::new(false);
         let growth = Cell::new(0);
         let is_admitted = Cell::new(false);
-        let is_cluster_full = Cell::new(false);
+        let is_cluster_full = Cell::new(space != KnownSpace::Unknown);
         let lookups = Cell::default();
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
             // A meter is there only if an earlier attempt has run.
-            if meter.take().is_some() {
-                self.queues.record_conflict(self.host.now(), jobs);
+            if meter.take().is_some() && !is_cluster_full.get() {
+                let jobs = jobs.iter().map(|submitted| &submitted.job);
+                self.queues.overlaps.record_conflict(self.host.now(), jobs);
             }
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
             if is_cluster_full.get() {
@@ -207,12 +235,12 @@ impl<H: FrontHost> FrontCore<H> {
         let time = || deadline.map(|deadline| self.time_for_attempt(deadline));
         let transact = || self.host.transact(time(), body);
         let mut done = self.databases.with_fresh_tables(transact).await;
-        if done.as_ref().is_err_and(is_full) {
-            is_cluster_full.set(true);
+        if done.as_ref().is_err_and(CommandFault::is_full) && !is_cluster_full.replace(true) {
             done = Box::pin(transact()).await;
         }
+        let awaits_space = jobs.len() == 1 && space != KnownSpace::FullOfLiveData;
         let mut refused = None;
-        while awaits_space && !shrinks.get() && done.as_ref().is_err_and(is_full) {
+        while awaits_space && !shrinks.get() && done.as_ref().is_err_and(CommandFault::is_full) {
             let refused = refused.get_or_insert_with(|| self.refused_write(time()));
             if !Box::pin(refused.await_space(&*self.host, &self.throttle)).await {
                 break;

@@ -29,6 +29,9 @@ use super::{
 };
 use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
 
+/// The bytes that changes add to each database, or take from it.
+pub type DatabaseGrowth = [i64; DATABASES as usize];
+
 /// The memory of an entry in one of the maps, beside the bytes of its key and value.
 const MAP_ENTRY_BYTES: usize = 2 * size_of::<(DbKey, StoredValue)>();
 /// Number of times that a change is charged, because the commit copies it.
@@ -113,7 +116,7 @@ struct Changes {
     objects: BTreeMap<DbKey, Option<StoredValue>>,
     bytes: usize,
     /// The bytes by which each database grows.
-    growth: [i64; DATABASES as usize],
+    growth: DatabaseGrowth,
     /// The keys that commands have deleted, for keyspace notifications.
     deleted: Vec<(DbKey, KeyEvent)>,
 }
@@ -123,7 +126,7 @@ struct Changes {
 struct Savepoint {
     /// The changes that objects had at that point, for those that were changed since.
     objects: HashMap<DbKey, Option<Option<StoredValue>>>,
-    growth: [i64; DATABASES as usize],
+    growth: DatabaseGrowth,
     deleted: usize,
 }
 
@@ -315,6 +318,10 @@ impl Keyspace {
     pub fn shrinks(&self) -> bool {
         let growth = &self.changes.growth;
         growth.iter().any(|bytes| *bytes < 0) && growth.iter().all(|bytes| *bytes <= 0)
+    }
+
+    pub fn signed_growth(&self) -> &DatabaseGrowth {
+        &self.changes.growth
     }
 
     /// The databases that the changes grow, with the bytes.

@@ -41,7 +41,9 @@ pub use glob::{Pattern, PatternSteps};
 pub use invariants::{TreeFault, check_invariants};
 pub(crate) use key_clocks::KeyClock;
 pub(crate) use keyspace::OBJECT_HEADER;
-pub use keyspace::{DbKey, KeyEvent, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY};
+pub use keyspace::{
+    DatabaseGrowth, DbKey, KeyEvent, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY,
+};
 pub use listing::{KeyListing, ListedKeys};
 pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
 pub use meter::Meter;

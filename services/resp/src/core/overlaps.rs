@@ -1,0 +1,98 @@
+//! Finds the queue for a pipeline of plain commands on strings. It has many keys, and any of them may be hot.
+//!
+//! After one such pipeline has conflicted, those of its database register their keys. Each joins the oldest
+//! queue in which one of its keys waits or runs, or else opens a queue. So pipelines on hot keys soon share
+//! their commits, and one with private keys neither waits for them nor fails with them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::hash_map::Entry;
+use std::hash::BuildHasher;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use foldhash::quality::FixedState;
+use ramkeep_wire::Micros;
+
+use super::AtomicJob;
+use crate::limits::DATABASES;
+
+/// How long pipelines register their keys after one has conflicted, or has joined another.
+const REGISTRATION_PERIOD: Duration = Duration::from_secs(1);
+
+/// The keys of the pipelines that wait or run.
+#[derive(Debug, Default)]
+pub(super) struct Overlaps {
+    /// By the hash of a key: its queue, and the number of its commands.
+    keys: RefCell<HashMap<u64, (u64, usize)>>,
+    last_queue: Cell<u64>,
+    registers_until: [Cell<Micros>; DATABASES as usize],
+}
+
+/// The keys of one pipeline, until this is dropped.
+pub(super) struct Registration<'a> {
+    overlaps: &'a Overlaps,
+    hashes: Vec<u64>,
+    /// The number of its queue.
+    pub(super) queue: u64,
+}
+
+/// Whether jobs are plain commands on several strings. None of them is slow, or waits for a disk.
+fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) -> bool {
+    let is_plain = |job: &AtomicJob| job.has_one_key() && job.steps[0].command.native.is_some();
+    let mut keys = jobs.clone().map(|job| &job.steps[0].request[1]);
+    jobs.clone().all(is_plain) && keys.next().is_some_and(|first| keys.any(|key| key != first))
+}
+
+impl Overlaps {
+    /// Records that the transaction of these jobs runs again.
+    pub(super) fn record_conflict<'j>(
+        &self,
+        now: Micros,
+        mut jobs: impl Iterator<Item = &'j AtomicJob> + Clone,
+    ) {
+        if is_string_pipeline(&jobs)
+            && let Some(until) =
+                jobs.next().and_then(|job| self.registers_until.get(usize::from(job.db)))
+        {
+            until.set(now + REGISTRATION_PERIOD);
+        }
+    }
+
+    /// Registers the keys of jobs, if they are such a pipeline and their database has had conflicts.
+    pub(super) fn register(&self, now: Micros, jobs: &[AtomicJob]) -> Option<Registration<'_>> {
+        let until = self.registers_until.get(usize::from(jobs.first()?.db))?;
+        if until.get() <= now || !is_string_pipeline(&jobs.iter()) {
+            return None;
+        }
+        let hash =
+            |job: &AtomicJob| FixedState::default().hash_one((job.db, &job.steps[0].request[1]));
+        let hashes = Vec::from_iter(jobs.iter().map(hash));
+        let mut keys = self.keys.borrow_mut();
+        let oldest = hashes.iter().filter_map(|hash| Some(keys.get(hash)?.0)).min();
+        match oldest {
+            Some(_) => until.set(now + REGISTRATION_PERIOD),
+            None => self.last_queue.update(|last| last + 1),
+        }
+        let queue = oldest.unwrap_or(self.last_queue.get());
+        for hash in &hashes {
+            let entry = keys.entry(*hash).or_default();
+            *entry = (queue, entry.1 + 1);
+        }
+        Some(Registration { overlaps: self, hashes, queue })
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let mut keys = self.overlaps.keys.borrow_mut();
+        for hash in &self.hashes {
+            let Entry::Occupied(mut entry) = keys.entry(*hash) else {
+                unreachable!("it is registered")
+            };
+            entry.get_mut().1 -= 1;
+            if entry.get().1 == 0 {
+                entry.remove();
+            }
+        }
+    }
+}
