@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::support::{cluster, cluster_with_front, connect, front};
+use super::support::{cluster, cluster_with_front, connect, encode, front};
 
 #[test]
 fn pipelined_transactions_answer_as_they_would_one_by_one() {
@@ -58,5 +58,27 @@ fn mixed_pipelines_on_hot_keys_keep_their_order() {
         });
         counted.sort_unstable();
         assert_eq!(counted, Vec::from_iter(1..=fronts.len() * ROUNDS));
+    }
+}
+
+#[test]
+fn gets_among_sets_see_their_own_writes_and_one_instant() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis.ask("SET a old; INCR n; RPUSH list x; MSET x 0 y 0");
+    let replies =
+        redis.ask("GET a; SET a 1; GET a; GET n; GET none; SET a 2 EX 99; GET a; GET list");
+    assert!(replies.starts_with("old; +OK; 1; 1; nil; +OK; 2; -WRONGTYPE"), "{replies}");
+
+    // Each side writes its own key, and then reads the other's. They cannot both miss the other's round.
+    let other = front(&cluster, &[]);
+    let mut sides = [(redis, "x", "y"), (connect(&other.member.address), "y", "x")];
+    for round in (1..50).map(|round| round.to_string()) {
+        for (side, own, others) in &mut sides {
+            let gets = encode(&["GET", others]).repeat(7);
+            side.send(&[encode(&["SET", own, &round]), gets].concat());
+        }
+        let seen = sides.each_mut().map(|(side, ..)| [(); 8].map(|()| side.reply()));
+        assert!(seen.iter().any(|replies| replies[1] == round), "{seen:?}");
     }
 }

@@ -20,6 +20,7 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::jobs::{ParsedRequest, Step};
 use super::native::NativeOperation;
+use super::writing::GetOrSet;
 use crate::commands::{KeyEffect, Keys, NativeForm, Runner};
 use crate::data::{StoredValue, object_key};
 use crate::limits::{MAX_GROUP, MAX_GROUP_BYTES};
@@ -103,6 +104,25 @@ impl UniformGroup {
             Self::Writes(writes) => &writes[0].0,
         }
     }
+}
+
+/// The commands that would share a transaction with `first`, if they are `GET`s with a few plain `SET`s.
+pub(super) fn mixed_group(
+    first: &Step,
+    waiting: &VecDeque<ParsedRequest>,
+    now: impl Fn() -> i64,
+    node_bytes: usize,
+) -> Option<Vec<GetOrSet>> {
+    first_slice(first, waiting)?;
+    let len = transaction_len(first, valid_steps(waiting));
+    let commands = once(first).chain(valid_steps(waiting)).take(len).map(|step| {
+        let operation = NativeOperation::of(step, &now, node_bytes)?;
+        match operation.is_read() {
+            true => Some((operation.into_read()?, None)),
+            false => operation.into_write().map(|(key, object)| (key, Some(object))),
+        }
+    });
+    gather(len, commands)
 }
 
 /// The waiting commands up to the first invalid request, which ends any group.

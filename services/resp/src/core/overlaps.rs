@@ -14,6 +14,7 @@ use foldhash::quality::FixedState;
 use ramkeep_wire::Micros;
 
 use super::AtomicJob;
+use super::jobs::SubmittedJob;
 use crate::limits::DATABASES;
 
 /// How long pipelines register their keys after one has conflicted, or has joined another.
@@ -45,23 +46,25 @@ fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) 
 
 impl Overlaps {
     /// Records that the transaction of these jobs runs again.
-    pub(super) fn record_conflict<'j>(
-        &self,
-        now: Micros,
-        mut jobs: impl Iterator<Item = &'j AtomicJob> + Clone,
-    ) {
-        if is_string_pipeline(&jobs)
-            && let Some(until) =
-                jobs.next().and_then(|job| self.registers_until.get(usize::from(job.db)))
-        {
-            until.set(now + REGISTRATION_PERIOD);
+    pub(super) fn record_conflict(&self, now: Micros, jobs: &[SubmittedJob]) {
+        if is_string_pipeline(&jobs.iter().map(|submitted| &submitted.job)) {
+            self.mark_contended(now, jobs[0].job.db);
         }
+    }
+
+    pub(super) fn mark_contended(&self, now: Micros, db: u8) {
+        self.registers_until[usize::from(db)].set(now + REGISTRATION_PERIOD);
+    }
+
+    /// Whether the pipelines of a database register their keys.
+    pub(super) fn is_contended(&self, now: Micros, db: u8) -> bool {
+        self.registers_until.get(usize::from(db)).is_some_and(|until| now < until.get())
     }
 
     /// Registers the keys of jobs, if they are such a pipeline and their database has had conflicts.
     pub(super) fn register(&self, now: Micros, jobs: &[AtomicJob]) -> Option<Registration<'_>> {
-        let until = self.registers_until.get(usize::from(jobs.first()?.db))?;
-        if until.get() <= now || !is_string_pipeline(&jobs.iter()) {
+        let db = jobs.first()?.db;
+        if !self.is_contended(now, db) || !is_string_pipeline(&jobs.iter()) {
             return None;
         }
         let hash =
@@ -70,7 +73,7 @@ impl Overlaps {
         let mut keys = self.keys.borrow_mut();
         let oldest = hashes.iter().filter_map(|hash| Some(keys.get(hash)?.0)).min();
         match oldest {
-            Some(_) => until.set(now + REGISTRATION_PERIOD),
+            Some(_) => self.mark_contended(now, db),
             None => self.last_queue.update(|last| last + 1),
         }
         let queue = oldest.unwrap_or(self.last_queue.get());

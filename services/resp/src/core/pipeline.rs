@@ -13,7 +13,7 @@ use ramkeep_wire::ProtocolVersion;
 
 use super::blocking::BlockedClient;
 use super::grouping::{
-    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_slice, next_group,
+    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_slice, mixed_group, next_group,
 };
 use super::host::wall_micros;
 use super::native::NativeOperation;
@@ -24,6 +24,10 @@ use crate::data::ReadWindow;
 use crate::limits::{MAX_BATCHED_READS, SMALL_CHARGE};
 use crate::mutants;
 use crate::protocol::Reply;
+
+/// A mix of `GET`s and `SET`s does without a keyspace if so many commands follow its first. A shorter one often
+/// finds its keys in the cache, and so saves a round trip as a transaction.
+const MIN_MIXED: usize = 5;
 
 /// The connection state that data commands need.
 pub struct Pipeline<'a, H: FrontHost, A> {
@@ -107,6 +111,21 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             waiting.push_front(Ok(first));
             return Box::pin(self.run_uniform(group, waiting)).await;
         }
+        if window.is_none()
+            && waiting.len() >= MIN_MIXED
+            && !front.queues.overlaps.is_contended(front.host.now(), *self.db)
+            && front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master())
+            && let Some(commands) = mixed_group(&first, waiting, now, node_bytes)
+        {
+            if let Some(replies) = Box::pin(front.run_mixed(self.user, *self.db, &commands)).await {
+                let steps = take_group(first, waiting, replies.len());
+                return steps
+                    .zip(replies)
+                    .for_each(|(step, reply)| (self.answer)(step.command.name, reply));
+            }
+            // The next pipelines would probably fail in the same way.
+            front.queues.overlaps.mark_contended(front.host.now(), *self.db);
+        }
         let is_contended = |key: &_| front.queues.has(*self.db, key);
         match next_group(&first, waiting, rule, now, node_bytes, is_contended) {
             CommandGroup::Operations(operations) => {
@@ -143,7 +162,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 (1, self.front.read_atomically(self.user, *self.db, keys).await)
             }
             UniformGroup::Writes(all) => {
-                (all.len(), self.front.write_atomically(self.user, *self.db, all).await)
+                (all.len(), self.front.write_atomically(self.user, *self.db, all, &[]).await)
             }
         };
         if let Some(reply) = reply {

@@ -207,7 +207,6 @@ impl<H: FrontHost> FrontCore<H> {
         let body = async |transaction: &mut H::Transaction| {
             // A meter is there only if an earlier attempt has run.
             if meter.take().is_some() && !is_cluster_full.get() {
-                let jobs = jobs.iter().map(|submitted| &submitted.job);
                 self.queues.overlaps.record_conflict(self.host.now(), jobs);
             }
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
