@@ -264,6 +264,13 @@ impl OpenCommit {
         while self.round.may_send() && dispatcher.free_capacity().slots > 0 {
             let start = self.round.decision.map_or(0, |_| self.first_renewed);
             let index = (start + self.keys.len() - self.round.unsent) % self.keys.len();
+            // A renewed key would otherwise stay locked for a whole window.
+            if self.round.decision.is_none()
+                && index == self.first_renewed
+                && self.round.in_flight > 0
+            {
+                break;
+            }
             let owner = StepOwner { id: self.id, index: index as u16 };
             self.round.unsent -= 1;
             if let Some(decision) = self.round.decision {

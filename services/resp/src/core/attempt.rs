@@ -25,7 +25,6 @@ use super::master_clocks::SteadyClock;
 use super::objects::pending;
 use super::pacing::{AttemptTiming, GROUP_TIME};
 use super::read_ahead::ReadAhead;
-use super::refusals::JobGrowth;
 use super::{
     AtomicJob, BlockingStage, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction,
     JobOutcome, Step, User, collector,
@@ -193,13 +192,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             self.later_jobs = &rest[1..];
             let SubmittedJob { job, caller, .. } = submitted;
             self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
-            let before = self.keyspace.is_cluster_full.then(|| *self.keyspace.signed_growth());
-            let done = all.len();
             if caller.has_cancelled_blocking() {
                 all.push(Some((vec![Reply::NullArray], job.db)));
             } else if all.len() >= unbatched
                 && let Some(batch) = CommandBatch::of(rest)
-                && (!self.keyspace.is_cluster_full || batch.only_grows())
             {
                 let Some(replies) = batch.run(self).await? else {
                     unbatched = all.len() + batch.len();
@@ -211,9 +207,6 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 }
             } else {
                 all.push(self.job(job).await?);
-            }
-            if let Some(before) = before {
-                JobGrowth::of(job, &before, &self.keyspace).divide_among(&jobs[done..all.len()]);
             }
         }
         Ok(all)

@@ -50,11 +50,6 @@ impl<'j> CommandBatch<'j> {
         self.jobs.len()
     }
 
-    /// Whether no command replaces an element, so that each adds about its own size.
-    pub(super) fn only_grows(&self) -> bool {
-        self.kind == KeyType::List
-    }
-
     /// Runs its first commands, and returns their replies. With `None` nothing has changed, and they must
     /// run one by one.
     pub(super) async fn run<H: FrontHost>(

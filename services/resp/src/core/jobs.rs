@@ -9,7 +9,6 @@ use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
 use super::TaskSignal;
-use super::refusals::JobGrowth;
 use crate::commands::{self, Args, Command, DatabaseUse, KeyEffect, Runner};
 use crate::data::{DbKey, Stop};
 use crate::limits::WORD_BYTES;
@@ -122,14 +121,12 @@ impl Caller {
 }
 
 /// A job that a connection waits for.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct SubmittedJob {
     pub(super) job: AtomicJob,
     pub(super) caller: Rc<Caller>,
     pub(super) began: Micros,
     pub(super) deadline: Option<Micros>,
-    /// Measured by its last attempt in a full cluster.
-    pub(super) growth: Cell<JobGrowth>,
 }
 
 /// The replies of a job, and the database that it has left selected. `None`: a watched key has changed.
