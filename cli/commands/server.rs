@@ -300,6 +300,10 @@ async fn serve_and_seal(
     process::systemd::status("sealing its replicas");
     // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
     let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
+    // A sealed backup holds up the writes of other masters until its server has left.
+    if let Some(shell) = progress.shell.as_ref().filter(|_| stops_alone) {
+        shell.prepare_stop().await;
+    }
     let (found, last) = tokio::sync::oneshot::channel();
     let leaving = async {
         // This comes first, because a server that has left loses sight of its backups.

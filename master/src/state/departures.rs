@@ -6,6 +6,8 @@
 //!    ones from the commit on, because keys can expire there before a front asks (SAFETY 128).
 //! 3. A recovery cannot tell whether fronts had asked, so it subscribes to its tables.
 //! 4. A master that stops in order lets no further key depart, and waits until the fronts have the others.
+//! 5. A key is handed out only when its removal is durable. So the answer need not wait for the backups, and
+//!    is not lost if its connection closes meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,7 +16,7 @@ use ramkeep_wire::data::{Departure, DepartureCause, Status};
 use ramkeep_wire::moves::MovedDepartures;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::redis_keys::HashDeadlines;
-use ramkeep_wire::{TableId, WallTime};
+use ramkeep_wire::{LogPosition, TableId, WallTime};
 
 use crate::state::RefusedOp;
 use crate::state::clock::WallTimer;
@@ -24,7 +26,7 @@ use crate::state::tablets::{Owned, Tablets};
 /// in turn, so this is well above the time for which it waits for one.
 const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An answer counts as received if a front asks again this much later. It waits for the backups.
+/// An answer counts as received if a front asks again this much later.
 const ANSWER_TIME: Duration = Duration::from_millis(40);
 /// Memory for the keys of all tables. Further ones are lost.
 const MAX_BYTES: usize = 16 << 20;
@@ -45,23 +47,26 @@ pub(crate) struct Departures {
 struct SubscribedTable {
     /// `None` after a move or a recovery has brought the table, until the clock is read next.
     timer: Option<WallTimer>,
-    queue: VecDeque<Departure>,
+    queue: DepartureQueue,
     /// Whether a front has asked this master.
     is_asked: bool,
     /// Set while an answer with keys may be under way.
     answer: Option<WallTimer>,
 }
 
+/// Keys, each with the end of its tombstone.
+type DepartureQueue = VecDeque<(LogPosition, Departure)>;
+
 fn size(departure: &Departure) -> usize {
     2 * size_of::<Departure>() + departure.key.len()
 }
 
-/// Takes the oldest keys of a queue.
-fn take_page(queue: &mut VecDeque<Departure>) -> Vec<Departure> {
+/// Takes the oldest keys of a queue, whose tombstones end by `end`.
+fn take_page(queue: &mut DepartureQueue, end: LogPosition) -> Vec<Departure> {
     let mut bytes = 0;
     let mut page = Vec::new();
     while bytes < PAGE_BYTES
-        && let Some(departure) = queue.pop_front()
+        && let Some((_, departure)) = queue.pop_front_if(|(at, _)| *at <= end)
     {
         bytes += size(&departure);
         page.push(departure);
@@ -96,19 +101,24 @@ impl Departures {
         asked.all(|table| table.queue.is_empty() && table.answer.is_none())
     }
 
-    pub(crate) fn record(&mut self, owned: Owned<'_>, cause: DepartureCause) {
+    pub(crate) fn record(&mut self, owned: Owned<'_>, cause: DepartureCause, end: LogPosition) {
         if self.has_subscriber(owned.table()) {
-            self.keep(owned.table(), [Departure { cause, key: owned.key().to_vec() }]);
+            self.keep(owned.table(), end, [Departure { cause, key: owned.key().to_vec() }]);
         }
     }
 
     /// Subscribes to a table, and keeps those of the keys that fit.
-    pub(crate) fn keep(&mut self, table: TableId, departures: impl IntoIterator<Item = Departure>) {
+    pub(crate) fn keep(
+        &mut self,
+        table: TableId,
+        end: LogPosition,
+        departures: impl IntoIterator<Item = Departure>,
+    ) {
         let subscribed = self.tables.entry(table).or_default();
         for departure in departures {
             if self.bytes < MAX_BYTES {
                 self.bytes += size(&departure);
-                subscribed.queue.push_back(departure);
+                subscribed.queue.push_back((end, departure));
             }
         }
     }
@@ -126,12 +136,17 @@ impl Departures {
                 .is_active(now)
         };
         for (_, subscribed) in self.tables.extract_if(.., is_unsubscribed) {
-            self.bytes -= subscribed.queue.iter().map(size).sum::<usize>();
+            self.bytes -= subscribed.queue.iter().map(|(_, key)| size(key)).sum::<usize>();
         }
     }
 
     /// Takes the oldest keys of a table, and subscribes to it from here on.
-    pub(crate) fn take(&mut self, table: TableId, now: WallTime) -> Vec<Departure> {
+    pub(crate) fn take(
+        &mut self,
+        table: TableId,
+        durable: LogPosition,
+        now: WallTime,
+    ) -> Vec<Departure> {
         self.forget_unsubscribed(now);
         let subscribed = self.tables.entry(table).or_default();
         subscribed.timer = Some(WallTimer::new(now, SUBSCRIPTION_TIMEOUT));
@@ -140,7 +155,7 @@ impl Departures {
         if self.is_paused {
             return Vec::new();
         }
-        let page = take_page(&mut subscribed.queue);
+        let page = take_page(&mut subscribed.queue, durable);
         if !page.is_empty() {
             subscribed.answer = Some(WallTimer::new(now, ANSWER_TIME));
         }
@@ -154,17 +169,19 @@ impl Departures {
         frozen: &[TabletGrant],
         tablets: &Tablets,
     ) -> Vec<MovedDepartures> {
+        const ALL: LogPosition = LogPosition(u64::MAX);
         let mut pages = Vec::new();
         for table in BTreeSet::from_iter(frozen.iter().map(|range| range.table)) {
             let Some(subscribed) = self.tables.get_mut(&table) else { continue };
-            let stays = |departure: &Departure| tablets.owned(table, &departure.key).is_some();
+            let stays =
+                |(_, departure): &(_, Departure)| tablets.owned(table, &departure.key).is_some();
             let mut leaving;
             (subscribed.queue, leaving) =
                 std::mem::take(&mut subscribed.queue).into_iter().partition(stays);
-            self.bytes -= leaving.iter().map(size).sum::<usize>();
-            pages.push(MovedDepartures { table, keys: take_page(&mut leaving) });
+            self.bytes -= leaving.iter().map(|(_, key)| size(key)).sum::<usize>();
+            pages.push(MovedDepartures { table, keys: take_page(&mut leaving, ALL) });
             while !leaving.is_empty() {
-                pages.push(MovedDepartures { table, keys: take_page(&mut leaving) });
+                pages.push(MovedDepartures { table, keys: take_page(&mut leaving, ALL) });
             }
         }
         pages

@@ -85,6 +85,7 @@ fn no_expiry_is_lost_when_its_master_stops_or_was_killed_before() {
     {
         let (cluster, address) =
             cluster_with_front(&format!("--servers 3 --standby-from {standby_from}"));
+        cluster.create_spread_table("db0");
         let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));
         redis.ask("CONFIG SET notify-keyspace-events Egx; SET end 1");
         listener.ask("PSUBSCRIBE __keyevent@0__:*");

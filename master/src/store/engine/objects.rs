@@ -149,7 +149,7 @@ impl Writer {
                 if self.departures.has_subscriber(owned.table()) {
                     let object = self.entries(guard).object(old.reference);
                     let cause = cause_of_expiry(object.map_or(&[], |object| object.value));
-                    self.departures.record(owned, cause);
+                    self.departures.record(owned, cause, self.log.appended_position());
                 }
                 self.quotas.update(owned.table(), |counts| counts.expired += 1);
                 Ok(None)
@@ -370,7 +370,7 @@ impl Writer {
             _ = self.remove_object(None, owned, old)?;
         }
         self.quotas.update(owned.table(), |counts| counts.evicted += 1);
-        self.departures.record(owned, DepartureCause::Evicted);
+        self.departures.record(owned, DepartureCause::Evicted, self.log.appended_position());
         Ok(())
     }
 

@@ -227,7 +227,7 @@ impl Store {
     pub(crate) fn keep_departures(&self, pages: Vec<MovedDepartures>) {
         let mut writer = self.writer();
         for MovedDepartures { table, keys } in pages {
-            writer.departures.keep(table, keys);
+            writer.departures.keep(table, LogPosition::ZERO, keys);
         }
     }
 

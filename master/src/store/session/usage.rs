@@ -21,7 +21,8 @@ fn read_request(item: &Item<'_>) -> Option<UsageRequest> {
 }
 
 impl OperationBatch<'_> {
-    /// Handles a usage request. The reply waits until everything that it counts is durable.
+    /// Handles a usage request. The reply waits until everything that it counts is durable, unless
+    /// the request is for departures.
     pub(super) fn usage(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
         let UsageRequest { hashes, mut errand } =
             read_request(item).ok_or(RefusedOp(Status::Invalid))?;
@@ -39,9 +40,11 @@ impl OperationBatch<'_> {
         if let Some(EvictionTask::Evict(keys, scarcity)) = errand {
             eviction::evict_for_front(writer, self.store, table, keys, scarcity, self.wall.now());
         }
+        let durable = self.store.durability().position();
+        let is_prompt = errand == Some(EvictionTask::TakeDepartures);
         let departures = match errand {
             Some(EvictionTask::TakeDepartures) => {
-                Some(writer.departures.take(table, self.wall.now()))
+                Some(writer.departures.take(table, durable, self.wall.now()))
             }
             Some(EvictionTask::TakeDueHashes) => {
                 Some(writer.deadlines.take_due_hashes(table, self.wall.now()))
@@ -80,7 +83,7 @@ impl OperationBatch<'_> {
         };
         let mut answer = postcards::encode(&usage);
         answer.extend(departures.iter().flat_map(postcards::encode));
-        let end = writer.log().appended_position();
+        let end = if is_prompt { durable } else { writer.log().appended_position() };
         let visibility = self.store.durability().visibility(end);
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &answer));
         Ok(())

@@ -222,12 +222,17 @@ impl ServerShell {
         due
     }
 
-    /// As [`ServerCore::begin_stop`], after [`ServerCore::prepare_stop`].
-    pub async fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
+    /// Waits until [`ServerCore::prepare_stop`] is done.
+    pub async fn prepare_stop(&self) {
         const POLL_INTERVAL: Duration = Duration::from_millis(1);
         while !self.with_core(ServerCore::prepare_stop) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// As [`ServerCore::begin_stop`], after [`Self::prepare_stop`].
+    pub async fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
+        self.prepare_stop().await;
         let has_files = !ProcessHealth::now().has_lost_files;
         self.with_core(|core, now| core.begin_stop(now, has_files))
     }
