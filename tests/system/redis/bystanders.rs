@@ -44,10 +44,10 @@ fn a_refusal_spreads_to_no_command_that_fits() {
     let large = "x".repeat(6_000);
     redis.ask("SET a 1");
     cluster.json(&["table", "quota", "db0", "10000"]);
-    let commands = "FLUSHDB; SET a #; PING; SET b #; SET c #; SET d 1; SET a #; EXISTS c; DEL a; SET e #; SET f #";
+    let commands = "FLUSHDB; SET a #; PING; SET b #; SET c #; SET d 1; SET a #; EXISTS c; COPY c g; RPUSH q #; RPUSH q #; RPUSHX q #; RPUSH q 1; DEL a; SET e #; SET f #";
     let commands = commands.replace('#', &large);
     let one_by_one = pipeline(commands.split("; ").map(|command| redis.ask(command)));
-    assert_eq!(one_by_one.matches("-OOM").count(), 3);
+    assert_eq!(one_by_one.matches("-OOM").count(), 5);
     assert_eq!(redis.ask(&commands), one_by_one);
 }
 

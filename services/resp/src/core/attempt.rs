@@ -25,12 +25,16 @@ use super::master_clocks::SteadyClock;
 use super::objects::pending;
 use super::pacing::{AttemptTiming, GROUP_TIME};
 use super::read_ahead::ReadAhead;
+use super::refusals::{Refusals, pushes_as_much};
+use super::transaction::JobResults;
 use super::{
     AtomicJob, BlockingStage, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction,
     JobOutcome, Step, User, collector,
 };
 use crate::commands::{Command, DatabaseUse, KeyEffect, Keys, Runner, SessionCommand};
-use crate::data::{CHANNELS, DbKey, Keyspace, ObjectChange, REGISTRY, Stop, object_key, part_of};
+use crate::data::{
+    CHANNELS, DbKey, Keyspace, ObjectChange, REGISTRY, SavepointOf, Stop, object_key, part_of,
+};
 use crate::limits::{DATABASES, MAX_READ, POP_COMMIT_TIMEOUT};
 use crate::mutants;
 use crate::protocol::Reply;
@@ -122,7 +126,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     pub(super) async fn run(
         &mut self,
         jobs: &'a [SubmittedJob],
-    ) -> Result<Vec<JobOutcome>, CommandFault> {
+        refusals: &Refusals,
+    ) -> Result<JobResults, CommandFault> {
         // Without a change, verifying a cached key costs as much as reading it.
         self.uses_cache = jobs.iter().any(|submitted| submitted.job.may_write())
             && jobs.iter().all(|submitted| submitted.job.watched.is_empty());
@@ -149,7 +154,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             self.prefetched = predicted;
         }
         self.fetch().await?;
-        let all = self.run_jobs(jobs).await?;
+        let all = self.run_jobs(jobs, refusals).await?;
         let only_expired = self.keyspace.record_expiries();
         self.keyspace.meter.check()?;
         self.ignore_unused(jobs).await?;
@@ -172,8 +177,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     async fn run_jobs(
         &mut self,
         jobs: &'a [SubmittedJob],
-    ) -> Result<Vec<JobOutcome>, CommandFault> {
-        let mut all = Vec::with_capacity(jobs.len());
+        refusals: &Refusals,
+    ) -> Result<JobResults, CommandFault> {
+        let mut all = JobResults::with_capacity(jobs.len());
         let began = self.timing.slice_began;
         // The jobs below this index belong to a batch that has failed.
         let mut unbatched = 0;
@@ -193,7 +199,22 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             let SubmittedJob { job, caller, .. } = submitted;
             self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
             if caller.has_cancelled_blocking() {
-                all.push(Some((vec![Reply::NullArray], job.db)));
+                all.push(Ok(Some((vec![Reply::NullArray], job.db))));
+            } else if let Some(Err(fault)) = all.last()
+                && pushes_as_much(job, &jobs[all.len() - 1].job)
+            {
+                all.push(Err(fault.clone()));
+            } else if refusals.are_known() {
+                self.keyspace.set_savepoint(SavepointOf::Job);
+                let outcome = Box::pin(self.job(job)).await?;
+                let refusal = refusals.judge(&self.front.databases, job, &self.keyspace);
+                if refusal.is_some() {
+                    self.keyspace.roll_back(SavepointOf::Job);
+                }
+                all.push(refusal.map_or(Ok(outcome), Err));
+                if !refusals.are_known() {
+                    break;
+                }
             } else if all.len() >= unbatched
                 && let Some(batch) = CommandBatch::of(rest)
             {
@@ -203,10 +224,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 };
                 for reply in replies {
                     self.charge_reply(&reply)?;
-                    all.push(Some((vec![reply], job.db)));
+                    all.push(Ok(Some((vec![reply], job.db))));
                 }
             } else {
-                all.push(self.job(job).await?);
+                all.push(Ok(self.job(job).await?));
             }
         }
         Ok(all)

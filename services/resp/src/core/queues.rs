@@ -18,7 +18,7 @@
 //! 2. A queue is ordered by deadline, and each job ends by its own. So no job waits beyond its
 //!    deadline, except that a blocking command awaits a commit that may have popped its element.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::convert::Infallible;
@@ -160,7 +160,6 @@ impl<H: FrontHost> FrontCore<H> {
         let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
             caller: caller.clone(),
             began,
-            growth: Cell::default(),
             deadline: (!job.only_walks()).then(|| began + self.deadline),
             job,
         }));

@@ -1,111 +1,129 @@
-//! Tells from one refusal for lack of space which further jobs would get it too.
+//! Tells from one refusal for lack of space which further jobs of its group would get it too.
 //!
-//! Say that 250 pushes and a pop wait for a full list. Their shared attempt fails, but shows how much each adds.
-//! The first push then fails alone. The others add as much, so they get its error without an attempt, up to the pop.
+//! Say that 250 pushes and a pop wait for a full list. Their shared commit fails, and so does the first push alone.
+//! The rest then shares one attempt, which undoes each job that adds as much, and gives it the same error. The pop
+//! ends that attempt, because it makes room.
+
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use ramkeep_client::Error;
+use ramkeep_wire::redis_keys::{id_of_parts, is_part};
 
-use super::jobs::SubmittedJob;
-use super::transaction::JobResults;
-use super::{AtomicJob, CommandFault, Databases, FrontHost, Step};
-use crate::commands::KeyEffect;
-use crate::data::{CollectionRoot, DatabaseGrowth, Keyspace, object_key};
+use super::{AtomicJob, CommandFault, Databases, FrontHost};
+use crate::data::{CHANNELS, KeyType, Keyspace, SavepointOf};
+use crate::limits::DATABASES;
 
-/// Jobs that differ by so few bytes count as equally large. One of many equal pushes also adds a node.
-const GROWTH_TOLERANCE: u64 = 256;
-
-/// What a job does to the size of the databases.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum JobGrowth {
-    /// It grows one database, and leaves the others.
-    Adds {
-        db: u8,
-        bytes: u64,
-    },
-    Keeps,
-    /// It may make room for later jobs.
-    #[default]
-    Unknown,
+/// A job that was refused alone, and the bytes that it would have added.
+#[derive(Debug)]
+struct RefusedJob {
+    db: u8,
+    bytes: u64,
+    first_key: Option<Bytes>,
+    fault: CommandFault,
 }
 
-impl JobGrowth {
-    /// The growth of a job that has just run. The keyspace had grown by `before` until then.
-    pub(super) fn of(job: &AtomicJob, before: &DatabaseGrowth, keyspace: &Keyspace) -> Self {
-        let replacing = job.steps_in_db().filter(|step| step.command.effect == KeyEffect::Replaces);
-        let frees_parts = replacing
-            .flat_map(|step| step.command.keys_of(&step.request))
-            .filter_map(|key| keyspace.fetched(&(job.db, object_key(key).ok()?)))
-            .any(|old| CollectionRoot::read_large(&old.value).is_some());
-        let each = keyspace.signed_growth().iter().zip(before).map(|(now, before)| now - before);
-        let mut changed = (0..).zip(each).filter(|(_, bytes)| *bytes != 0);
-        match (changed.next(), changed.next()) {
-            _ if frees_parts => Self::Unknown,
-            (None, _) => Self::Keeps,
-            (Some((db, bytes @ 1..)), None) => Self::Adds { db, bytes: bytes as u64 },
-            _ => Self::Unknown,
-        }
+/// What the refusals in one group have shown.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    /// Whether attempts must write as little as they can.
+    pub(super) is_full: Cell<bool>,
+    /// Whether a job has waited for garbage to go since the last commit, so that no other needs to.
+    pub(super) has_waited: Cell<bool>,
+    /// The one database that the last attempt has grown, the bytes, and whether it has also published.
+    last_growth: Cell<Option<(u8, u64, bool)>>,
+    last_shrinks: Cell<bool>,
+    jobs: RefCell<Vec<RefusedJob>>,
+}
+
+fn first_key(job: &AtomicJob) -> Option<&Bytes> {
+    job.steps.iter().find_map(|step| step.command.keys_of(&step.request).next())
+}
+
+/// Whether a job pushes at least as much to a list as another, so that it need not even run.
+pub(super) fn pushes_as_much(job: &AtomicJob, other: &AtomicJob) -> bool {
+    let ([step], [earlier]) = (&job.steps[..], &other.steps[..]) else { return false };
+    step.command.adds_to == Some(KeyType::List)
+        && job.watched.is_empty()
+        && job.db == other.db
+        && step.request.len() == earlier.request.len()
+        && step.request[..2] == earlier.request[..2]
+        && step.size() >= earlier.size()
+}
+
+impl Refusals {
+    /// Whether a refusal is known that later jobs can share.
+    pub(super) fn are_known(&self) -> bool {
+        !self.jobs.borrow().is_empty()
     }
 
-    /// Records the growth of one job, or that of a batch by the sizes of its requests.
-    pub(super) fn divide_among(self, jobs: &[SubmittedJob]) {
-        let size = |submitted: &SubmittedJob| {
-            submitted.job.steps.iter().map(Step::size).sum::<usize>() as u64
-        };
-        let total: u64 = jobs.iter().map(size).sum();
-        for submitted in jobs {
-            submitted.growth.set(match self {
-                Self::Adds { db, bytes } => {
-                    Self::Adds { db, bytes: bytes * size(submitted) / total }
-                }
-                other => other,
-            });
-        }
+    /// Whether the job of the last attempt should wait for garbage to go.
+    pub(super) fn may_wait(&self) -> bool {
+        !self.has_waited.get() && !self.last_shrinks.get()
     }
-}
 
-fn first_key(submitted: &SubmittedJob) -> Option<&Bytes> {
-    submitted.job.steps.iter().find_map(|step| step.command.keys_of(&step.request).next())
-}
+    /// Call this after a job that may have made room.
+    pub(super) fn forget(&self) {
+        self.jobs.borrow_mut().clear();
+    }
 
-fn is_known(submitted: &SubmittedJob) -> bool {
-    submitted.growth.get() != JobGrowth::Unknown
-}
+    pub(super) fn record_attempt(&self, keyspace: &Keyspace) {
+        self.last_shrinks.set(keyspace.shrinks());
+        let mut all = keyspace.growth();
+        let only = all.next().filter(|_| self.is_full.get() && all.next().is_none());
+        self.last_growth
+            .set(only.map(|(db, bytes)| (db, bytes, keyspace.changes_database(CHANNELS))));
+    }
 
-/// For each of the `later` jobs, the refusal that follows from the `results` of the `earlier` ones.
-pub(super) fn infer_refusals<H: FrontHost>(
-    databases: &Databases<H>,
-    earlier: &[SubmittedJob],
-    results: &JobResults,
-    later: &[SubmittedJob],
-) -> Vec<Option<CommandFault>> {
-    let mut refusals = vec![None; later.len()];
-    let recent = earlier.iter().zip(results).rev().take_while(|(job, _)| is_known(job));
-    let refused = recent.filter_map(|(job, result)| match (job.growth.get(), result) {
-        (JobGrowth::Adds { db, bytes }, Err(fault)) if fault.is_full() => {
-            Some((bytes, db, job, fault))
-        }
-        _ => None,
-    });
-    let Some((too_many, full, refused, fault)) = refused.min_by_key(|(bytes, ..)| *bytes) else {
-        return refusals;
-    };
-    // Another key may lie on a master with free memory, or may evict the refused one.
-    let table = databases.known(full).filter(|_| !databases.evicts(full));
-    let master = |job| databases.host.master_of(&table.as_ref()?.handle, first_key(job)?);
-    let shares_limit = |job| {
-        first_key(job) == first_key(refused)
-            || (table.is_some() && *fault == Error::QuotaExceeded.into())
-            || master(job).is_some_and(|own| Some(own) == master(refused))
-    };
-    for (job, refusal) in later.iter().take_while(|job| is_known(job)).zip(&mut refusals) {
-        if let JobGrowth::Adds { db, bytes } = job.growth.get()
-            && db == full
-            && bytes + GROWTH_TOLERANCE >= too_many
-            && shares_limit(job)
+    /// Records that the last attempt, of this job alone, has lacked space.
+    pub(super) fn record_refusal(&self, job: &AtomicJob, fault: &CommandFault) {
+        self.has_waited.set(true);
+        // A message takes memory that the growth leaves out.
+        if let Some((db, bytes, publishes)) = self.last_growth.take()
+            && (!publishes || *fault == Error::QuotaExceeded.into())
         {
-            *refusal = Some(fault.clone());
+            let first_key = first_key(job).cloned();
+            self.jobs.borrow_mut().push(RefusedJob { db, bytes, first_key, fault: fault.clone() });
         }
     }
-    refusals
+
+    /// The refusal of the job that has run since the savepoint, if it adds as much as a refused one. If it may
+    /// have made room, all refusals are forgotten.
+    pub(super) fn judge<H: FrontHost>(
+        &self,
+        databases: &Databases<H>,
+        job: &AtomicJob,
+        keyspace: &Keyspace,
+    ) -> Option<CommandFault> {
+        let growth = keyspace.growth_since(SavepointOf::Job);
+        let mut keys = keyspace
+            .changed_since(SavepointOf::Job)
+            .filter(|((db, key), _)| *db < DATABASES && !is_part(key));
+        // The growth counts neither a value that was replaced without a read, nor the parts of an old value.
+        let may_free = keys.any(|(db_key, new)| {
+            let parts = keyspace.fetched(db_key).and_then(|old| id_of_parts(&old.value));
+            !keyspace.is_fetched(db_key)
+                || (parts.is_some() && parts != new.and_then(|new| id_of_parts(&new.value)))
+        });
+        if may_free || growth.iter().any(|bytes| *bytes < 0) {
+            self.forget();
+        }
+        let covers = |other: &&RefusedJob| {
+            growth[usize::from(other.db)] as u64 >= other.bytes
+                && other.shares_limit(databases, job)
+        };
+        Some(self.jobs.borrow().iter().find(covers)?.fault.clone())
+    }
+}
+
+impl RefusedJob {
+    /// Another key may lie on a master with free memory, or may evict the refused one.
+    fn shares_limit<H: FrontHost>(&self, databases: &Databases<H>, job: &AtomicJob) -> bool {
+        let table = databases.known(self.db).filter(|_| !databases.evicts(self.db));
+        let master = |key: Option<&Bytes>| databases.host.master_of(&table.as_ref()?.handle, key?);
+        let own_key = self.first_key.as_ref();
+        own_key == first_key(job)
+            || (table.is_some() && self.fault == Error::QuotaExceeded.into())
+            || master(own_key).is_some_and(|own| Some(own) == master(first_key(job)))
+    }
 }

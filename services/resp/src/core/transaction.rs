@@ -30,7 +30,7 @@ use super::eviction::evicting_growth;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::purger::{MAX_PURGED_FIELDS, purge_job};
-use super::refusals::infer_refusals;
+use super::refusals::Refusals;
 use super::throttle::RefusedWrite;
 use super::{
     AtomicJob, CommandFault, FrontCore, FrontHost, HostTransaction, JobAttempt, JobOutcome, User,
@@ -48,15 +48,6 @@ const MIN_TIME_DIVISOR: u32 = 10;
 
 /// The results of the first jobs, at least one.
 pub(super) type JobResults = Vec<Result<JobOutcome, CommandFault>>;
-
-/// What the refusals in a group have shown, since its last commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum KnownSpace {
-    Unknown,
-    Full,
-    /// A job has waited for garbage to go, so no other needs to.
-    FullOfLiveData,
-}
 
 /// Whether each database grows by less than the parts of the values that the changes replace. Those
 /// parts are garbage afterwards, so a short `SET` over a long string frees memory.
@@ -97,7 +88,6 @@ impl<H: FrontHost> FrontCore<H> {
             caller: Rc::clone(&caller),
             began: self.host.now(),
             deadline: None,
-            growth: Cell::default(),
         }));
         let mut all = Vec::new();
         while all.len() < jobs.len() {
@@ -109,7 +99,7 @@ impl<H: FrontHost> FrontCore<H> {
     /// Runs jobs in their order. They share a transaction unless one of them makes that fail. Once they have
     /// taken long or their replies are large, the rest does not run.
     pub(super) async fn run_first(&self, user: &User, jobs: &[SubmittedJob]) -> JobResults {
-        self.run_or_bisect(user, jobs, true, &mut KnownSpace::Unknown).await
+        self.run_or_bisect(user, jobs, true, &Refusals::default()).await
     }
 
     /// Runs a part of a group, and bisects it if one job may have caused a failure. With `probes`, the first job
@@ -119,22 +109,17 @@ impl<H: FrontHost> FrontCore<H> {
         user: &User,
         jobs: &[SubmittedJob],
         probes: bool,
-        space: &mut KnownSpace,
+        refusals: &Refusals,
     ) -> JobResults {
-        let done = self.transact(user, jobs, *space).await;
-        *space = match done.as_ref().is_err_and(CommandFault::is_full) {
-            false => KnownSpace::Unknown,
-            true if jobs.len() == 1 => KnownSpace::FullOfLiveData,
-            true => KnownSpace::Full.max(*space),
-        };
-        let fault = match done {
-            Ok(all) => return all.into_iter().map(Ok).collect(),
+        let fault = match self.transact(user, jobs, refusals).await {
+            Ok(all) => return all,
             Err(fault) => fault,
         };
         if let [SubmittedJob { job, .. }] = jobs
             && let Some(databases) =
                 job.only_flushes().filter(|_| is_too_large(&fault) || fault.is_full())
         {
+            refusals.forget();
             let flushed = self.databases.flush(user, databases).await;
             return vec![flushed.map(|()| Some((vec![Reply::OK], job.db)))];
         }
@@ -144,7 +129,7 @@ impl<H: FrontHost> FrontCore<H> {
         }
         let (first, second) =
             jobs.split_at(if probes && fault.is_full() { 1 } else { jobs.len() / 2 });
-        let mut all = Box::pin(self.run_or_bisect(user, first, false, space)).await;
+        let mut all = Box::pin(self.run_or_bisect(user, first, false, refusals)).await;
         let replies = all.iter().flatten().flatten().flat_map(|(replies, _)| replies);
         // The second half must not overtake jobs of the first that have not run. After a slow job,
         // the finished replies leave first.
@@ -152,22 +137,7 @@ impl<H: FrontHost> FrontCore<H> {
             && fault != CommandFault::Slow
             && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES;
         if goes_on {
-            let refusals = infer_refusals(&self.databases, first, &all, second);
-            let open = second.iter().zip(&refusals).filter(|(_, refusal)| refusal.is_none());
-            let open = Vec::from_iter(open.map(|(job, _)| job.clone()));
-            let mut results = match open.is_empty() {
-                true => Vec::new().into_iter(),
-                false => {
-                    Box::pin(self.run_or_bisect(user, &open, open.len() < second.len(), space))
-                        .await
-                        .into_iter()
-                }
-            };
-            all.extend(
-                refusals
-                    .into_iter()
-                    .map_while(|refusal| refusal.map(Err).or_else(|| results.next())),
-            );
+            all.extend(Box::pin(self.run_or_bisect(user, second, false, refusals)).await);
         }
         all
     }
@@ -191,17 +161,16 @@ impl<H: FrontHost> FrontCore<H> {
         &self,
         user: &User,
         jobs: &[SubmittedJob],
-        space: KnownSpace,
-    ) -> Result<Vec<JobOutcome>, CommandFault> {
+        refusals: &Refusals,
+    ) -> Result<JobResults, CommandFault> {
         // The oldest job comes first.
         let deadline = jobs[0].deadline;
         // The client holds an attempt's reads and writes until the commit ends, so keep its meter.
         let meter = RefCell::new(None);
         let late = RefCell::new(None);
-        let shrinks = Cell::new(false);
         let growth = Cell::new(0);
         let is_admitted = Cell::new(false);
-        let is_cluster_full = Cell::new(space != KnownSpace::Unknown);
+        let is_cluster_full = &refusals.is_full;
         let lookups = Cell::default();
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
@@ -213,11 +182,11 @@ impl<H: FrontHost> FrontCore<H> {
             if is_cluster_full.get() {
                 self.prepare_for_full_cluster(user, jobs, &mut attempt.keyspace);
             }
-            let done = attempt.run(jobs).await;
+            let done = attempt.run(jobs, refusals).await;
             if is_cluster_full.get() && replaces_more_than_it_adds(&attempt.keyspace) {
                 attempt.transaction.declare_shrinking();
             }
-            shrinks.set(attempt.keyspace.shrinks());
+            refusals.record_attempt(&attempt.keyspace);
             lookups.set(attempt.keyspace.lookups);
             effects.set((attempt.cache_updates, attempt.keyspace.take_deleted()));
             if let Err(fault @ CommandFault::Late(_)) = &done {
@@ -234,19 +203,11 @@ impl<H: FrontHost> FrontCore<H> {
         let time = || deadline.map(|deadline| self.time_for_attempt(deadline));
         let transact = || self.host.transact(time(), body);
         let mut done = self.databases.with_fresh_tables(transact).await;
-        if done.as_ref().is_err_and(CommandFault::is_full) && !is_cluster_full.replace(true) {
-            done = Box::pin(transact()).await;
-        }
-        let awaits_space = jobs.len() == 1 && space != KnownSpace::FullOfLiveData;
-        let mut refused = None;
-        while awaits_space && !shrinks.get() && done.as_ref().is_err_and(CommandFault::is_full) {
-            let refused = refused.get_or_insert_with(|| self.refused_write(time()));
-            if !Box::pin(refused.await_space(&*self.host, &self.throttle)).await {
-                break;
-            }
-            done = Box::pin(transact()).await;
+        if done.as_ref().is_err_and(CommandFault::is_full) {
+            done = Box::pin(self.retry_for_space(jobs, refusals, done, &transact)).await;
         }
         if done.is_ok() {
+            refusals.has_waited.set(false);
             let (updates, deleted) = effects.take();
             self.record_commit(updates, &deleted);
         }
@@ -256,6 +217,32 @@ impl<H: FrontHost> FrontCore<H> {
         self.count_lookups(lookups.get());
         // Validating a late attempt's reads times out too, and that error would hide the cause.
         done.map_err(|fault| late.take().unwrap_or(fault))
+    }
+
+    /// Tries a job that has lacked space again: with as little as it can write, and after garbage has gone.
+    /// A group is bisected instead.
+    async fn retry_for_space(
+        &self,
+        jobs: &[SubmittedJob],
+        refusals: &Refusals,
+        mut done: Result<JobResults, CommandFault>,
+        transact: &impl AsyncFn() -> Result<JobResults, CommandFault>,
+    ) -> Result<JobResults, CommandFault> {
+        let was_full = refusals.is_full.replace(true);
+        let [SubmittedJob { job, deadline, .. }] = jobs else { return done };
+        if !was_full {
+            done = transact().await;
+        }
+        let mut refused =
+            self.refused_write(deadline.map(|deadline| self.time_for_attempt(deadline)));
+        while let Some(fault) = done.as_ref().err().filter(|fault| fault.is_full()) {
+            if !refusals.may_wait() || !refused.await_space(&*self.host, &self.throttle).await {
+                refusals.record_refusal(job, fault);
+                break;
+            }
+            done = transact().await;
+        }
+        done
     }
 
     /// Makes an attempt write as little as it can. It also reads the keys that commands such as `SET` replace

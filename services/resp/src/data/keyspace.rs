@@ -121,6 +121,13 @@ struct Changes {
     deleted: Vec<(DbKey, KeyEvent)>,
 }
 
+/// The commands that a rollback undoes. A job can have several scripts.
+#[derive(Clone, Copy, Debug)]
+pub enum SavepointOf {
+    Job,
+    Script,
+}
+
 /// What a rollback of several commands restores.
 #[derive(Debug)]
 struct Savepoint {
@@ -202,7 +209,7 @@ pub struct Keyspace {
     read: HashMap<DbKey, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
-    savepoint: Option<Savepoint>,
+    savepoints: [Option<Savepoint>; 2],
     /// The changes that objects had before the running command changed them.
     undo: Vec<(DbKey, Option<Option<StoredValue>>)>,
     /// The bytes by which that command grows the databases that it changes.
@@ -245,7 +252,7 @@ impl Keyspace {
             read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),
-            savepoint: None,
+            savepoints: [None, None],
             undo: Vec::new(),
             growth: Default::default(),
             listed: Vec::new(),
@@ -283,9 +290,9 @@ impl Keyspace {
         } else if !self.undo.is_empty() {
             self.count_growth(slack);
             for (db_key, before) in self.undo.drain(..) {
-                if let Some(savepoint) = &mut self.savepoint {
+                for savepoint in self.savepoints.iter_mut().flatten() {
                     // Only the first change after the savepoint knows the state to restore.
-                    savepoint.objects.entry(db_key).or_insert(before);
+                    savepoint.objects.entry(db_key.clone()).or_insert_with(|| before.clone());
                 }
             }
             // A command that empties a key and fills it again has not deleted it.
@@ -320,10 +327,6 @@ impl Keyspace {
         growth.iter().any(|bytes| *bytes < 0) && growth.iter().all(|bytes| *bytes <= 0)
     }
 
-    pub fn signed_growth(&self) -> &DatabaseGrowth {
-        &self.changes.growth
-    }
-
     /// The databases that the changes grow, with the bytes.
     pub fn growth(&self) -> impl Iterator<Item = (u8, u64)> {
         let each = (0..).zip(self.changes.growth);
@@ -331,16 +334,42 @@ impl Keyspace {
     }
 
     /// Marks the point to which [`Keyspace::roll_back`] returns. It replaces an earlier mark.
-    pub fn set_savepoint(&mut self) {
-        let mut objects = self.savepoint.take().map(|old| old.objects).unwrap_or_default();
+    pub fn set_savepoint(&mut self, of: SavepointOf) {
+        let mut objects =
+            self.savepoints[of as usize].take().map(|old| old.objects).unwrap_or_default();
         objects.clear();
         let Changes { growth, ref deleted, .. } = self.changes;
-        self.savepoint = Some(Savepoint { objects, growth, deleted: deleted.len() });
+        self.savepoints[of as usize] = Some(Savepoint { objects, growth, deleted: deleted.len() });
+    }
+
+    fn savepoint(&self, of: SavepointOf) -> &Savepoint {
+        self.savepoints[of as usize].as_ref().expect("the savepoint is set")
+    }
+
+    pub fn growth_since(&self, of: SavepointOf) -> DatabaseGrowth {
+        std::array::from_fn(|db| self.changes.growth[db] - self.savepoint(of).growth[db])
+    }
+
+    /// The objects that have changed since a savepoint, in any order, with their new states.
+    pub fn changed_since(
+        &self,
+        of: SavepointOf,
+    ) -> impl Iterator<Item = (&DbKey, Option<&StoredValue>)> {
+        self.savepoint(of)
+            .objects
+            .keys()
+            .filter_map(|db_key| Some((db_key, self.changes.objects.get(db_key)?.as_ref())))
+    }
+
+    /// Whether the stored state of an object is known, be it absent.
+    pub fn is_fetched(&self, db_key: &DbKey) -> bool {
+        self.read.contains_key(db_key)
     }
 
     /// Undoes the commands since the savepoint.
-    pub fn roll_back(&mut self) {
-        let savepoint = self.savepoint.take().expect("a rollback follows a savepoint");
+    pub fn roll_back(&mut self, of: SavepointOf) {
+        let savepoint =
+            self.savepoints[of as usize].take().expect("a rollback follows a savepoint");
         self.meter.release(COPIES * self.changes.bytes);
         for (db_key, before) in savepoint.objects {
             self.changes.replace(&db_key, before);

@@ -43,6 +43,7 @@ pub(crate) use key_clocks::KeyClock;
 pub(crate) use keyspace::OBJECT_HEADER;
 pub use keyspace::{
     DatabaseGrowth, DbKey, KeyEvent, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY,
+    SavepointOf,
 };
 pub use listing::{KeyListing, ListedKeys};
 pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};

@@ -8,7 +8,7 @@ use super::ScriptCall;
 use super::interpreter::{Interpreter, ScriptError, ScriptProgress};
 use crate::commands::{self, Command, KeyEffect, SessionCommand};
 use crate::core::{Caller, CommandFault, JobAttempt};
-use crate::data::CommandResult;
+use crate::data::{CommandResult, SavepointOf};
 use crate::limits::{DISCONNECT_GRACE, TIME_SLICE, WORD_BYTES};
 use crate::protocol::{Reply, Request};
 use crate::shell::ClientHost;
@@ -60,7 +60,7 @@ impl JobAttempt<'_, ClientHost> {
         let interpreter = scripts
             .take_interpreter()
             .map_err(|error| CommandFault::Refused(format!("ERR cannot start Lua: {error}")))?;
-        self.keyspace.set_savepoint();
+        self.keyspace.set_savepoint(SavepointOf::Script);
         let db = self.keyspace.db;
         let limits = scripts.limits;
         let time_left = self.time_left().map(|left| left + ROUNDING);
@@ -88,7 +88,7 @@ impl JobAttempt<'_, ClientHost> {
             Err(ScriptError::Time) => format!("{:?}; see --script-time", limits.time),
             Err(ScriptError::Memory) => format!("{} bytes; see --script-memory", limits.memory),
         };
-        self.keyspace.roll_back();
+        self.keyspace.roll_back(SavepointOf::Script);
         Ok(Reply::Error(format!(
             "ERR script {sha} has changed nothing, because it takes more than {overrun}"
         )))
