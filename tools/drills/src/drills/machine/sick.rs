@@ -95,8 +95,8 @@ const CASES: [(Sickness, &str, &str); 17] = [
     (Sickness::FailedDisk, "failed-disk", "has failed"),
     (Sickness::FrozenDisk, "frozen-disk", "not whole"),
     // After an election, it cannot store its promise to the new leader, and so may not answer.
-    (Sickness::HungJournal, "hung-journal", "has stored nothing|is silent"),
-    (Sickness::FailedJournal, "failed-journal", "is silent"),
+    (Sickness::HungJournal, "hung-journal", "has stored nothing|is silent|does not answer"),
+    (Sickness::FailedJournal, "failed-journal", "is silent|does not answer"),
     (Sickness::ClockJumps, "clock-jumps", "s ahead of"),
     (Sickness::ReturnsWithWrongClock, "returns-with-wrong-clock", "s ahead of"),
     (Sickness::LargePackets(Seat::Follower), "large-packets", "wrong mtu"),
