@@ -39,7 +39,10 @@ const KEEPALIVE_PROBES: u32 = 3;
 pub(crate) fn configure_tcp(socket: &SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     let probes = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
-    socket.set_tcp_keepalive(&probes.with_retries(KEEPALIVE_PROBES))
+    // Wine and early versions of Windows refuse the number of probes, and have their own.
+    socket
+        .set_tcp_keepalive(&probes.clone().with_retries(KEEPALIVE_PROBES))
+        .or_else(|_| socket.set_tcp_keepalive(&probes))
 }
 
 /// The result of a read or write on a socket.
