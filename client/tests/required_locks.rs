@@ -98,12 +98,14 @@ async fn increments_of_shared_keys_count_once_through_a_crash_and_the_loss_of_a_
     Ok(())
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_large_commit_and_the_renewals_of_its_lock_do_not_starve_each_other() -> Result<(), Error>
 {
-    let cluster = Cluster::start().await?;
-    let client = cluster.client().with_deadline(LONG_DEADLINE);
-    let table = client.create_spread_table("t").await?;
+    let cluster = Cluster::builder().memory(256 << 20).start().await?;
+    // Unoptimised servers pause for seconds if they move a table in the middle of such a commit.
+    cluster.client().keep_together("t", true).await?;
+    let (client, table) = open(&cluster).await;
     let guard = table.lock("the lock", Duration::from_secs(5)).await?;
     let writing = client.transact(async |tx| {
         tx.require_lock(&guard);

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+#[cfg(target_os = "linux")]
 use ramkeep_client::internal::attempt_of;
 use ramkeep_client::{Client, Error, Table, Transaction};
 use ramkeep_testkit::Cluster;
