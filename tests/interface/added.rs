@@ -11,3 +11,7 @@ async fn spread_tables(client: &Client) {
     let _: fn(&BlockingClient, &str) -> Result<BlockingTable, Error> =
         BlockingClient::create_spread_table;
 }
+
+fn counters(client: &Client) -> [u64; 2] {
+    [client.counters().timeouts, client.counters().reconnects]
+}

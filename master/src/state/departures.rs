@@ -18,7 +18,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::redis_keys::HashDeadlines;
 use ramkeep_wire::{LogPosition, TableId, WallTime};
 
-use crate::state::RefusedOp;
+use crate::state::answer::RefusedOp;
 use crate::state::clock::WallTimer;
 use crate::state::tablets::{Owned, Tablets};
 
