@@ -196,7 +196,7 @@ async fn try_commit(
     let tried = replied.instrument(span.clone()).await.map_err(|_| MAYBE_APPLIED)?;
     match &tried {
         CommitTry::Ended(result) => {
-            record_end(shard, &span, || tables_of(&prepares), result.as_ref().err())
+            record_end(shard, &span, || tables_of(&prepares), result.as_ref().err());
         }
         CommitTry::Again { .. } => _ = span.record("outcome", "Retried"),
     }
