@@ -1,7 +1,7 @@
 //! Seals a server's replicas at shutdown, and reports the outcome to the log and the operator.
 //!
 //! # Invariants
-//! 1. The seal begins at once. It never waits for a coordinator or a backup.
+//! 1. The seal never waits for a coordinator. After SIGPWR it begins at once.
 //! 2. An operator is told that the server has stopped only after the seal.
 //! 3. The replicas of other masters are sealed before the server saves its own log, which can take long.
 //! 4. A stop succeeds only if the directory has all last copies (SAFETY 136).
