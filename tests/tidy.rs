@@ -644,3 +644,27 @@ fn declared<'a>(line: &'a str, keywords: &[&str]) -> Option<&'a str> {
     words.next().filter(|word| keywords.contains(word))?;
     words.next()?.split(['<', '(', ';', ':']).next()
 }
+
+/// Whether a statement, or the head of a block, asks for a planted fault in a match guard or a loop's condition.
+fn hides_a_hook(statement: &str) -> bool {
+    statement.split_once("is_planted()").is_some_and(|(before, after)| {
+        before.starts_with("while ") || before.starts_with("for ") || after.contains("=>")
+    })
+}
+
+#[test]
+fn no_planted_fault_hides_in_a_match_guard_or_a_loop() {
+    assert!(hides_a_hook("Ok(at) if !FAULT.is_planted() => {"));
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|source| source.path.contains("/src/")) {
+        let mut statement = String::new();
+        for (number, line) in code(&source.text) {
+            statement += line.trim();
+            if line.ends_with([';', '{', '}', ',']) && hides_a_hook(&std::mem::take(&mut statement))
+            {
+                findings.push(format!("{}:{number}", source.path));
+            }
+        }
+    }
+    assert_none("use planted::hook! on a line of its own", &findings);
+}

@@ -48,9 +48,7 @@ impl<K: Ord, R> Default for Sessions<K, R> {
 impl<K: Ord, R: Clone> Sessions<K, R> {
     /// Decides whether a command may run. The client has the results of all numbers below `acked`.
     pub fn admit(&mut self, client: K, sequence: u64, acked: u64) -> Admission<R> {
-        if mutants::DOUBLE_APPLY.is_planted() {
-            return Admission::Run;
-        }
+        planted::hook!(mutants::DOUBLE_APPLY => return Admission::Run);
         let empty = || ClientResults { acked: 0, results: BTreeMap::new() };
         let session = self.clients.entry(client).or_insert_with(empty);
         if acked > session.acked {

@@ -2,9 +2,9 @@
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. A hook is one line:
-//! `if mutants::ACK_EARLY.is_planted() { .. }`. In an optimised build the condition is constant
-//! `false`, and the compiler removes the hook, unless the feature `enabled` is on. Unoptimised
+//! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. A reader can skip a
+//! [`hook!`], and read [`Mutant::is_planted`] as `false`. In an optimised build that is constant,
+//! and the compiler removes the hook, unless the feature `enabled` is on. Unoptimised
 //! builds need no feature, so that `cargo run` and `cargo test` share their libraries.
 #![forbid(unsafe_code)]
 
@@ -54,6 +54,16 @@ pub fn with<T>(mutant: impl Into<Option<Mutant>>, run: impl FnOnce() -> T) -> T 
     );
     let _restore = Restore(PLANTED.replace(mutant));
     run()
+}
+
+/// Makes a mistake if its fault is planted, as in `hook!(mutants::NO_SYNC => return)`.
+#[macro_export]
+macro_rules! hook {
+    ($mutant:expr => $mistake:expr) => {
+        if $mutant.is_planted() {
+            $mistake;
+        }
+    };
 }
 
 /// Defines a constant for each fault of a crate, and `ALL`.

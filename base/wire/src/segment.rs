@@ -70,10 +70,9 @@ impl LogKeys {
 
     /// The claim that the writer of a segment has certified, and the writer's key.
     fn original(&self, claim: Claim) -> (Claim, CertificateKey) {
+        planted::hook!(mutants::ADOPTED_UNDER_OWN_KEY => return (claim, self.own));
         match self.adopted {
-            Some((master, key))
-                if claim.segment.is_adopted() && !mutants::ADOPTED_UNDER_OWN_KEY.is_planted() =>
-            {
+            Some((master, key)) if claim.segment.is_adopted() => {
                 (Claim { master, segment: claim.segment.original(), ..claim }, key)
             }
             _ => (claim, self.own),
@@ -147,10 +146,9 @@ impl<'a> UnverifiedSegment<'a> {
 
     /// Classifies an error under a valid certificate: an unknown entry is too new, not damaged.
     fn under_certificate(&self, error: SegmentError) -> SegmentError {
+        planted::hook!(mutants::TOO_NEW_IS_DAMAGE => return error);
         match error {
-            SegmentError::Entry { error: unknown, .. }
-                if unknown.is_too_new() && !mutants::TOO_NEW_IS_DAMAGE.is_planted() =>
-            {
+            SegmentError::Entry { error: unknown, .. } if unknown.is_too_new() => {
                 let segment = self.claim.segment;
                 TooNew { segment, unknown }.into()
             }
@@ -231,11 +229,9 @@ impl OwnedSegment {
         contents: Vec<u8>,
         log: &LogKeys,
     ) -> Result<Self, SegmentError> {
-        match UnverifiedSegment::new(claim, certificate, &contents).verify_in(log) {
-            Err(SegmentError::Certificate) if mutants::NOT_PROVED.is_planted() => {}
-            verified => drop(verified?),
-        }
-        Ok(Self { claim, gap: 0, contents })
+        let mut error = UnverifiedSegment::new(claim, certificate, &contents).verify_in(log).err();
+        planted::hook!(mutants::NOT_PROVED => error.take_if(|it| matches!(it, SegmentError::Certificate)));
+        error.map_or(Ok(Self { claim, gap: 0, contents }), Err)
     }
 
     /// Takes an extract from the source of a move. Checks each entry's checksum: a replay copies

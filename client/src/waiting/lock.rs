@@ -117,11 +117,8 @@ impl Contender {
 
     /// Prolongs a tenure before it ends. `None` if the lock is lost. The answer can come after the end.
     pub async fn renew<H: LockHost>(&self, host: &H, tenure: Tenure) -> Option<Tenure> {
-        let reject = if mutants::RENEW_ANY_VERSION.is_planted() {
-            Reject::never()
-        } else {
-            Reject::unless_version(tenure.version)
-        };
+        let mut reject = Reject::unless_version(tenure.version);
+        planted::hook!(mutants::RENEW_ANY_VERSION => reject = Reject::never());
         let renewal = AnyOperation::ExpireWith {
             table: host.table(),
             key: &self.key,

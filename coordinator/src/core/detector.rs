@@ -219,11 +219,8 @@ impl FailureDetector {
     pub(super) fn known_to_backups(&self, state: &State) -> Option<ListVersion> {
         let heard = self.watches.iter().filter_map(|(server, watch)| {
             let found = state.servers().by_id(*server)?;
-            let since = if mutants::NEWCOMERS_HAVE_HEARD_NOTHING.is_planted() {
-                ListVersion(0)
-            } else {
-                found.enlisted_in
-            };
+            let mut since = found.enlisted_in;
+            planted::hook!(mutants::NEWCOMERS_HAVE_HEARD_NOTHING => since = ListVersion(0));
             found.roles.backup.then_some(watch.confirmed.max(since))
         });
         Some(heard.min().unwrap_or(state.list_version()))

@@ -144,11 +144,8 @@ pub(super) fn enlistment(
     request: Enlist,
 ) -> Command {
     let key = CertificateKey(entropy.draw());
-    let version = if mutants::COMMAND_BEFORE_RAISE.is_planted() {
-        config.newest
-    } else {
-        state.cluster_version()
-    };
+    let mut version = state.cluster_version();
+    planted::hook!(mutants::COMMAND_BEFORE_RAISE => version = config.newest);
     match version {
         ProtocolVersion::V12 => Command::Enlist { request, key },
         version => Command::EnlistAt { version, request, key },

@@ -538,9 +538,7 @@ impl State {
         let changed = match *command {
             Command::PlanRecovery { master, ref end, ref parts } => {
                 recoveries.plan(master, end, parts, servers, tables)?;
-                if mutants::FREED_EARLY.is_planted() {
-                    self.recovered(master);
-                }
+                planted::hook!(mutants::FREED_EARLY => self.recovered(master));
                 Changed::Map
             }
             Command::AssignRecovery { master, attempt, by } => {

@@ -275,11 +275,8 @@ impl Moves {
         let what = self.open.get(&id).map(|report| &report.what);
         let what = what.filter(|open| open.stage == MoveStage::Copying).ok_or(Refused::Unknown)?;
         let committed = outcome.clone().and_then(|(takeover, bytes)| {
-            let counts = if mutants::MOVE_WITHOUT_TAKEOVER.is_planted() {
-                LogPosition::ZERO
-            } else {
-                takeover
-            };
+            let mut counts = takeover;
+            planted::hook!(mutants::MOVE_WITHOUT_TAKEOVER => counts = LogPosition::ZERO);
             let after =
                 self.tablets_after(what, counts, servers, tables).map_err(|why| why.to_string())?;
             Ok((takeover, bytes, after))

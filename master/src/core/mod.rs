@@ -319,9 +319,7 @@ impl Master {
         if is_current() {
             control.replication.handle_ack(now, from, ack);
         }
-        if ack.status == ReplicateStatus::Fenced && mutants::BELIEVE_ONE_BACKUP.is_planted() {
-            self.fence();
-        }
+        planted::hook!(mutants::BELIEVE_ONE_BACKUP => if ack.status == ReplicateStatus::Fenced { self.fence(); });
     }
 
     /// The connection to a backup is up. Ignored unless the server list names the backup as alive.

@@ -43,8 +43,8 @@ impl Master {
             !self.store.tablets().owns_range(range.table, range.first, range.last)
                 && self.store.has_released(range)
         };
+        planted::hook!(mutants::REGAIN_KEEPS_CONNECTIONS => return false);
         match command {
-            _ if mutants::REGAIN_KEEPS_CONNECTIONS.is_planted() => false,
             OrderCommand::TakeRecovered(all) => all.iter().any(|tablet| is_regained(&tablet.range)),
             OrderCommand::Move(order) => {
                 matches!(order.stage, MoveStage::Committed(_))

@@ -179,9 +179,7 @@ impl Log {
         let free = segments.saturating_sub(self.segment_count());
         let spare = usize::from(self.left_in_head() < self.digest_len(self.segment_count() + 1));
         let mut last = self.leaving.last;
-        if mutants::SURVIVOR_ABOVE_HEAD.is_planted() {
-            last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2));
-        }
+        planted::hook!(mutants::SURVIVOR_ABOVE_HEAD => last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2)));
         let id = SegmentId(last.0 + 1);
         if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
             // The ids below the head are used up, so roll over. If that fails, the cleaner retries.
@@ -420,9 +418,7 @@ impl Log {
     pub(crate) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
         let is_new = || leaving.filling == Some(victim) || leaving.unreplicated.contains(&victim);
-        if mutants::FORGET_NEW_SURVIVORS.is_planted() && is_new() {
-            return false;
-        }
+        planted::hook!(mutants::FORGET_NEW_SURVIVORS => if is_new() { return false; });
         let is_there = self.slots.contains_key(&victim);
         // Sources leave in order, so another source leaves no later than the current one.
         is_there && !leaving.is_source(victim)

@@ -536,19 +536,18 @@ impl Log {
         let left_out = self.leaving.ready();
         let named = self.closed.iter();
         let named = named.filter(|(id, _)| self.leaving.names(**id, left_out));
-        let forgets = mutants::DIGEST_FORGETS_SURVIVOR.is_planted();
-        let named = named.filter(|(_, segment)| !forgets || segment.kind != SegmentKind::Survivor);
-        let closed = named.map(|(id, segment)| segment.digest_item(*id));
-        let previous = self.previous.iter().map(|head| DigestItem {
+        let mut items = Vec::from_iter(named.map(|(id, segment)| segment.digest_item(*id)));
+        planted::hook!(mutants::DIGEST_FORGETS_SURVIVOR => items.retain(|it| self.closed[&it.segment].kind == SegmentKind::Head));
+        let mut previous = self.previous.as_ref().map(|head| DigestItem {
             segment: head.id,
             length: head.length(),
             certificate: head.sealed.expect("sealed before the next head's digest is written"),
         });
-        let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
+        planted::hook!(mutants::DIGEST_FORGETS_SEGMENT => previous = None);
         // The head still grows, so its length and its certificate come from its replicas.
         let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
-        let all = closed.chain(previous.filter(|_| !forgotten)).chain([own]);
-        all.chain(self.adopted.iter().copied()).collect()
+        items.extend(previous.into_iter().chain([own]).chain(self.adopted.iter().copied()));
+        items
     }
 
     fn append_active(&mut self, previous: SegmentId) {

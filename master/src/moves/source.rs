@@ -51,11 +51,8 @@ pub(crate) struct Source {
 
 /// Asks the backups to sync the log up to its end, and returns that position.
 fn request_sync(store: &Store) -> LogPosition {
-    if mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted() {
-        LogPosition::ZERO
-    } else {
-        store.await_sync()
-    }
+    planted::hook!(mutants::MOVE_FROM_UNSYNCED_SOURCE => return LogPosition::ZERO);
+    store.await_sync()
 }
 
 impl Source {
@@ -89,9 +86,7 @@ impl Source {
                 ""
             };
             self.failure = Some(format!("the hand-over took more than {FREEZE_TIMEOUT:?}{cause}"));
-            if mutants::THAW_UNDECIDED.is_planted() {
-                store.thaw();
-            }
+            planted::hook!(mutants::THAW_UNDECIDED => store.thaw());
         }
     }
 

@@ -442,12 +442,11 @@ impl ActiveRecovery {
 
     fn report(&self, durable: LogPosition) -> OrderReply {
         let knows_ended = self.ended_round.is_none() || mutants::RECOVERED_BEFORE_TOLD.is_planted();
+        let is_safe =
+            |end| (end <= durable && knows_ended) || mutants::RECOVERED_BEFORE_DURABLE.is_planted();
         match &self.progress {
-            AttemptState::Finished(finished)
-                // After this reply the old replicas can be freed, so the new ones must exist.
-                if (finished.end <= durable && knows_ended)
-                    || mutants::RECOVERED_BEFORE_DURABLE.is_planted() =>
-            {
+            // After this reply the old replicas can be freed, so the new ones must exist.
+            AttemptState::Finished(finished) if is_safe(finished.end) => {
                 OrderReply::Recovered(vec![finished.takeover; self.order.tablets.len()])
             }
             AttemptState::Running | AttemptState::Finished(_) => {

@@ -73,12 +73,9 @@ impl BackupTarget {
     /// The backups that must have a segment before anything depends on it.
     #[inline]
     pub(super) fn required(&self) -> usize {
-        if mutants::SHORT_HEAD_UNRECORDED.is_planted() {
-            self.target
-        } else {
-            // A higher target applies at once, and a lower one only after its record (invariant 2).
-            self.target.max(self.recorded)
-        }
+        planted::hook!(mutants::SHORT_HEAD_UNRECORDED => return self.target);
+        // A higher target applies at once, and a lower one only after its record (invariant 2).
+        self.target.max(self.recorded)
     }
 
     /// The fewest backups with which this master acknowledges a write, as far as it knows.
@@ -127,11 +124,8 @@ impl BackupTarget {
     /// Raises the target at once, or lowers it after the delay. Returns whether it has risen.
     #[inline]
     pub(super) fn update(&mut self, now: Micros) -> bool {
-        let wanted = if mutants::DEGRADE_WITHOUT_CRASH.is_planted() {
-            self.minimum
-        } else {
-            self.live.clamp(self.minimum, self.replicas)
-        };
+        let mut wanted = self.live.clamp(self.minimum, self.replicas);
+        planted::hook!(mutants::DEGRADE_WITHOUT_CRASH => wanted = self.minimum);
         let Some(delay) = self.delay.filter(|_| wanted < self.target) else {
             self.short_since = None;
             let has_risen = wanted > self.target;

@@ -137,9 +137,7 @@ impl Replication {
                 log.set_durable(id, length);
             });
         }
-        if info.sealed.is_some() && mutants::ACTIVE_TOO_EARLY.is_planted() {
-            log.predecessor_closed(id);
-        }
+        planted::hook!(mutants::ACTIVE_TOO_EARLY => if info.sealed.is_some() { log.predecessor_closed(id); });
         if info.sealed.is_some() && segment.closed_on_all(replicas) {
             let first_time = !segment.closed_everywhere;
             segment.closed_everywhere = true;

@@ -283,19 +283,17 @@ impl Completions {
             Err(status) => return CallAdmission::Refused(status),
         };
         calls.acknowledge(ack, &mut self.kept);
-        if mutants::FORGET_UNACKNOWLEDGED.is_planted() {
-            calls.forget(RpcId(rpc.0 - 1), &mut self.kept);
-        }
+        planted::hook!(mutants::FORGET_UNACKNOWLEDGED => calls.forget(RpcId(rpc.0 - 1), &mut self.kept));
         // The client has finished this call, so this is a late duplicate. Its result is forgotten,
         // and it must not run again.
         if rpc <= calls.ack {
             return CallAdmission::Refused(Status::Stale);
         }
-        let older_saved = match calls.find(rpc) {
-            Ok(at) if !mutants::FORGET_COMPLETION.is_planted() => {
-                return CallAdmission::Known(calls.saved[at]);
-            }
-            Ok(at) | Err(at) => at,
+        let mut found = calls.find(rpc);
+        planted::hook!(mutants::FORGET_COMPLETION => found = found.and_then(Err));
+        let older_saved = match found {
+            Ok(at) => return CallAdmission::Known(calls.saved[at]),
+            Err(at) => at,
         };
         let older = rpc.0 - calls.ack.0 - 1;
         if older >= MAX_RPC_WINDOW {
@@ -351,11 +349,10 @@ impl Completions {
     }
 
     fn look_up(&mut self, client: ClientId, limit: usize) -> Result<usize, Status> {
+        let has_ended = || self.ended.has(client) && !mutants::SERVE_ENDED_CLIENTS.is_planted();
         let index = match self.indexes.get(&client) {
             Some(index) => *index,
-            None if self.ended.has(client) && !mutants::SERVE_ENDED_CLIENTS.is_planted() => {
-                return Err(Status::LeaseOver);
-            }
+            None if has_ended() => return Err(Status::LeaseOver),
             None if self.indexes.len() >= limit => return Err(Status::RetryLater),
             None => {
                 let index = self.free.pop().unwrap_or_else(|| {
@@ -533,9 +530,7 @@ impl Completions {
 /// first third of the limit.
 #[inline]
 fn may_save(saved: usize, limit: usize, missing: usize) -> bool {
-    if mutants::RESULTS_FIRST_COME.is_planted() {
-        return saved < limit;
-    }
+    planted::hook!(mutants::RESULTS_FIRST_COME => return saved < limit);
     let third = limit / 3;
     let kept_free = missing.min(third + third.min(missing / CALLS_PER_RESULT));
     saved + kept_free < limit

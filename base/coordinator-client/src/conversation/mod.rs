@@ -194,9 +194,7 @@ impl<O: PartialEq> Conversation<O> {
     /// Gives a mutation the lease and rpc id that make it run exactly once.
     fn assign_rpc_id(&mut self, at: usize) {
         let pending = &mut self.requests[at];
-        if mutants::RESEND_AS_ANOTHER.is_planted() {
-            pending.once = None;
-        }
+        planted::hook!(mutants::RESEND_AS_ANOTHER => pending.once = None);
         let Some(once) = once_of(&mut pending.request) else {
             return;
         };
@@ -269,9 +267,7 @@ impl<O: PartialEq> Conversation<O> {
         self.requests.retain(|pending| pending.requester != Requester::Probe);
         for pending in &mut self.requests {
             pending.sent = None;
-            if mutants::FORGET_EARLIER_SEND.is_planted() {
-                pending.sends_in_doubt = 0;
-            }
+            planted::hook!(mutants::FORGET_EARLIER_SEND => pending.sends_in_doubt = 0);
         }
     }
 

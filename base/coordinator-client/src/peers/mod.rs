@@ -268,12 +268,9 @@ impl Peers {
         let Some(cluster) = self.get(peer).map(|peer| peer.cluster) else {
             return false;
         };
+        planted::hook!(mutants::JOIN_ON_ANY_WORD => _ = self.identity.join(cluster));
         let ours = match response.answer {
-            Answer::Refused(Refused::NotLeader { .. })
-                if !mutants::JOIN_ON_ANY_WORD.is_planted() =>
-            {
-                self.identity.may_join(cluster)
-            }
+            Answer::Refused(Refused::NotLeader { .. }) => self.identity.may_join(cluster),
             _ => self.identity.join(cluster),
         };
         if !ours {

@@ -101,10 +101,7 @@ impl Groups {
 /// Whether more than half of the members are in a set.
 pub(super) fn quorum(group: &Group, is_in: impl Fn(PeerId) -> bool) -> bool {
     let count = group.members.iter().filter(|member| is_in(member.id)).count();
-    let enough = if mutants::HALF_IS_ENOUGH.is_planted() {
-        group.members.len() / 2
-    } else {
-        group.majority()
-    };
+    let mut enough = group.majority();
+    planted::hook!(mutants::HALF_IS_ENOUGH => enough = group.members.len() / 2);
     count >= enough.max(1)
 }

@@ -158,9 +158,7 @@ impl Leader {
     ) {
         self.merge(page);
         self.reports.insert(from, next.map_or(PromiseProgress::Complete, PromiseProgress::Next));
-        if mutants::SKIP_OPENING.is_planted() && self.prepared(group(cx)) {
-            self.begin_to_lead(cx);
-        }
+        planted::hook!(mutants::SKIP_OPENING => if self.prepared(group(cx)) { self.begin_to_lead(cx); });
         if let Some(next) = next {
             cx.send(from, Body::Prepare { ballot: self.ballot, from: next });
         }
@@ -374,9 +372,7 @@ impl Leader {
 
     /// The expiry of the lease that a quorum granted. In a group of one it never expires.
     pub(super) fn lease_until(&self, cx: &PeerContext) -> Time {
-        if mutants::READ_WITHOUT_LEASE.is_planted() {
-            return Time(u64::MAX);
-        }
+        planted::hook!(mutants::READ_WITHOUT_LEASE => return Time(u64::MAX));
         let group = group(cx);
         let mut granted: Vec<Option<Time>> = Vec::with_capacity(group.members.len());
         for member in group.members.iter().filter(|member| member.id != cx.setup.me) {

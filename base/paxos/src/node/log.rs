@@ -202,9 +202,7 @@ impl SlotLog {
     /// Drops the entries that a durable snapshot covers, except the last `kept_bytes`.
     pub(super) fn trim(&mut self, snapshot: Snapshot, kept_bytes: usize) {
         self.trim_before(self.kept_from(snapshot.slot, kept_bytes));
-        if mutants::TRIM_PAST_SNAPSHOT.is_planted() {
-            self.trim_before(self.decided.next());
-        }
+        planted::hook!(mutants::TRIM_PAST_SNAPSHOT => self.trim_before(self.decided.next()));
         if self.saved_slot() < Some(snapshot.slot) {
             self.keep(snapshot);
         }

@@ -120,8 +120,10 @@ impl Node {
         for record in stored.records {
             match record {
                 Record::Group(group) => self.cx.groups.adopt(group),
-                Record::Promised(_) if mutants::FORGET_PROMISE.is_planted() => {}
-                Record::Promised(ballot) => self.acceptor.load_promise(ballot),
+                Record::Promised(ballot) => {
+                    planted::hook!(mutants::FORGET_PROMISE => continue);
+                    self.acceptor.load_promise(ballot);
+                }
                 // This was accepted while a snapshot covering the slot was being saved. It may
                 // never have been decided, but every entry below a snapshot is treated as decided.
                 Record::Accepted { slot, .. } if slot <= decided => {}

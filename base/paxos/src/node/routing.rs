@@ -270,8 +270,10 @@ impl Node {
         // accepted under another ballot may differ from the decided one, so its slot is fetched.
         while self.log.decided() < commit
             && let Some((accepted, _)) = self.log.get(self.log.decided().next())
-            && (*accepted == ballot || mutants::COMMIT_ANY_BALLOT.is_planted())
         {
+            if *accepted != ballot && !mutants::COMMIT_ANY_BALLOT.is_planted() {
+                break;
+            }
             self.apply(self.log.decided().next(), Vec::new());
         }
         self.catch_up.observe(commit);

@@ -72,11 +72,8 @@ impl Journals {
 }
 
 fn stored(status: &paxos::MemberStatus) -> Slot {
-    if mutants::LEARNED_IS_STORED.is_planted() {
-        status.decided.unwrap_or_default()
-    } else {
-        status.stored
-    }
+    planted::hook!(mutants::LEARNED_IS_STORED => return status.decided.unwrap_or_default());
+    status.stored
 }
 
 /// The members that answer but have not stored `slot`, each with the last slot that it has.

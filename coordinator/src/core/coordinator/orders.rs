@@ -305,11 +305,8 @@ impl Coordinator {
     ) {
         let mut taken = BTreeMap::new();
         let mut refused = 0;
-        for (tablet, position) in tablets {
-            let position = match position {
-                None if mutants::REFUSED_IS_TAKEN.is_planted() => Some(LogPosition::ZERO),
-                position => position,
-            };
+        for (tablet, mut position) in tablets {
+            planted::hook!(mutants::REFUSED_IS_TAKEN => position.get_or_insert(LogPosition::ZERO));
             match position {
                 Some(position) => _ = taken.insert(tablet, position),
                 None => refused += 1,

@@ -159,11 +159,8 @@ impl Connectivity<'_> {
         let reporters = incoming().filter_map(|link| link.from);
         let reports = reporters.filter(|from| self.members.contains_key(from)).count();
         let probers = (self.members.len() - 1).min(MAX_PROBED);
-        let enough = if mutants::ONE_WITNESS_IS_ENOUGH.is_planted() {
-            1
-        } else {
-            (probers / 2 + 1).max(MIN_REPORTERS)
-        };
+        let mut enough = (probers / 2 + 1).max(MIN_REPORTERS);
+        planted::hook!(mutants::ONE_WITNESS_IS_ENOUGH => enough = 1);
         // If several servers wait for one, taking out that one is enough.
         let waiting = self.needed.keys().filter(|waiter| self.blocker_of(**waiter) == Some(server));
         if reports >= enough || waiting.count() >= MIN_REPORTERS {

@@ -71,16 +71,17 @@ impl MoveWatch {
             MoveStage::Aborted => "aborted",
         };
         tracing::info!(%id, %from, %to, stage = %name, ranges = open_move.ranges.len(), "move");
+        let mut loser = match stage {
+            MoveStage::Copying => None,
+            MoveStage::Committed(_) => Some(from),
+            MoveStage::Aborted => Some(to),
+        };
+        planted::hook!(mutants::END_TO_BOTH_AT_ONCE => loser = None);
         Self {
             stage,
             announces: announces.map(|slot| (slot, now + MOVE_ANNOUNCE_TIMEOUT)),
             polls: [(from, now), (to, now)].into(),
-            loser: match stage {
-                _ if mutants::END_TO_BOTH_AT_ONCE.is_planted() => None,
-                MoveStage::Copying => None,
-                MoveStage::Committed(_) => Some(from),
-                MoveStage::Aborted => Some(to),
-            },
+            loser,
             recalled: BTreeMap::new(),
             is_proposing: false,
             bytes: 0,

@@ -190,9 +190,7 @@ impl Adoptions {
         if mutants::ADOPT_GONE_SEGMENTS.is_planted() {
             adoption.segments.extend(adoption.replicas.slots.iter().map(|(_, held)| held.id));
         }
-        if mutants::ADOPT_FORGETS_QUOTA.is_planted() {
-            adoption.remainder = Remainder::default();
-        }
+        planted::hook!(mutants::ADOPT_FORGETS_QUOTA => adoption.remainder = Remainder::default());
         for (table, bytes) in adoption.remainder.tables() {
             quotas.changed(table, 0, bytes as usize);
         }

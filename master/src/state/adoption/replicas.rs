@@ -116,11 +116,8 @@ impl ReplicaSlots {
             return Ok(None);
         };
         let bytes = &indexed.replica.contents[reference.offset()..];
-        let read = if mutants::ADOPTED_UNVERIFIED.is_planted() {
-            entry::read_unchecked(bytes)
-        } else {
-            entry::read(bytes)
-        };
+        let mut read = entry::read(bytes);
+        planted::hook!(mutants::ADOPTED_UNVERIFIED => read = entry::read_unchecked(bytes));
         let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
         found.map(Some).ok_or(DamagedLoan(indexed.id))
     }

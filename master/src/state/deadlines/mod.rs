@@ -117,9 +117,12 @@ impl Deadlines {
 /// Returns the entry unchanged, or with an infinite deadline if `fault` is planted.
 #[inline]
 pub(crate) fn without_expiry_if(fault: Mutant, entry: NewEntry<'_>) -> NewEntry<'_> {
+    if !fault.is_planted() {
+        return entry;
+    }
     let object = match entry {
-        NewEntry::Object(object) if fault.is_planted() => Some(object),
-        NewEntry::Verbatim(bytes) if fault.is_planted() => object_in_memory(bytes),
+        NewEntry::Object(object) => Some(object),
+        NewEntry::Verbatim(bytes) => object_in_memory(bytes),
         _ => None,
     };
     object.map_or(entry, |object| {

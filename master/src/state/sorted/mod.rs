@@ -150,11 +150,12 @@ impl SortedIndexes {
         );
         match index.state {
             _ if is_long && index.by != SortedBy::Key => Err(RefusedOp(Status::TooLarge)),
-            BuildState::Walking(_) if !mutants::RANGE_OF_UNBUILT.is_planted() => {
+            BuildState::Walking(_) => {
+                planted::hook!(mutants::RANGE_OF_UNBUILT => return Ok(index));
                 Err(RefusedOp(Status::RetryLater))
             }
             BuildState::NoRoom(_) => Err(RefusedOp(Status::NoRoomForIndex)),
-            BuildState::Walking(_) | BuildState::Built => Ok(index),
+            BuildState::Built => Ok(index),
         }
     }
 }

@@ -55,24 +55,19 @@ impl Absences {
     /// The logical timestamps for the result of a watch that has just run.
     pub(crate) fn dates(&self, log: &Log, found: &WatchedKey<'_>, hash: KeyHash) -> ReadDates {
         let now = log.appended_position();
-        let (changed, is_counter) = match found {
+        let (mut changed, is_counter) = match found {
             WatchedKey::Object(found, attributes) => {
                 // A relocated entry's position is meaningless, but it was written before the head.
                 let is_in_head = found.reference.slot() == log.head_slot();
                 let end = if is_in_head { found.end() } else { 0 };
                 (LogPosition::new(now.segment(), end), Some(attributes.counter))
             }
-            WatchedKey::Absent(_) if mutants::DATE_IGNORES_REMOVAL.is_planted() => {
-                (LogPosition::ZERO, None)
-            }
             WatchedKey::Absent(_) => (self.removals[hash.0 as usize % STRIPES].1, None),
         };
+        planted::hook!(mutants::DATE_IGNORES_REMOVAL => if is_counter.is_none() { changed = LogPosition::ZERO; });
         let time = |position: LogPosition| position.0 + u64::from(self.takeovers);
-        let since = if mutants::DATE_IGNORES_TAKEOVER.is_planted() {
-            changed.0
-        } else {
-            time(changed.max(self.taken_at))
-        };
+        let mut since = time(changed.max(self.taken_at));
+        planted::hook!(mutants::DATE_IGNORES_TAKEOVER => since = changed.0);
         ReadDates { master: log.config().master, since, now: time(now), is_counter }
     }
 

@@ -254,8 +254,8 @@ impl Cleaner {
         while at < until {
             match entry::verify(&contents[at..]) {
                 Ok(len) => at += len,
-                Err(_) if mutants::RELOCATE_UNVERIFIED.is_planted() => at = length,
                 Err(_) => {
+                    planted::hook!(mutants::RELOCATE_UNVERIFIED => { at = length; break; });
                     store.mark_corrupt(source.id);
                     return Cleaned::Worked;
                 }
@@ -297,8 +297,10 @@ impl Cleaner {
     fn relocate_batch(&mut self, store: &Store, source: &CleanableSegment) -> Cleaned {
         let guard = store.pin();
         let whole = 0..source.length as usize;
-        let contents = match &self.copy {
-            Some((id, copy)) if *id == source.id && !mutants::RELOCATE_ROT.is_planted() => copy,
+        let mut copy = self.copy.as_ref();
+        planted::hook!(mutants::RELOCATE_ROT => copy = None);
+        let contents = match copy {
+            Some((id, copy)) if *id == source.id => copy,
             _ => store
                 .memory()
                 .slice(&guard, source.slot, whole)

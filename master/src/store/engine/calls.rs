@@ -210,11 +210,8 @@ impl Store {
         let votes = participants.iter().map(vote).collect();
         let at = writer.log.appended_position();
         self.durability().await_sync(at);
-        let durable = if mutants::CONFIRM_BEFORE_SYNC.is_planted() {
-            self.durability().position()
-        } else {
-            self.durability().synced_position()
-        };
+        let mut durable = self.durability().synced_position();
+        planted::hook!(mutants::CONFIRM_BEFORE_SYNC => durable = self.durability().position());
         Votes { votes, at, durable }
     }
 

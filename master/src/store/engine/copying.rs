@@ -122,10 +122,10 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
         slots.release(slot);
     }
     let budget = writer.budget();
-    while !mutants::ADOPT_FORGETS_RECORDS.is_planted()
-        && let Some(adoption) = &writer.adoptions.active
+    while let Some(adoption) = &writer.adoptions.active
         && let Some(&reference) = adoption.replicas.records.first()
     {
+        planted::hook!(mutants::ADOPT_FORGETS_RECORDS => break);
         let slots = &adoption.replicas.slots;
         let record = slots.entry(reference).or(Err(ReplayError::Damaged))?;
         if let Some(record) = record.map(|record| slots.bytes_of(&record)) {

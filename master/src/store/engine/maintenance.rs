@@ -193,11 +193,8 @@ impl Writer {
         copy: Reference,
         len: usize,
     ) {
-        let old = if mutants::SHOW_COPIES_UNASKED.is_planted() {
-            self.index.index().lookup(hash, |_| true).unwrap_or(original)
-        } else {
-            original
-        };
+        let mut old = original;
+        planted::hook!(mutants::SHOW_COPIES_UNASKED => old = self.index.index().lookup(hash, |_| true).unwrap_or(original));
         if self.index.replace(hash, old, copy) {
             let usage = &mut self.log.usage;
             usage.remove_object(original.slot(), len);

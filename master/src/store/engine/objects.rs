@@ -533,20 +533,15 @@ impl Writer {
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.
     pub fn close_head(&mut self) {
         // As for an append, the survivor that is being filled is the cleaner's.
-        let filling = if mutants::HEAD_WAITS_FOR_SURVIVOR.is_planted() {
-            0
-        } else {
-            self.log.segment_count() - self.log.client_segment_count()
-        };
+        let mut filling = self.log.segment_count() - self.log.client_segment_count();
+        planted::hook!(mutants::HEAD_WAITS_FOR_SURVIVOR => filling = 0);
         let _ = self.log.roll(0, self.client_segment_limit() + filling);
     }
 
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
     pub(crate) fn ack_visibility(&self, end: LogPosition) -> Visibility {
-        if mutants::ACK_EARLY.is_planted() {
-            return Visibility::Now(Durable::planted());
-        }
+        planted::hook!(mutants::ACK_EARLY => return Visibility::Now(Durable::planted()));
         self.log.durability().visibility(end)
     }
 

@@ -21,9 +21,7 @@ impl Writer {
                 return Err(ReplayError::Served(*range));
             }
         }
-        if mutants::LATE_ORDER_ENDS_REPLAY.is_planted() {
-            self.end_overlapping_replay(ranges);
-        }
+        planted::hook!(mutants::LATE_ORDER_ENDS_REPLAY => self.end_overlapping_replay(ranges));
         if self.replays.overlapping(ranges).is_some() {
             return Err(ReplayError::InUse);
         }

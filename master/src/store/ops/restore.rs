@@ -50,10 +50,10 @@ impl Mutation<'_> {
         let removals = self.writer.removals();
         let owned = self.owned;
         let removed = removals.of_table(owned.table());
+        planted::hook!(mutants::RESTORE_BELOW_REMOVAL => self.current?);
         match self.current {
             Some(old) if self.rules.exists => Some((Status::Rejected, old.version)),
             Some(old) => (version <= old.version).then_some((Status::Rejected, old.version)),
-            None if mutants::RESTORE_BELOW_REMOVAL.is_planted() => None,
             None if version <= removals.of_key(owned) => Some((Status::Rejected, Version(0))),
             None if self.rules.exists => None,
             None => (version <= removed).then_some((Status::BelowRemoval, removed)),

@@ -139,11 +139,8 @@ impl Mutation<'_> {
 #[inline]
 fn version_after(log: &Log, old: Version) -> Version {
     let safe = log.safe_version().0;
-    if mutants::REUSE_LOST_VERSION.is_planted() {
-        old.next()
-    } else {
-        old.next().max(Version(safe - safe % LOST_VERSIONS))
-    }
+    planted::hook!(mutants::REUSE_LOST_VERSION => return old.next());
+    old.next().max(Version(safe - safe % LOST_VERSIONS))
 }
 
 fn first_version(log: &Log) -> Version {

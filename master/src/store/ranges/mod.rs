@@ -157,8 +157,8 @@ impl<'g> PageContext<'g> {
         let coming = coming.into_iter();
         let coming =
             coming.filter(|sort_key| wanted.iter().any(|interval| interval.contains(sort_key)));
+        planted::hook!(mutants::SCAN_IGNORES_LOCKS => return Ok(None));
         Ok(match self.request.is_reversed {
-            _ if mutants::SCAN_IGNORES_LOCKS.is_planted() => None,
             true => coming.max(),
             false => coming.min(),
         })

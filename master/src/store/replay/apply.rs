@@ -251,9 +251,7 @@ fn replay_tombstone(
     owned: Owned<'_>,
     version: Version,
 ) -> Result<bool, RefusedOp> {
-    if mutants::REPLAY_FORGETS_TOMBSTONES.is_planted() {
-        return Ok(false);
-    }
+    planted::hook!(mutants::REPLAY_FORGETS_TOMBSTONES => return Ok(false));
     match writer.current(guard, owned) {
         Some(newer) if newer.version > version => return Ok(false),
         Some(dead) => {

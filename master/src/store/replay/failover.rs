@@ -47,9 +47,8 @@ impl Replay {
         drop(writer);
         self.adopts = true;
         self.removals = data.removals;
-        while !mutants::ADOPT_FORGETS_CALLS.is_planted()
-            && let Some(completion) = data.calls.pop()
-        {
+        planted::hook!(mutants::ADOPT_FORGETS_CALLS => return Some(data.unindexed));
+        while let Some(completion) = data.calls.pop() {
             let is_here = self.scope.tablets.tablet_of(completion.table, completion.hash).is_some();
             if self.calls.apply_ack(&completion) && is_here {
                 self.calls.replayed(&completion, LogPosition::ZERO, None);
@@ -108,8 +107,8 @@ fn tombstone_for_adopted<'e>(
     segment: &VerifiedSegment<'_>,
     entry: &Entry<'e>,
 ) -> Option<Tombstone<'e>> {
+    planted::hook!(mutants::TAIL_BURIES_NOTHING => return None);
     match entry {
-        _ if mutants::TAIL_BURIES_NOTHING.is_planted() => None,
         // A record is written once, so one that died in its own segment is in no other.
         Entry::Tombstone(dead)
             if dead.table.is_shadow() && dead.segment == segment.claim().segment =>
@@ -117,12 +116,12 @@ fn tombstone_for_adopted<'e>(
             None
         }
         // A tombstone may name a survivor that no digest lists, while the original is adopted.
-        Entry::Tombstone(dead) if mutants::TAIL_TRUSTS_VICTIM.is_planted() => {
-            adoptions.has_segment(dead.segment).then_some(*dead)
+        Entry::Tombstone(dead) => {
+            planted::hook!(mutants::TAIL_TRUSTS_VICTIM => if !adoptions.has_segment(dead.segment) { return None; });
+            Some(*dead)
         }
-        Entry::Tombstone(dead) => Some(*dead),
-        Entry::Object(_) if mutants::TAIL_FORGETS_REPLACES.is_planted() => None,
         Entry::Object(object) => {
+            planted::hook!(mutants::TAIL_FORGETS_REPLACES => return None);
             object.tombstone().filter(|dead| adoptions.has_segment(dead.segment))
         }
         Entry::Completion(_)

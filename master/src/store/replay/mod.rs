@@ -221,9 +221,7 @@ impl Replay {
         };
         // A power failure must not lose this entry after a client has seen such a version. So they
         // are given out only with the tablets, when the replay is synced.
-        if mutants::VERSIONS_BEFORE_SYNC.is_planted() {
-            writer.log_mut().raise_safe_version(safe);
-        }
+        planted::hook!(mutants::VERSIONS_BEFORE_SYNC => writer.log_mut().raise_safe_version(safe));
         let entry = NewEntry::SafeVersion(writer.log_mut().record_safe_version(safe));
         let end = match writer.append(&[entry], 0, 0) {
             Ok(appended) => appended.end,

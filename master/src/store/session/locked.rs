@@ -144,11 +144,8 @@ impl OperationBatch<'_> {
         let writer = self.writer.as_mut().expect("it is locked");
         let page = range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log().appended_position();
-        let visibility = if mutants::RANGE_BEFORE_DURABLE.is_planted() {
-            Visibility::UNCONDITIONAL
-        } else {
-            self.store.durability().visibility(end)
-        };
+        let mut visibility = self.store.durability().visibility(end);
+        planted::hook!(mutants::RANGE_BEFORE_DURABLE => visibility = Visibility::UNCONDITIONAL);
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &page));
         Ok(())
     }

@@ -74,14 +74,16 @@ impl OperationBatch<'_> {
         wall: WallClock<'_>,
     ) -> bool {
         let read = self.store.read(&self.guard, owned);
-        let item = match read.object.map(|object| (object, wall.attributes(&object))) {
+        let mut found = read.object.map(|object| (object, wall.attributes(&object)));
+        planted::hook!(mutants::EXPIRE_UNLOGGED => found.take_if(|(_, attributes)| attributes.is_none()));
+        let item = match found {
             Some((object, Some(attributes))) => object_response(id, &object, attributes),
-            Some((_, None)) if !mutants::EXPIRE_UNLOGGED.is_planted() => return false,
+            Some((_, None)) => return false,
             None if self.has_lost(owned) => {
                 self.output.refuse(reply, id, Status::WrongServer);
                 return true;
             }
-            _ => response(id, Status::Absent, &[]),
+            None => response(id, Status::Absent, &[]),
         };
         // Other workers must not wait for the writer while this one sends.
         if item.value.len() >= LARGE_VALUE

@@ -117,6 +117,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         db_keys: Vec<(DbKey, Option<u64>)>,
         are_keys: bool,
     ) -> Result<(), CommandFault> {
+        let checks_parts = !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted();
         let mut rest = &db_keys[..];
         while let Some(((db, _), _)) = rest.first() {
             // A publisher needs no read right, because it never sees the log's contents.
@@ -139,9 +140,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
                         self.front.parts.keep_copy(db_key, &part.value);
                     }
                     // The part may be newer than its key.
-                    _ if !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted() => {
-                        self.transaction.check_every_read();
-                    }
+                    _ if checks_parts => self.transaction.check_every_read(),
                     _ => {}
                 }
                 let object = object.map(|object| stored(object, requested));

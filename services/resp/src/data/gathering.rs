@@ -50,9 +50,7 @@ impl GatheredParts {
 
     /// The node that a parent names.
     pub(super) fn node(&self, child: Child) -> Option<TreeNode> {
-        if mutants::GATHER_IGNORES_STAMPS.is_planted() {
-            return self.latest_node(child.number);
-        }
+        planted::hook!(mutants::GATHER_IGNORES_STAMPS => return self.latest_node(child.number));
         let (value, _) = self.nodes.get(&(child.number, child.stamp))?;
         TreeNode::of_part(value.clone()).filter(|node| node.is(child))
     }

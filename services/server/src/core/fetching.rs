@@ -222,9 +222,7 @@ impl Fetches {
 
     /// Reports a request as lost.
     fn report_lost(&mut self, now: Micros, master: &Master, purpose: FetchPurpose) -> bool {
-        if mutants::FORGET_LOST_FETCH.is_planted() {
-            return false;
-        }
+        planted::hook!(mutants::FORGET_LOST_FETCH => return false);
         self.answer(now, master, purpose, None)
     }
 

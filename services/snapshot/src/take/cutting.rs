@@ -152,10 +152,8 @@ impl Cutting {
     ) -> Result<(), Obstacle> {
         use CutPhase::{Listing, Pausing, Preparing, Resuming};
         match (self.phase, &reply) {
-            (Pausing, Ok((SnapshotResponse::Done, _))) if mutants::CUT_ONE_BY_ONE.is_planted() => {
-                self.resume_alone(now, masters, server);
-            }
             (Preparing | Pausing | Resuming, Ok((SnapshotResponse::Done, _))) => {
+                planted::hook!(mutants::CUT_ONE_BY_ONE => if self.resume_alone(now, masters, server) { return Ok(()); });
                 self.awaited.remove(&server);
             }
             (Listing(until), Ok((SnapshotResponse::NotYet, _))) => {
@@ -178,15 +176,20 @@ impl Cutting {
         Ok(())
     }
 
-    /// The planted fault: a master resumes before the next one pauses.
-    fn resume_alone(&mut self, now: Micros, masters: &mut Masters, server: ServerId) {
+    /// The planted fault: a master resumes before the next one pauses. Returns false in other phases.
+    fn resume_alone(&mut self, now: Micros, masters: &mut Masters, server: ServerId) -> bool {
+        if !matches!(self.phase, CutPhase::Pausing) {
+            return false;
+        }
         if self.awaited.first() == Some(&server) && self.segments.insert(server, vec![]).is_none() {
-            return masters.send(now, server, SnapshotStep::Resume);
+            masters.send(now, server, SnapshotStep::Resume);
+            return true;
         }
         self.awaited.remove(&server);
         if let Some(next) = self.awaited.first() {
             masters.send(now, *next, SnapshotStep::Pause);
         }
+        true
     }
 
     /// Adds a page of a master's listing. Returns whether the listing is still valid.

@@ -177,9 +177,9 @@ impl Survey {
     }
 
     fn record(&mut self, position: LogPosition, entry: &Entry<'_>) {
+        planted::hook!(mutants::READER_IGNORES_TOMBSTONES => if matches!(entry, Entry::Tombstone(_)) { return; });
         let (table, key, version, object) = match entry {
             Entry::Object(object) => (object.table, object.key, object.version, Some(object)),
-            Entry::Tombstone(_) if mutants::READER_IGNORES_TOMBSTONES.is_planted() => return,
             Entry::Tombstone(removal) => (removal.table, removal.key, removal.version, None),
             Entry::SafeVersion(version) => {
                 return self.safe_version = self.safe_version.max(*version);

@@ -60,10 +60,10 @@ impl AwaitHello {
             return refuse(Refusal::Malformed("hello unlike its header".to_owned()));
         }
         let accepting = PartyInCluster { party: local, cluster };
-        match check_same_cluster(connecting(&hello), accepting) {
-            Err(IdentityMismatch::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
-            Err(mismatch) => return refuse(mismatch.refusal(cluster)),
-            Ok(()) => {}
+        let mut mismatch = check_same_cluster(connecting(&hello), accepting).err();
+        planted::hook!(mutants::HELLO_ANY_CLUSTER => mismatch.take_if(|it| matches!(it, IdentityMismatch::Cluster)));
+        if let Some(mismatch) = mismatch {
+            return refuse(mismatch.refusal(cluster));
         }
         if !is_for(local, hello.to) {
             return refuse(Refusal::Party(local));

@@ -183,9 +183,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
         let key = self.keys.get(&connection)?.clone();
         let entry = self.entries.get_mut(&key)?;
         let was_up = matches!(entry.state, OutboundState::Up { .. });
-        if was_up && mutants::KEEP_BROKEN_CONNECTION.is_planted() {
-            return Some((key, was_up));
-        }
+        planted::hook!(mutants::KEEP_BROKEN_CONNECTION => if was_up { return Some((key, was_up)); });
         self.keys.remove(&connection);
         entry.state = OutboundState::Backoff(now + self.rules.backoff);
         Some((key, was_up))

@@ -304,7 +304,8 @@ impl EndFinder {
             {
                 FinderStep::Stuck(format!("{why}: upgrade this coordinator").as_str().into())
             }
-            step if dead.is_partly_recovered && !mutants::TWO_ENDS_OF_A_LOG.is_planted() => {
+            step if dead.is_partly_recovered => {
+                planted::hook!(mutants::TWO_ENDS_OF_A_LOG => return step);
                 dead.keep_decided_end(step, gone)
             }
             step => step,
@@ -619,9 +620,7 @@ fn is_certified_head(replica: &ReplicaInfo) -> bool {
 
 /// The longest replica. A tie goes to an open replica, whose certificate also verifies the others.
 fn longest<'a>(replicas: impl Iterator<Item = &'a HeldReplica>) -> Option<&'a HeldReplica> {
-    if mutants::SHORTEST_END.is_planted() {
-        return replicas.min_by_key(|held| held.replica.length);
-    }
+    planted::hook!(mutants::SHORTEST_END => return replicas.min_by_key(|held| held.replica.length));
     replicas.max_by_key(|held| (held.replica.length, !held.replica.closed))
 }
 
