@@ -297,7 +297,6 @@ fn no_assertion_stands_in_a_crate_whose_profile_turns_it_off() {
     let members = &root["workspace"]["dependencies"];
     let folders = Vec::from_iter(without.flat_map(|(name, _)| match name.as_str() {
         "ramkeep" => vec!["cli", "tests"],
-        "ramkeep-paxos" => vec!["base/paxos"],
         _ => Vec::from_iter(members.get(name).and_then(|member| member.get("path")?.as_str())),
     }));
     let mark = ["debug", "_assert"].concat();

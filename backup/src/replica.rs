@@ -107,7 +107,11 @@ impl StoredReplica {
         message: &Replicate<'_>,
         certify: Option<Certified>,
     ) {
+        let before = self.certified;
+        let is_closed = before.is_some_and(|state| state.closed);
+        debug_assert!(message.epoch >= self.epoch, "the epoch never goes back");
         if message.length > self.held {
+            debug_assert!(!is_closed, "a closed replica does not grow");
             // `evaluate` has refused a gap, and compared the overlap.
             let known = self.held - message.offset;
             frames.put(self.frame, self.held, &message.bytes[known as usize..]);
@@ -115,6 +119,15 @@ impl StoredReplica {
         }
         self.epoch = message.epoch;
         if let Some(certified) = certify {
+            debug_assert!(
+                certified.length <= self.held,
+                "a certificate covers only bytes that are held"
+            );
+            debug_assert!(
+                before.is_none_or(|state| state.length <= certified.length),
+                "the certified length never goes back"
+            );
+            debug_assert!(certified.closed || !is_closed, "a closed replica stays closed");
             frames.certify(self.frame, &self.identity, &certified);
             // Bytes past a new certificate belong to a copy that the master abandoned.
             self.held = certified.length;

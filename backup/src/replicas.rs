@@ -257,7 +257,8 @@ impl ReplicaTable {
         if let Some(disk) = &mut storage.disk {
             disk.record_write(now, frame, replica.identity, 0, replica.certified, false);
         }
-        self.current.insert(name, replica);
+        let replaced = self.current.insert(name, replica);
+        debug_assert!(replaced.is_none(), "a reattached replica takes no other's place");
         true
     }
 

@@ -223,6 +223,10 @@ impl Durability {
     /// Makes the first `length` bytes of a survivor visible. They are copies of durable entries.
     pub(super) fn relocated(&self, slot: Slot, length: u32) {
         let state = &self.slots[slot.0 as usize];
+        debug_assert!(
+            length >= state.length.load(Ordering::Relaxed),
+            "a durable length only grows"
+        );
         state.length.store(length, Ordering::Release);
     }
 
@@ -241,6 +245,10 @@ impl Durability {
 
     /// Records a removal that ends at `position`. Call it before updating the index.
     pub(crate) fn removed(&self, position: LogPosition) {
+        debug_assert!(
+            position.0 >= self.last_removal.load(Ordering::Relaxed),
+            "removals come in the order of the log"
+        );
         self.last_removal.store(position.0, Ordering::Release);
     }
 }

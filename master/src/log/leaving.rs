@@ -368,7 +368,8 @@ impl Log {
         if self.leaving.corrupt.contains(&id) {
             return false;
         }
-        self.leaving.source_numbers.insert(id, self.leaving.steps.begun);
+        let earlier = self.leaving.source_numbers.insert(id, self.leaving.steps.begun);
+        debug_assert!(earlier.is_none(), "a segment is cleaned once");
         self.leaving.steps.begun += 1;
         self.leaving.sources.push_back(SourceSegment { id, within: None, is_empty: false });
         true
@@ -377,16 +378,19 @@ impl Log {
     /// Records that a survivor received an entry of the current source.
     #[inline]
     pub(crate) fn record_relocation(&mut self, survivor: SegmentId) {
-        if let Some(source) = self.leaving.sources.back_mut() {
-            source.within = Some(survivor);
-        }
+        self.current_source().within = Some(survivor);
     }
 
     /// Records that all live entries of the current source are in survivors.
     pub(crate) fn emptied(&mut self) {
-        if let Some(source) = self.leaving.sources.back_mut() {
-            source.is_empty = true;
-        }
+        self.current_source().is_empty = true;
+    }
+
+    #[inline]
+    fn current_source(&mut self) -> &mut SourceSegment {
+        let source = self.leaving.sources.back_mut().expect("the cleaner has begun a source");
+        debug_assert!(!source.is_empty, "a source is emptied once");
+        source
     }
 
     /// Survivors that are sealed, but not on all their backups yet.
@@ -466,6 +470,7 @@ impl Log {
         let count = sources.take_while(|source| !self.export.holds(source.id)).count();
         self.leaving.left_out = (count < omitted).then_some((omitted - count, end));
         for source in self.leaving.sources.drain(..count) {
+            debug_assert!(source.is_empty, "only an emptied source is freed");
             let closed = self.closed.remove(&source.id);
             let closed = closed.expect("a source is in the log until it has left");
             self.leaving.source_numbers.remove(&source.id);

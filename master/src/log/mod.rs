@@ -551,6 +551,8 @@ impl Log {
     }
 
     fn append_active(&mut self, previous: SegmentId) {
+        debug_assert!(self.head.active_end.is_none(), "a head gets one active mark");
+        debug_assert!(previous < self.head.id, "the ids of heads grow");
         self.append_own(&[NewEntry::Active(previous)]);
         self.head.active_end = Some(self.head.length());
     }

@@ -81,6 +81,7 @@ impl ReplicatedSegment {
     }
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
+        debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
         // Adding to a set that is recorded, or being recorded, needs a new epoch.
         let shrunk = self.change.map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
         if shrunk && !self.closed_everywhere {
@@ -98,6 +99,8 @@ impl ReplicatedSegment {
 
     /// Adds a backup that should have all bytes of this closed segment already.
     pub(super) fn reattach(&mut self, backup: ServerId) {
+        debug_assert!(self.closed_everywhere, "only a closed segment is reattached");
+        debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
         let mut replica = Replica::new(backup);
         replica.is_reattached = true;
         // With all bytes counted as sent, only the closing message remains.
@@ -164,6 +167,7 @@ impl ReplicatedSegment {
     }
 
     fn new_attempt(&mut self) {
+        debug_assert!(!self.closed_everywhere, "only an open segment changes its epoch");
         // A backup of a failed attempt may keep a short replica with that attempt's epoch.
         if !(mutants::REUSE_EPOCH.is_planted() && self.max_epoch > FIRST_EPOCH) {
             self.max_epoch = ReplicationEpoch(self.max_epoch.0 + 1);
@@ -210,6 +214,7 @@ impl ReplicatedSegment {
         let is_current =
             self.change.is_some_and(|change| change.epoch == epoch && change.recording);
         if is_current {
+            debug_assert!(epoch > self.epoch, "each recorded epoch is higher than the last");
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
@@ -276,6 +281,11 @@ impl ReplicatedSegment {
         if active_end.is_none_or(|end| held < end) || held <= self.durable {
             return false;
         }
+        debug_assert!(held <= self.max_sent, "only bytes that were sent become durable");
+        debug_assert_eq!(
+            self.epoch, self.max_epoch,
+            "bytes become durable only under the newest epoch"
+        );
         self.durable = held;
         publish(held);
         true

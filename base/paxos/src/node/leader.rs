@@ -250,6 +250,9 @@ impl Leader {
     pub(super) fn propose(&mut self, cx: &mut PeerContext, log: &mut SlotLog) {
         let mut slots = Vec::new();
         while let Some((slot, entry, tokens)) = self.next_proposal(cx) {
+            debug_assert!(self.usable, "only a durable ballot proposes");
+            debug_assert!(self.in_flight.len() < MAX_IN_FLIGHT, "the slots in flight are bounded");
+            debug_assert!(!self.in_flight.contains_key(&slot), "a ballot proposes a slot once");
             self.in_flight.insert(slot, InFlight { votes: BTreeSet::new(), tokens });
             cx.stats.slots_proposed += 1;
             log.store(cx, slot, self.ballot, entry);

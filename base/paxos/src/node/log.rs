@@ -93,11 +93,13 @@ impl SlotLog {
 
     /// Puts an entry into the log and the journal.
     pub(super) fn store(&mut self, cx: &mut PeerContext, slot: Slot, ballot: Ballot, entry: Entry) {
+        debug_assert!(slot > self.decided, "a decided slot is not accepted again");
         cx.journal.record(Record::Accepted { slot, ballot, entry: entry.clone() });
         self.entries.insert(slot, (ballot, entry));
     }
 
     pub(super) fn decide(&mut self, slot: Slot) -> &Entry {
+        debug_assert_eq!(slot, self.decided.next(), "slots are decided one by one");
         self.decided = self.decided.max(slot);
         &self.get(slot).expect("only what is in the log is decided").1
     }
@@ -195,6 +197,7 @@ impl SlotLog {
 
     /// Skips to the slot of another peer's snapshot.
     pub(super) fn skip_to(&mut self, slot: Slot) {
+        debug_assert!(slot > self.decided, "a snapshot undoes no decision");
         self.decided = slot;
         self.trim_before(slot.next());
     }
@@ -214,6 +217,7 @@ impl SlotLog {
     }
 
     fn trim_before(&mut self, kept: Slot) {
+        debug_assert!(kept <= self.decided.next(), "only decided slots are trimmed");
         self.entries = self.entries.split_off(&kept);
         self.trimmed = self.trimmed.max(Slot(kept.0 - 1));
     }

@@ -97,6 +97,7 @@ impl Node {
                 if !election.follow(cx, acceptor, from, ballot) {
                     return;
                 }
+                debug_assert!(ballot >= acceptor.promised(), "no vote breaks a promise");
                 let last = log.accept(cx, ballot, first, entries);
                 self.learn_commit(from, ballot, commit);
                 self.cx.stats.accepts_answered += 1;

@@ -125,6 +125,7 @@ impl Recoveries {
         self.reports.retain(|master, _| counts.contains_key(master));
         for (master, (down, lost)) in counts {
             let progress = self.active.entry(master).or_insert_with(|| RecoveryProgress::new(now));
+            debug_assert!(down <= lost, "only lost tablets are down");
             progress.count(down, lost);
             if let Some(Obstacle::Stuck(_)) = progress.obstacle {
                 // A backup or a master may have joined.
@@ -251,6 +252,7 @@ impl Recoveries {
     /// Resumes a recovery after its command was decided or lost. Returns whether it is active.
     pub(super) fn decided(&mut self, now: Micros, master: ServerId, refused: bool) -> bool {
         let Some(progress) = self.active.get_mut(&master) else { return false };
+        // The command may be older than this progress, which each new leadership makes anew.
         progress.proposed = progress.proposed.saturating_sub(1);
         // Without a delay, the same command would be proposed and refused in a busy loop.
         if refused {

@@ -331,7 +331,7 @@ impl Gather {
         let Some(backup) = self.inventory.backups.get_mut(&from) else {
             return;
         };
-        backup.in_flight = backup.in_flight.saturating_sub(1);
+        backup.in_flight = backup.in_flight.checked_sub(1).expect("each open request is counted");
         if let FetchTarget::Inventory = target {
             backup.is_requested = false;
         }
