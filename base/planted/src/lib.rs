@@ -76,13 +76,35 @@ macro_rules! mutants {
     };
 }
 
+/// Defines a test that plants faults.
+#[cfg(any(debug_assertions, feature = "enabled"))]
+#[macro_export]
+macro_rules! planting_test {
+    ($test:item) => {
+        #[test]
+        $test
+    };
+}
+
+/// Defines a test that plants faults. This build has no hooks, so it lists the test as ignored.
+#[cfg(not(any(debug_assertions, feature = "enabled")))]
+#[macro_export]
+macro_rules! planting_test {
+    ($test:item) => {
+        #[test]
+        #[ignore = "needs an unoptimised build, or --features planted/enabled"]
+        $test
+    };
+}
+
 /// Defines a test: each of the named tests fails while its fault is planted.
 #[macro_export]
 macro_rules! caught {
     ($($mutant:path => $test:path,)+) => {
-        #[test]
-        fn planted_faults_are_caught() {
-            $(assert!($mutant.breaks($test), stringify!($mutant));)+
+        $crate::planting_test! {
+            fn planted_faults_are_caught() {
+                $(assert!($mutant.breaks($test), stringify!($mutant));)+
+            }
         }
     };
 }

@@ -436,17 +436,18 @@ proptest! {
     }
 }
 
-#[test]
-fn random_groups_find_every_fault() {
-    for mutant in [
-        mutants::REDIRECT_WITHOUT_REST,
-        mutants::FORGET_EARLIER_SEND,
-        mutants::TAKE_OLD_BALLOT,
-        mutants::RESEND_AS_ANOTHER,
-        mutants::TAKE_OLD_CORRELATION,
-    ] {
-        let seed = (0..500).find(|seed| planted::with(mutant, || play(*seed)).is_err());
-        let seed = seed.unwrap_or_else(|| panic!("{mutant:?} is not caught"));
-        assert_eq!(play(seed), Ok(()), "seed {seed}");
+planted::planting_test! {
+    fn random_groups_find_every_fault() {
+        for mutant in [
+            mutants::REDIRECT_WITHOUT_REST,
+            mutants::FORGET_EARLIER_SEND,
+            mutants::TAKE_OLD_BALLOT,
+            mutants::RESEND_AS_ANOTHER,
+            mutants::TAKE_OLD_CORRELATION,
+        ] {
+            let seed = (0..500).find(|seed| planted::with(mutant, || play(*seed)).is_err());
+            let seed = seed.unwrap_or_else(|| panic!("{mutant:?} is not caught"));
+            assert_eq!(play(seed), Ok(()), "seed {seed}");
+        }
     }
 }
