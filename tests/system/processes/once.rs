@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use crate::harness::{Apart, Cluster, await_that, send, suspend};
 use crate::support::add_server;
 
-/// Each keeps one call open: about as many as a master of 32 MiB saves results.
-const TASKS: i64 = 10_000;
+/// So few would take long to use up the results that a master may save.
+const FEW_CALLERS: i64 = 100;
 /// Increments of each task after the failover.
 const ROUNDS: i64 = 10;
 
@@ -28,8 +28,19 @@ fn add_master(cluster: &Cluster, data: &Path) -> Apart {
 }
 
 #[tokio::test]
+async fn open_calls_go_on_after_a_failover_and_count_once() {
+    count_through_a_failover(FEW_CALLERS).await;
+}
+
+/// These are about as many calls as a master of 32 MiB saves results.
+#[tokio::test]
 #[ignore = "slow"]
 async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
+    count_through_a_failover(10_000).await;
+}
+
+/// Each of the `callers` keeps one call open.
+async fn count_through_a_failover(callers: i64) {
     let flags = ["--servers", "3", "--coordinators", "1"];
     let cluster = Cluster::start_with(32 << 20, &flags);
     let folder = tempfile::tempdir().unwrap();
@@ -56,8 +67,8 @@ async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
             assert_eq!(table.increment(task.to_le_bytes(), 0).await, Ok(sum));
         })
     };
-    let tasks: Vec<_> = (0..TASKS).map(count).collect();
-    while done.load(Ordering::Relaxed) < 2 * TASKS && !tasks[0].is_finished() {
+    let tasks: Vec<_> = (0..callers).map(count).collect();
+    while done.load(Ordering::Relaxed) < 2 * callers && !tasks[0].is_finished() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // The recovery waits until the other masters have saved all results that they may.
@@ -65,7 +76,7 @@ async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
     suspend(coordinator);
     victim.member.kill();
     let mut seen = 0;
-    while seen < done.load(Ordering::Relaxed) {
+    while callers > FEW_CALLERS && seen < done.load(Ordering::Relaxed) {
         seen = done.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
