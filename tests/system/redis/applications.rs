@@ -49,6 +49,12 @@ fn rq_runs_each_job_once_through_two_fronts_and_a_kill() {
 }
 
 #[test]
+#[ignore = "needs Ruby with sidekiq"]
+fn sidekiq_runs_each_job_once_through_two_fronts_and_a_kill() {
+    survives("ruby", &["jobs.rb"]);
+}
+
+#[test]
 #[ignore = "needs Node.js, and `npm ci` in applications/"]
 fn bullmq_runs_each_job_once_through_two_fronts_and_a_kill() {
     survives("node", &["bull.js"]);
