@@ -56,19 +56,24 @@ fn values(connection: &mut Connection) -> Vec<Vec<u8>> {
     replies.map(|reply| reply.value).collect()
 }
 
-planted::planting_test! {
-    fn what_was_looked_up_after_the_lease_ended_waits_wherever_the_socket_fills() {
-        let store = filled(false);
-        let all = KEYS.map(value);
-        for most in [0, 7, 100, 1_000, usize::MAX] {
-            for (checks, early) in [(0, 0), (1, 2), (2, 4), (3, 4)] {
-                let (mut connection, sends) = read(&store, checks, most);
-                assert_eq!(sends, early / 2);
-                assert!(values(&mut connection) == all[..early], "{checks} {most}");
-                connection.release(&store);
-                assert!(values(&mut connection) == all[early..], "{checks} {most}");
-            }
+#[test]
+fn what_was_looked_up_after_the_lease_ended_waits_wherever_the_socket_fills() {
+    let store = filled(false);
+    let all = KEYS.map(value);
+    for most in [0, 7, 100, 1_000, usize::MAX] {
+        for (checks, early) in [(0, 0), (1, 2), (2, 4), (3, 4)] {
+            let (mut connection, sends) = read(&store, checks, most);
+            assert_eq!(sends, early / 2);
+            assert!(values(&mut connection) == all[..early], "{checks} {most}");
+            connection.release(&store);
+            assert!(values(&mut connection) == all[early..], "{checks} {most}");
         }
+    }
+}
+
+planted::planting_test! {
+    fn only_the_check_of_the_lease_holds_those_replies_back() {
+        let store = filled(false);
         let (_, sends) = planted::with(mutants::SEND_WITHOUT_LEASE, || read(&store, 0, 0));
         assert_eq!(sends, 2);
     }
