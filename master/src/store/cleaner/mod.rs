@@ -13,9 +13,9 @@
 //! ```
 //!
 //! Copying 6 MiB has gained 18. At three quarters live, the same gain would take 54 MiB of copies, which all
-//! go to the backups too. This write amplification is why the cleaner waits as long as it can.
+//! go to the backups too. So waiting saves copies, but dead entries take RAM here and on each backup.
 //!
-//! It works when free segments run short, or the log has too much garbage (`shrinking.rs`). If it falls
+//! The cleaner works when free segments run short, or the log has too much garbage (`shrinking.rs`). If it falls
 //! behind, writers help (`state/cleaner_pace/`). `log/leaving.rs` tells how the sources are then freed.
 //!
 //! # Invariants
