@@ -83,7 +83,7 @@ impl Alternatives {
             return Ok(());
         }
         let text = format!(
-            "the place has snapshots of several clusters, and the newest, {chosen}, is {} this \
+            "the location has snapshots of several clusters, and the newest, {chosen}, is {} this \
              one; {}",
             if is_own { "of" } else { "not of" },
             advice(&self.with_tables)

@@ -91,7 +91,7 @@ impl Location {
         match exists {
             true => Ok(()),
             false => Err(Error::NoSnapshot(format!(
-                "there is no snapshot in {self}: that place does not exist; check its name"
+                "there is no snapshot in {self}: that location does not exist; check its name"
             ))),
         }
     }
