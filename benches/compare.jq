@@ -25,3 +25,14 @@ def latency_ratio($quantile; $kind): ratio("ramkeep"; "redis", "valkey"; .latenc
 def latencies: map(.latency_us.read), map(.latency_us.write) | map(.p50), map(.p99), map(.p999) | median | round;
 
 def client_cpu: map(.cpu.bench.us_per_operation) | median | round;
+
+def median_by(figure): sort_by(figure) | .[length / 2 | floor];
+
+# One sweep from the rounds of a store, as long as the median one. At each rate, reads and writes each come from the round
+# with their median p99. So a disturbance of one round is in no point.
+def median_sweep:
+  . as $rounds | median_by(.sweep | length) | .sweep |= [keys[] as $at
+    | [$rounds[].sweep[$at] | values] as $steps
+    | $steps | median_by(.throughput_per_s)
+    | .raw.measured.latencies[0] = ($steps | median_by(.latency_us.read.p99).raw.measured.latencies[0])
+    | .raw.measured.latencies[1] = ($steps | median_by(.latency_us.write.p99).raw.measured.latencies[1])];
