@@ -447,7 +447,7 @@ impl<S: FrameStore> Frames<S> {
     /// Makes `certified` the state of a frame whose bytes have been put.
     #[inline]
     pub fn certify(&mut self, frame: FrameId, identity: &ReplicaIdentity, certified: &Certified) {
-        planted::hook!(mutants::ACK_BEFORE_CERTIFICATE => return);
+        planted::hook!(ACK_BEFORE_CERTIFICATE => return);
         let active = &mut self.active[frame.index()];
         if !mutants::CERTIFICATE_IN_PLACE.is_planted() {
             *active = 1 - *active;

@@ -24,8 +24,6 @@ use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::limits::{CLOCK_RATE_PARTS, MAX_SERVERS};
 use ramkeep_wire::{Micros, Party, ServerId};
 
-use crate::mutants;
-
 #[derive(Clone, Copy, Debug, Default)]
 struct KnownMaster {
     fenced: bool,
@@ -49,7 +47,7 @@ pub(crate) struct Masters {
 /// How long the grantor must wait for a lease to end, with the margin for clock rates.
 fn with_clock_margin(lease_us: u32) -> Duration {
     let lease = u64::from(lease_us);
-    planted::hook!(mutants::NO_CLOCK_MARGIN => return Duration::from_micros(lease));
+    planted::hook!(NO_CLOCK_MARGIN => return Duration::from_micros(lease));
     Duration::from_micros(lease + lease.div_ceil(CLOCK_RATE_PARTS))
 }
 
@@ -126,10 +124,10 @@ impl Masters {
     /// How long the master may still hold a lease granted here.
     fn lease_left(&self, now: Micros, master: ServerId) -> Duration {
         let mut forgotten = self.started + with_clock_margin(self.max_lease_us);
-        planted::hook!(mutants::FORGET_GRANTS => forgotten = Micros::default());
+        planted::hook!(FORGET_GRANTS => forgotten = Micros::default());
         let known = self.known.get(&master);
         let mut granted = known.map_or(Micros::default(), |known| known.granted_until);
-        planted::hook!(mutants::INVENTORY_BEFORE_WAITING => granted = Micros::default());
+        planted::hook!(INVENTORY_BEFORE_WAITING => granted = Micros::default());
         granted.max(forgotten).since(now)
     }
 

@@ -129,11 +129,8 @@ impl Disk {
             }
         };
         let due = self.batches.begin(closes);
-        if mutants::CHECKPOINT_BEFORE_CONTENTS.is_planted() {
-            write(self.batches.contents().0);
-        } else {
-            write(due);
-        }
+        planted::hook!(CHECKPOINT_BEFORE_CONTENTS => return write(self.batches.contents().0));
+        write(due);
     }
 
     /// Handles the result of a sync. Returns the superseded frames that may be freed.

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_RESULTS;
-use crate::mutants;
 
 /// The result of checking a command for duplicates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +47,7 @@ impl<K: Ord, R> Default for Sessions<K, R> {
 impl<K: Ord, R: Clone> Sessions<K, R> {
     /// Decides whether a command may run. The client has the results of all numbers below `acked`.
     pub fn admit(&mut self, client: K, sequence: u64, acked: u64) -> Admission<R> {
-        planted::hook!(mutants::DOUBLE_APPLY => return Admission::Run);
+        planted::hook!(DOUBLE_APPLY => return Admission::Run);
         let empty = || ClientResults { acked: 0, results: BTreeMap::new() };
         let session = self.clients.entry(client).or_insert_with(empty);
         if acked > session.acked {

@@ -56,11 +56,13 @@ pub fn with<T>(mutant: impl Into<Option<Mutant>>, run: impl FnOnce() -> T) -> T 
     run()
 }
 
-/// Makes a mistake if its fault is planted, as in `hook!(mutants::NO_SYNC => return)`.
+/// Makes a mistake if a fault of the calling crate's `mutants` is planted, as in `hook!(NO_SYNC => return)`
+/// or `hook!(NO_SYNC if is_last => return)`.
 #[macro_export]
+#[expect(clippy::crate_in_macro_def, reason = "each crate has its own faults")]
 macro_rules! hook {
-    ($mutant:expr => $mistake:expr) => {
-        if $mutant.is_planted() {
+    ($mutant:ident $(if $condition:expr)? => $mistake:expr) => {
+        if crate::mutants::$mutant.is_planted() $(&& $condition)? {
             $mistake;
         }
     };

@@ -70,7 +70,7 @@ impl LogKeys {
 
     /// The claim that the writer of a segment has certified, and the writer's key.
     fn original(&self, claim: Claim) -> (Claim, CertificateKey) {
-        planted::hook!(mutants::ADOPTED_UNDER_OWN_KEY => return (claim, self.own));
+        planted::hook!(ADOPTED_UNDER_OWN_KEY => return (claim, self.own));
         match self.adopted {
             Some((master, key)) if claim.segment.is_adopted() => {
                 (Claim { master, segment: claim.segment.original(), ..claim }, key)
@@ -146,7 +146,7 @@ impl<'a> UnverifiedSegment<'a> {
 
     /// Classifies an error under a valid certificate: an unknown entry is too new, not damaged.
     fn under_certificate(&self, error: SegmentError) -> SegmentError {
-        planted::hook!(mutants::TOO_NEW_IS_DAMAGE => return error);
+        planted::hook!(TOO_NEW_IS_DAMAGE => return error);
         match error {
             SegmentError::Entry { error: unknown, .. } if unknown.is_too_new() => {
                 let segment = self.claim.segment;
@@ -230,7 +230,7 @@ impl OwnedSegment {
         log: &LogKeys,
     ) -> Result<Self, SegmentError> {
         let mut error = UnverifiedSegment::new(claim, certificate, &contents).verify_in(log).err();
-        planted::hook!(mutants::NOT_PROVED => error.take_if(|it| matches!(it, SegmentError::Certificate)));
+        planted::hook!(NOT_PROVED => error.take_if(|it| matches!(it, SegmentError::Certificate)));
         error.map_or(Ok(Self { claim, gap: 0, contents }), Err)
     }
 

@@ -39,7 +39,6 @@ use crate::limits::{
     DELAY_PER_WAITER, MAP_REFRESH_TIMEOUT, MAX_BUSY_BACKOFF, MAX_PENDING, MAX_PENDING_BYTES,
     MAX_SPIN_POSITION, MAX_SPINS, MAX_WAIT_RETRIES, backoff, outage_backoff,
 };
-use crate::mutants;
 use crate::operations::{AnyOperation, feature_of, result_of};
 use crate::types::Outcome;
 
@@ -459,9 +458,7 @@ impl Dispatcher {
             if let Some(slot) = self.slots.get_mut(op) {
                 // The server may have run it before the connection broke.
                 slot.uncertain = mutates;
-                if mutates && mutants::RETRY_AS_ANOTHER_CALL.is_planted() {
-                    slot.replace_rpc(self.rpcs.allocate());
-                }
+                planted::hook!(RETRY_AS_ANOTHER_CALL if mutates => slot.replace_rpc(self.rpcs.allocate()));
             }
             self.dispatch(now, op, cluster);
         }

@@ -339,7 +339,7 @@ impl Attempt {
 
     /// Lets the attempt succeed only if a key has this version. No read may follow, but another version may.
     pub fn require_version(&mut self, table: TableId, key: Bytes, version: Version) {
-        planted::hook!(mutants::COMMIT_TRUSTS_GUARD => return);
+        planted::hook!(COMMIT_TRUSTS_GUARD => return);
         self.checks_every_read = true;
         let usage = self.keys.entry((table, key)).or_default();
         match usage.read().filter(|_| !usage.is_only_required) {

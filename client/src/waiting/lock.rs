@@ -19,7 +19,7 @@ use bytes::Bytes;
 use ramkeep_wire::{Micros, Version};
 
 use super::{KeyFollower, LockHost, RENEWALS_PER_TTL};
-use crate::{AnyOperation, Error, NewObject, NewValue, Operation, Outcome, Reject, mutants};
+use crate::{AnyOperation, Error, NewObject, NewValue, Operation, Outcome, Reject};
 
 /// A tenure ends early by the time to live divided by this, in case the holder's clock is slow.
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
@@ -118,7 +118,7 @@ impl Contender {
     /// Prolongs a tenure before it ends. `None` if the lock is lost. The answer can come after the end.
     pub async fn renew<H: LockHost>(&self, host: &H, tenure: Tenure) -> Option<Tenure> {
         let mut reject = Reject::unless_version(tenure.version);
-        planted::hook!(mutants::RENEW_ANY_VERSION => reject = Reject::never());
+        planted::hook!(RENEW_ANY_VERSION => reject = Reject::never());
         let renewal = AnyOperation::ExpireWith {
             table: host.table(),
             key: &self.key,

@@ -220,7 +220,7 @@ impl FailureDetector {
         let heard = self.watches.iter().filter_map(|(server, watch)| {
             let found = state.servers().by_id(*server)?;
             let mut since = found.enlisted_in;
-            planted::hook!(mutants::NEWCOMERS_HAVE_HEARD_NOTHING => since = ListVersion(0));
+            planted::hook!(NEWCOMERS_HAVE_HEARD_NOTHING => since = ListVersion(0));
             found.roles.backup.then_some(watch.confirmed.max(since))
         });
         Some(heard.min().unwrap_or(state.list_version()))

@@ -108,9 +108,8 @@ impl PeerVersions {
         let behind = coordinators.iter().filter_map(|report| {
             let speaks = if report.peer == config.peer {
                 Some(config.newest)
-            } else if mutants::RAISE_PAST_COORDINATORS.is_planted() {
-                Some(wanted)
             } else {
+                planted::hook!(RAISE_PAST_COORDINATORS => return None);
                 let reported = self.0.get(&report.peer);
                 let is_fresh = |at| now.since(at) <= PEER_VERSION_TTL;
                 let fresh = reported.filter(|reported| reported.at.is_some_and(is_fresh));
@@ -145,7 +144,7 @@ pub(super) fn enlistment(
 ) -> Command {
     let key = CertificateKey(entropy.draw());
     let mut version = state.cluster_version();
-    planted::hook!(mutants::COMMAND_BEFORE_RAISE => version = config.newest);
+    planted::hook!(COMMAND_BEFORE_RAISE => version = config.newest);
     match version {
         ProtocolVersion::V12 => Command::Enlist { request, key },
         version => Command::EnlistAt { version, request, key },

@@ -165,7 +165,7 @@ impl Callers {
         facts: Option<GroupFacts>,
     ) -> Option<(SessionId, Vec<u8>)> {
         let UnansweredRequest { mut by, header } = self.pending.remove(&token)?;
-        planted::hook!(mutants::ANSWER_THE_NEWEST => by = *self.sessions.last_key_value()?.0);
+        planted::hook!(ANSWER_THE_NEWEST => by = *self.sessions.last_key_value()?.0);
         let session = self.sessions.get_mut(&by)?;
         session.unanswered = session.unanswered.saturating_sub(1);
         let announced = session.announced.as_ref();

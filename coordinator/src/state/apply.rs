@@ -538,7 +538,7 @@ impl State {
         let changed = match *command {
             Command::PlanRecovery { master, ref end, ref parts } => {
                 recoveries.plan(master, end, parts, servers, tables)?;
-                planted::hook!(mutants::FREED_EARLY => self.recovered(master));
+                planted::hook!(FREED_EARLY => self.recovered(master));
                 Changed::Map
             }
             Command::AssignRecovery { master, attempt, by } => {

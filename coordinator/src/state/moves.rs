@@ -276,7 +276,7 @@ impl Moves {
         let what = what.filter(|open| open.stage == MoveStage::Copying).ok_or(Refused::Unknown)?;
         let committed = outcome.clone().and_then(|(takeover, bytes)| {
             let mut counts = takeover;
-            planted::hook!(mutants::MOVE_WITHOUT_TAKEOVER => counts = LogPosition::ZERO);
+            planted::hook!(MOVE_WITHOUT_TAKEOVER => counts = LogPosition::ZERO);
             let after =
                 self.tablets_after(what, counts, servers, tables).map_err(|why| why.to_string())?;
             Ok((takeover, bytes, after))

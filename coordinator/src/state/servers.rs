@@ -154,7 +154,7 @@ pub struct Servers {
 impl Servers {
     /// Returns a server that is up or joining, or the refusal for a crashed or unknown one.
     pub fn live_server(&self, server: ServerId) -> Result<&Server, Refused> {
-        planted::hook!(mutants::HEAR_THE_DEAD => if let Some(found) = self.by_id.get(&server) { return Ok(found); });
+        planted::hook!(HEAR_THE_DEAD => if let Some(found) = self.by_id.get(&server) { return Ok(found); });
         match self.by_id.get(&server) {
             Some(found) if !found.is_crashed() => Ok(found),
             Some(_) => Err(Refused::Crashed),

@@ -44,7 +44,6 @@ pub use scrub_pace::CHUNK;
 use crate::lease::LeaseEnd;
 use crate::locks::spin_then_lock;
 use crate::moves::Mover;
-use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::{
     MIN_HEAD_WINDOW, RENEWALS_PER_LEASE, Replication, ReplicationConfig, ReplicationOutput,
@@ -319,7 +318,7 @@ impl Master {
         if is_current() {
             control.replication.handle_ack(now, from, ack);
         }
-        planted::hook!(mutants::BELIEVE_ONE_BACKUP => if ack.status == ReplicateStatus::Fenced { self.fence(); });
+        planted::hook!(BELIEVE_ONE_BACKUP => if ack.status == ReplicateStatus::Fenced { self.fence(); });
     }
 
     /// The connection to a backup is up. Ignored unless the server list names the backup as alive.

@@ -43,7 +43,7 @@ impl Master {
             !self.store.tablets().owns_range(range.table, range.first, range.last)
                 && self.store.has_released(range)
         };
-        planted::hook!(mutants::REGAIN_KEEPS_CONNECTIONS => return false);
+        planted::hook!(REGAIN_KEEPS_CONNECTIONS => return false);
         match command {
             OrderCommand::TakeRecovered(all) => all.iter().any(|tablet| is_regained(&tablet.range)),
             OrderCommand::Move(order) => {

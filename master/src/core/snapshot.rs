@@ -271,7 +271,7 @@ impl Master {
         let log = writer.log();
         let waited = running.record_waits(now, writer.waits(), log.head(), log.waits_for_export());
         drop(writer);
-        planted::hook!(mutants::SNAPSHOT_HOLDS_FOR_EVER => return true);
+        planted::hook!(SNAPSHOT_HOLDS_FOR_EVER => return true);
         if now.since(running.last_request) >= SNAPSHOT_IDLE_TIMEOUT {
             self.abort(running, SnapshotRefusal::Forgotten);
         } else if waited.is_some_and(|waited| waited >= running.write_delay) {

@@ -204,7 +204,7 @@ impl Durability {
         // The writer publishes a removal here before it changes the index. So a reader that missed
         // the entry also sees this position.
         let removal = LogPosition(self.last_removal.load(Ordering::Acquire));
-        planted::hook!(mutants::MISS_DOES_NOT_WAIT => return Visibility::Now(Durable(())));
+        planted::hook!(MISS_DOES_NOT_WAIT => return Visibility::Now(Durable(())));
         self.visibility(removal)
     }
 

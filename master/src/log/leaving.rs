@@ -179,7 +179,7 @@ impl Log {
         let free = segments.saturating_sub(self.segment_count());
         let spare = usize::from(self.left_in_head() < self.digest_len(self.segment_count() + 1));
         let mut last = self.leaving.last;
-        planted::hook!(mutants::SURVIVOR_ABOVE_HEAD => last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2)));
+        planted::hook!(SURVIVOR_ABOVE_HEAD => last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2)));
         let id = SegmentId(last.0 + 1);
         if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
             // The ids below the head are used up, so roll over. If that fails, the cleaner retries.
@@ -225,9 +225,7 @@ impl Log {
     /// Records that a survivor is closed on all its backups. Idempotent.
     pub fn survivor_closed(&mut self, id: SegmentId) {
         let was_not = self.leaving.unreplicated.remove(&id);
-        if mutants::SURVIVOR_MOVES_DURABLE.is_planted() {
-            self.durability.set_head_durable(self.head.slot(), self.head.length());
-        }
+        planted::hook!(SURVIVOR_MOVES_DURABLE => self.durability.set_head_durable(self.head.slot(), self.head.length()));
         self.leaving.steps.safe += u64::from(was_not);
         self.leaving.unnamed.extend(was_not.then_some((id, None)));
     }
@@ -422,7 +420,7 @@ impl Log {
     pub(crate) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
         let is_new = || leaving.filling == Some(victim) || leaving.unreplicated.contains(&victim);
-        planted::hook!(mutants::FORGET_NEW_SURVIVORS => if is_new() { return false; });
+        planted::hook!(FORGET_NEW_SURVIVORS => if is_new() { return false; });
         let is_there = self.slots.contains_key(&victim);
         // Sources leave in order, so another source leaves no later than the current one.
         is_there && !leaving.is_source(victim)

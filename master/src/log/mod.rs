@@ -57,7 +57,6 @@ use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, Version};
 
 use crate::index::Reference;
-use crate::mutants;
 use export::Export;
 use leaving::{CleaningState, SURVIVOR_IDS};
 use segment::ClosedSegment;
@@ -537,13 +536,13 @@ impl Log {
         let named = self.closed.iter();
         let named = named.filter(|(id, _)| self.leaving.names(**id, left_out));
         let mut items = Vec::from_iter(named.map(|(id, segment)| segment.digest_item(*id)));
-        planted::hook!(mutants::DIGEST_FORGETS_SURVIVOR => items.retain(|it| self.closed[&it.segment].kind == SegmentKind::Head));
+        planted::hook!(DIGEST_FORGETS_SURVIVOR => items.retain(|it| self.closed[&it.segment].kind == SegmentKind::Head));
         let mut previous = self.previous.as_ref().map(|head| DigestItem {
             segment: head.id,
             length: head.length(),
             certificate: head.sealed.expect("sealed before the next head's digest is written"),
         });
-        planted::hook!(mutants::DIGEST_FORGETS_SEGMENT => previous = None);
+        planted::hook!(DIGEST_FORGETS_SEGMENT => previous = None);
         // The head still grows, so its length and its certificate come from its replicas.
         let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
         items.extend(previous.into_iter().chain([own]).chain(self.adopted.iter().copied()));

@@ -51,7 +51,7 @@ pub(crate) struct Source {
 
 /// Asks the backups to sync the log up to its end, and returns that position.
 fn request_sync(store: &Store) -> LogPosition {
-    planted::hook!(mutants::MOVE_FROM_UNSYNCED_SOURCE => return LogPosition::ZERO);
+    planted::hook!(MOVE_FROM_UNSYNCED_SOURCE => return LogPosition::ZERO);
     store.await_sync()
 }
 
@@ -86,7 +86,7 @@ impl Source {
                 ""
             };
             self.failure = Some(format!("the hand-over took more than {FREEZE_TIMEOUT:?}{cause}"));
-            planted::hook!(mutants::THAW_UNDECIDED => store.thaw());
+            planted::hook!(THAW_UNDECIDED => store.thaw());
         }
     }
 

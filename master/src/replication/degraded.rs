@@ -73,7 +73,7 @@ impl BackupTarget {
     /// The backups that must have a segment before anything depends on it.
     #[inline]
     pub(super) fn required(&self) -> usize {
-        planted::hook!(mutants::SHORT_HEAD_UNRECORDED => return self.target);
+        planted::hook!(SHORT_HEAD_UNRECORDED => return self.target);
         // A higher target applies at once, and a lower one only after its record (invariant 2).
         self.target.max(self.recorded)
     }
@@ -125,7 +125,7 @@ impl BackupTarget {
     #[inline]
     pub(super) fn update(&mut self, now: Micros) -> bool {
         let mut wanted = self.live.clamp(self.minimum, self.replicas);
-        planted::hook!(mutants::DEGRADE_WITHOUT_CRASH => wanted = self.minimum);
+        planted::hook!(DEGRADE_WITHOUT_CRASH => wanted = self.minimum);
         let Some(delay) = self.delay.filter(|_| wanted < self.target) else {
             self.short_since = None;
             let has_risen = wanted > self.target;

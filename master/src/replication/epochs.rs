@@ -51,11 +51,8 @@ pub(super) fn record_backups(
     let min = if shrinks { 1 } else { wanted };
     let segment = map.segments.get_mut(&id).expect("looked up above");
     if let Some(epoch) = segment.due_record(min) {
-        if mutants::SKIP_EPOCH_RECORD.is_planted() {
-            segment.recorded(epoch);
-        } else {
-            send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups: segment.backups() });
-        }
+        planted::hook!(SKIP_EPOCH_RECORD => { segment.recorded(epoch); return });
+        send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups: segment.backups() });
     }
 }
 

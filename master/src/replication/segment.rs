@@ -276,7 +276,7 @@ impl ReplicatedSegment {
         let acked = |r: &Replica| if counts(r) { r.acked.certified } else { 0 };
         // A recovery may find any one replica, so the shortest decides.
         let mut held = self.replicas.iter().map(acked).min().unwrap_or(0);
-        planted::hook!(mutants::ONE_ACK_IS_ENOUGH => held = self.replicas.iter().map(acked).fold(0, u32::max));
+        planted::hook!(ONE_ACK_IS_ENOUGH => held = self.replicas.iter().map(acked).fold(0, u32::max));
         // Without the active mark, a recovery may end the log at the previous head.
         if active_end.is_none_or(|end| held < end) || held <= self.durable {
             return false;

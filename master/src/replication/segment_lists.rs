@@ -41,11 +41,7 @@ impl SegmentLists {
         for to in std::mem::take(&mut self.owed) {
             if map.backups.is_connected(to) && !mutants::FREE_ONLY_ONCE.is_planted() {
                 let mut segments = log.all();
-                if mutants::KEEP_NO_NEW_SURVIVORS.is_planted() {
-                    segments.retain(|id| {
-                        !map.segments.get(id).is_some_and(|segment| segment.is_new_survivor)
-                    });
-                }
+                planted::hook!(KEEP_NO_NEW_SURVIVORS => drop_new_survivors(map, &mut segments));
                 if !mutants::KEEP_FORGETS_LEAVING.is_planted() {
                     for id in syncing.leaving() {
                         segments.push(id);
@@ -58,4 +54,9 @@ impl SegmentLists {
             }
         }
     }
+}
+
+/// The mistake of a planted fault.
+fn drop_new_survivors(map: &ReplicaMap, segments: &mut Vec<ramkeep_wire::SegmentId>) {
+    segments.retain(|id| !map.segments.get(id).is_some_and(|segment| segment.is_new_survivor));
 }

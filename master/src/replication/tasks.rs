@@ -16,7 +16,6 @@ use super::segment::ReplicatedSegment;
 use super::slow::{detect_local_pause, was_paused};
 use super::steps::StepRules;
 use super::{ReplicatedLog, Replication, ReplicationOutput};
-use crate::mutants;
 
 /// Declares the tasks in the order in which they run.
 macro_rules! tasks {
@@ -203,11 +202,8 @@ impl Replication {
             self.forget(id);
         }
         for id in log.take_survivors() {
-            if mutants::SURVIVOR_IS_HEAD.is_planted() {
-                self.map.segments.insert(id, ReplicatedSegment::new());
-                self.map.active.insert(id);
-                continue;
-            }
+            planted::hook!(SURVIVOR_IS_HEAD => self.map.segments.insert(id, ReplicatedSegment::new()));
+            planted::hook!(SURVIVOR_IS_HEAD => { self.map.active.insert(id); continue });
             self.map.segments.insert(id, ReplicatedSegment::survivor());
             self.map.lacking.put(id, true);
         }

@@ -283,14 +283,14 @@ impl Completions {
             Err(status) => return CallAdmission::Refused(status),
         };
         calls.acknowledge(ack, &mut self.kept);
-        planted::hook!(mutants::FORGET_UNACKNOWLEDGED => calls.forget(RpcId(rpc.0 - 1), &mut self.kept));
+        planted::hook!(FORGET_UNACKNOWLEDGED => calls.forget(RpcId(rpc.0 - 1), &mut self.kept));
         // The client has finished this call, so this is a late duplicate. Its result is forgotten,
         // and it must not run again.
         if rpc <= calls.ack {
             return CallAdmission::Refused(Status::Stale);
         }
         let mut found = calls.find(rpc);
-        planted::hook!(mutants::FORGET_COMPLETION => found = found.and_then(Err));
+        planted::hook!(FORGET_COMPLETION => found = found.and_then(Err));
         let older_saved = match found {
             Ok(at) => return CallAdmission::Known(calls.saved[at]),
             Err(at) => at,
@@ -530,7 +530,7 @@ impl Completions {
 /// first third of the limit.
 #[inline]
 fn may_save(saved: usize, limit: usize, missing: usize) -> bool {
-    planted::hook!(mutants::RESULTS_FIRST_COME => return saved < limit);
+    planted::hook!(RESULTS_FIRST_COME => return saved < limit);
     let third = limit / 3;
     let kept_free = missing.min(third + third.min(missing / CALLS_PER_RESULT));
     saved + kept_free < limit

@@ -190,7 +190,7 @@ impl Follower {
             if self.knows(lost) {
                 continue;
             }
-            planted::hook!(mutants::FOLLOW_RETURNED_RANGE => self.tablets.remove_range(&lost.range));
+            planted::hook!(FOLLOW_RETURNED_RANGE => self.tablets.remove_range(&lost.range));
             // The index may hold the range's objects from before it left, and they may have been
             // removed elsewhere since.
             self.is_invalidated |= self.tablets.overlapping(&lost.range).is_some()

@@ -6,7 +6,6 @@ use ramkeep_wire::coordinator::{Answer, Refused, Response};
 use super::request::{LatestSend, Requester};
 use super::{Conversation, Sequencing};
 use crate::limits::backoff;
-use crate::mutants;
 
 impl<O: PartialEq> Conversation<O> {
     /// Handles a response from the coordinator `peer`.
@@ -46,11 +45,12 @@ impl<O: PartialEq> Conversation<O> {
     fn find(&self, peer: usize, correlation: u64) -> Option<usize> {
         let is = |sent: LatestSend| (sent.peer, sent.correlation) == (peer, correlation);
         let found = self.requests.iter().position(|pending| pending.sent.is_some_and(is));
-        if mutants::TAKE_OLD_CORRELATION.is_planted() {
-            return found
-                .or_else(|| self.requests.iter().position(|pending| pending.sends_in_doubt > 0));
-        }
+        planted::hook!(TAKE_OLD_CORRELATION => return found.or(self.first_in_doubt()));
         found
+    }
+
+    fn first_in_doubt(&self) -> Option<usize> {
+        self.requests.iter().position(|pending| pending.sends_in_doubt > 0)
     }
 
     /// Handles the leader's answer to the request at index `at`.

@@ -39,7 +39,6 @@ pub use self::outcome::{Answered, Sequencing, Unanswered};
 use self::request::{LatestSend, OpenRequest, Requester, once_of};
 pub use self::request::{is_mutation, is_slow};
 use crate::limits::{MAX_MUTATIONS_SENT, MAX_OPEN_REQUESTS, backoff};
-use crate::mutants;
 use crate::peers::{COORDINATOR_TIMEOUT, Peers};
 use crate::rpc_ids::RpcIds;
 
@@ -194,7 +193,7 @@ impl<O: PartialEq> Conversation<O> {
     /// Gives a mutation the lease and rpc id that make it run exactly once.
     fn assign_rpc_id(&mut self, at: usize) {
         let pending = &mut self.requests[at];
-        planted::hook!(mutants::RESEND_AS_ANOTHER => pending.once = None);
+        planted::hook!(RESEND_AS_ANOTHER => pending.once = None);
         let Some(once) = once_of(&mut pending.request) else {
             return;
         };
@@ -267,7 +266,7 @@ impl<O: PartialEq> Conversation<O> {
         self.requests.retain(|pending| pending.requester != Requester::Probe);
         for pending in &mut self.requests {
             pending.sent = None;
-            planted::hook!(mutants::FORGET_EARLIER_SEND => pending.sends_in_doubt = 0);
+            planted::hook!(FORGET_EARLIER_SEND => pending.sends_in_doubt = 0);
         }
     }
 

@@ -268,7 +268,7 @@ impl Peers {
         let Some(cluster) = self.get(peer).map(|peer| peer.cluster) else {
             return false;
         };
-        planted::hook!(mutants::JOIN_ON_ANY_WORD => _ = self.identity.join(cluster));
+        planted::hook!(JOIN_ON_ANY_WORD => _ = self.identity.join(cluster));
         let ours = match response.answer {
             Answer::Refused(Refused::NotLeader { .. }) => self.identity.may_join(cluster),
             _ => self.identity.join(cluster),

@@ -102,6 +102,6 @@ impl Groups {
 pub(super) fn quorum(group: &Group, is_in: impl Fn(PeerId) -> bool) -> bool {
     let count = group.members.iter().filter(|member| is_in(member.id)).count();
     let mut enough = group.majority();
-    planted::hook!(mutants::HALF_IS_ENOUGH => enough = group.members.len() / 2);
+    planted::hook!(HALF_IS_ENOUGH => enough = group.members.len() / 2);
     count >= enough.max(1)
 }

@@ -158,7 +158,7 @@ impl Leader {
     ) {
         self.merge(page);
         self.reports.insert(from, next.map_or(PromiseProgress::Complete, PromiseProgress::Next));
-        planted::hook!(mutants::SKIP_OPENING => if self.prepared(group(cx)) { self.begin_to_lead(cx); });
+        planted::hook!(SKIP_OPENING => if self.prepared(group(cx)) { self.begin_to_lead(cx); });
         if let Some(next) = next {
             cx.send(from, Body::Prepare { ballot: self.ballot, from: next });
         }
@@ -169,11 +169,8 @@ impl Leader {
             let known = self.reported.get(&report.slot);
             // If an entry was decided, every higher ballot has proposed that same entry.
             let better = known.is_none_or(|known| {
-                if mutants::ADOPT_LOWEST_BALLOT.is_planted() {
-                    report.ballot < known.ballot
-                } else {
-                    report.ballot > known.ballot
-                }
+                planted::hook!(ADOPT_LOWEST_BALLOT => return report.ballot < known.ballot);
+                report.ballot > known.ballot
             });
             if better {
                 self.reported.insert(report.slot, report);
@@ -282,10 +279,7 @@ impl Leader {
         let entry = if let Some(reported) = self.reported.remove(&slot) {
             noop_if_stale(reported.entry, group)
         } else if highest.is_some_and(|highest| slot < highest) {
-            if mutants::SKIP_NOOP.is_planted() {
-                self.next = slot.next();
-                return None;
-            }
+            planted::hook!(SKIP_NOOP => { self.next = slot.next(); return None });
             // Slots are applied in order, so a gap would hold up all that follow it.
             Entry::Noop
         } else if self.opening.is_none() {
@@ -375,7 +369,7 @@ impl Leader {
 
     /// The expiry of the lease that a quorum granted. In a group of one it never expires.
     pub(super) fn lease_until(&self, cx: &PeerContext) -> Time {
-        planted::hook!(mutants::READ_WITHOUT_LEASE => return Time(u64::MAX));
+        planted::hook!(READ_WITHOUT_LEASE => return Time(u64::MAX));
         let group = group(cx);
         let mut granted: Vec<Option<Time>> = Vec::with_capacity(group.members.len());
         for member in group.members.iter().filter(|member| member.id != cx.setup.me) {

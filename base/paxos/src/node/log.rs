@@ -19,7 +19,6 @@ use super::context::PeerContext;
 use super::interface::Action;
 use super::journal::DeferredStep;
 use crate::message::{Body, Reported};
-use crate::mutants;
 use crate::record::{Record, Snapshot};
 use crate::types::{Ballot, Entry, PeerId, Slot};
 
@@ -205,7 +204,7 @@ impl SlotLog {
     /// Drops the entries that a durable snapshot covers, except the last `kept_bytes`.
     pub(super) fn trim(&mut self, snapshot: Snapshot, kept_bytes: usize) {
         self.trim_before(self.kept_from(snapshot.slot, kept_bytes));
-        planted::hook!(mutants::TRIM_PAST_SNAPSHOT => self.trim_before(self.decided.next()));
+        planted::hook!(TRIM_PAST_SNAPSHOT => self.trim_before(self.decided.next()));
         if self.saved_slot() < Some(snapshot.slot) {
             self.keep(snapshot);
         }

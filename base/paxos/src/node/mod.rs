@@ -121,7 +121,7 @@ impl Node {
             match record {
                 Record::Group(group) => self.cx.groups.adopt(group),
                 Record::Promised(ballot) => {
-                    planted::hook!(mutants::FORGET_PROMISE => continue);
+                    planted::hook!(FORGET_PROMISE => continue);
                     self.acceptor.load_promise(ballot);
                 }
                 // This was accepted while a snapshot covering the slot was being saved. It may

@@ -11,7 +11,6 @@ use ramkeep_wire::checkup::IDLE_SYNC_INTERVAL;
 use ramkeep_wire::{Micros, PeerId};
 
 use crate::limits::{CHECKUP_INTERVAL, JOURNAL_TIMEOUT};
-use crate::mutants;
 
 /// The leader's view of the members' journals.
 #[derive(Debug, Default)]
@@ -72,7 +71,7 @@ impl Journals {
 }
 
 fn stored(status: &paxos::MemberStatus) -> Slot {
-    planted::hook!(mutants::LEARNED_IS_STORED => return status.decided.unwrap_or_default());
+    planted::hook!(LEARNED_IS_STORED => return status.decided.unwrap_or_default());
     status.stored
 }
 

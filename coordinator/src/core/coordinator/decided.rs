@@ -41,10 +41,7 @@ impl Coordinator {
             }
             Action::Persist { seq, records } => {
                 self.persist(seq, None, records);
-                if mutants::ANSWER_BEFORE_SYNC.is_planted() {
-                    let now = time(self.now);
-                    self.consensus.node_mut().handle_persisted(now, seq);
-                }
+                planted::hook!(ANSWER_BEFORE_SYNC => self.consensus.node_mut().handle_persisted(time(self.now), seq));
             }
             Action::SaveSnapshot { seq, snapshot, records } => {
                 self.persist(seq, Some(snapshot), records);
@@ -91,9 +88,7 @@ impl Coordinator {
             Entry::Commands(commands) => {
                 let newest = self.config.newest;
                 for (command, origin) in self.consensus.decode(slot.0, &commands, tokens, newest)? {
-                    if mutants::APPLY_BY_BUILD.is_planted() && newest > ProtocolVersion::V12 {
-                        self.state.diverge_placement(&command);
-                    }
+                    planted::hook!(APPLY_BY_BUILD if newest > ProtocolVersion::V12 => self.state.diverge_placement(&command));
                     let outcome = self.state.apply(&command);
                     // Bind before the outcome is handled, so that its answer waits for this slot.
                     if command.is_binding() {

@@ -15,7 +15,6 @@ use crate::core::effects::Origin;
 use crate::core::moves::{Handbacks, merged};
 use crate::core::tasks::{self, OrderTask};
 use crate::limits::RECOVERY_BACKOFF;
-use crate::mutants;
 
 impl Coordinator {
     /// Handles a server's reply to an order.
@@ -306,7 +305,7 @@ impl Coordinator {
         let mut taken = BTreeMap::new();
         let mut refused = 0;
         for (tablet, mut position) in tablets {
-            planted::hook!(mutants::REFUSED_IS_TAKEN => position.get_or_insert(LogPosition::ZERO));
+            planted::hook!(REFUSED_IS_TAKEN => position.get_or_insert(LogPosition::ZERO));
             match position {
                 Some(position) => _ = taken.insert(tablet, position),
                 None => refused += 1,

@@ -293,9 +293,8 @@ impl Coordinator {
             Ok(_) => {
                 // Behind a full link, a server's next heartbeat waits for the answer to its last one.
                 self.leader.detector.heard(self.now, &self.state, by);
-                if mutants::BELIEVE_PEERS.is_planted() {
-                    self.declare_crashed(server, None);
-                } else if let Some(watch) = self.leader.detector.watch(server)
+                planted::hook!(BELIEVE_PEERS => self.declare_crashed(server, None));
+                if let Some(watch) = self.leader.detector.watch(server)
                     && watch.report(self.now)
                 {
                     tracing::debug!(%server, %by, ?symptom, "probing a server that was reported dead");

@@ -160,7 +160,7 @@ impl Connectivity<'_> {
         let reports = reporters.filter(|from| self.members.contains_key(from)).count();
         let probers = (self.members.len() - 1).min(MAX_PROBED);
         let mut enough = (probers / 2 + 1).max(MIN_REPORTERS);
-        planted::hook!(mutants::ONE_WITNESS_IS_ENOUGH => enough = 1);
+        planted::hook!(ONE_WITNESS_IS_ENOUGH => enough = 1);
         // If several servers wait for one, taking out that one is enough.
         let waiting = self.needed.keys().filter(|waiter| self.blocker_of(**waiter) == Some(server));
         if reports >= enough || waiting.count() >= MIN_REPORTERS {

@@ -42,7 +42,6 @@ use super::effects::{LeaderEffect, Origin};
 use super::view::LeaderView;
 use crate::command::Command;
 use crate::limits::{MAX_MOVE_REASON, MOVE_ANNOUNCE_TIMEOUT, MOVE_POLL_INTERVAL, ORDER_BACKOFF};
-use crate::mutants;
 use crate::state::State;
 
 /// The leader's unreplicated state of an open move.
@@ -76,7 +75,7 @@ impl MoveWatch {
             MoveStage::Committed(_) => Some(from),
             MoveStage::Aborted => Some(to),
         };
-        planted::hook!(mutants::END_TO_BOTH_AT_ONCE => loser = None);
+        planted::hook!(END_TO_BOTH_AT_ONCE => loser = None);
         Self {
             stage,
             announces: announces.map(|slot| (slot, now + MOVE_ANNOUNCE_TIMEOUT)),

@@ -61,9 +61,7 @@ impl RecoveryProgress {
             let allotted = self.allotted.clone();
             return allotted.map_or(PlanNeeds::Nothing, PlanNeeds::AtMost);
         };
-        if self.allotted.is_none() && mutants::PLANS_OF_OTHERS_ARE_UNKNOWN.is_planted() {
-            return PlanNeeds::Unknown;
-        }
+        planted::hook!(PLANS_OF_OTHERS_ARE_UNKNOWN if self.allotted.is_none() => return PlanNeeds::Unknown);
         let mut all = PlanResources::default();
         // A share with very many tablets has several partitions, and counts once.
         let shares = self.allotted.as_ref().map(|plan| plan.shares.len());

@@ -67,7 +67,7 @@ impl Recoveries {
     }
 
     fn doubt_about(&self, master: ServerId, view: &RecoveryView<'_>) -> Option<RescueDoubt> {
-        planted::hook!(mutants::RESCUE_FORGETS_ADOPTION => return None);
+        planted::hook!(RESCUE_FORGETS_ADOPTION => return None);
         // Any live master may be the standby that serves these tablets.
         if let Some(unreported) = view.unreported_master() {
             return Some(RescueDoubt::Unreported(unreported));

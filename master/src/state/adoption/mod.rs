@@ -187,10 +187,8 @@ impl Adoptions {
         segments: &[DigestItem],
     ) {
         adoption.segments = segments.iter().map(|item| item.segment).collect();
-        if mutants::ADOPT_GONE_SEGMENTS.is_planted() {
-            adoption.segments.extend(adoption.replicas.slots.iter().map(|(_, held)| held.id));
-        }
-        planted::hook!(mutants::ADOPT_FORGETS_QUOTA => adoption.remainder = Remainder::default());
+        planted::hook!(ADOPT_GONE_SEGMENTS => adoption.segments.extend(adoption.replicas.slots.iter().map(|(_, held)| held.id)));
+        planted::hook!(ADOPT_FORGETS_QUOTA => adoption.remainder = Remainder::default());
         for (table, bytes) in adoption.remainder.tables() {
             quotas.changed(table, 0, bytes as usize);
         }

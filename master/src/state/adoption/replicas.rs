@@ -16,7 +16,6 @@ use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::{Certificate, KeyHash, KeyHasher, SegmentId, TableId, Version};
 
 use crate::index::{EntryHashes, Index, IndexWriter, Reference};
-use crate::mutants;
 use crate::state::entries::{LINE, PREFETCHED_LINES};
 use crate::state::sorted::SortedIndexes;
 
@@ -117,7 +116,7 @@ impl ReplicaSlots {
         };
         let bytes = &indexed.replica.contents[reference.offset()..];
         let mut read = entry::read(bytes);
-        planted::hook!(mutants::ADOPTED_UNVERIFIED => read = entry::read_unchecked(bytes));
+        planted::hook!(ADOPTED_UNVERIFIED => read = entry::read_unchecked(bytes));
         let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
         found.map(Some).ok_or(DamagedLoan(indexed.id))
     }

@@ -151,7 +151,7 @@ impl SortedIndexes {
         match index.state {
             _ if is_long && index.by != SortedBy::Key => Err(RefusedOp(Status::TooLarge)),
             BuildState::Walking(_) => {
-                planted::hook!(mutants::RANGE_OF_UNBUILT => return Ok(index));
+                planted::hook!(RANGE_OF_UNBUILT => return Ok(index));
                 Err(RefusedOp(Status::RetryLater))
             }
             BuildState::NoRoom(_) => Err(RefusedOp(Status::NoRoomForIndex)),

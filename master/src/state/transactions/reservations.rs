@@ -194,11 +194,10 @@ impl Reservations {
         let has_turn = ahead == 0 && !claim.is_blocked;
         let longest = if has_turn { MAX_RESERVATION } else { MAX_WAITING_HOLD };
         own.timer = WallTimer::new(now, claim.hold.min(longest));
-        if mutants::RESERVE_FOR_EVER.is_planted() {
-            own.limit = None;
-        } else if has_turn {
+        if has_turn {
             own.limit.get_or_insert(now + MAX_RESERVATION);
         }
+        planted::hook!(RESERVE_FOR_EVER => own.limit = None);
         let limit = if claim.may_write { MAX_RESERVATIONS } else { MAX_READER_RESERVATIONS };
         let is_maintained = known.is_some() || self.by_ticket.len() < limit;
         if is_maintained && !mutants::RESERVE_NOTHING.is_planted() {

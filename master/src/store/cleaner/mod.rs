@@ -255,7 +255,7 @@ impl Cleaner {
             match entry::verify(&contents[at..]) {
                 Ok(len) => at += len,
                 Err(_) => {
-                    planted::hook!(mutants::RELOCATE_UNVERIFIED => { at = length; break; });
+                    planted::hook!(RELOCATE_UNVERIFIED => { at = length; break; });
                     store.mark_corrupt(source.id);
                     return Cleaned::Worked;
                 }
@@ -298,7 +298,7 @@ impl Cleaner {
         let guard = store.pin();
         let whole = 0..source.length as usize;
         let mut copy = self.copy.as_ref();
-        planted::hook!(mutants::RELOCATE_ROT => copy = None);
+        planted::hook!(RELOCATE_ROT => copy = None);
         let contents = match copy {
             Some((id, copy)) if *id == source.id => copy,
             _ => store

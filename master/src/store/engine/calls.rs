@@ -211,7 +211,7 @@ impl Store {
         let at = writer.log.appended_position();
         self.durability().await_sync(at);
         let mut durable = self.durability().synced_position();
-        planted::hook!(mutants::CONFIRM_BEFORE_SYNC => durable = self.durability().position());
+        planted::hook!(CONFIRM_BEFORE_SYNC => durable = self.durability().position());
         Votes { votes, at, durable }
     }
 

@@ -125,7 +125,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
     while let Some(adoption) = &writer.adoptions.active
         && let Some(&reference) = adoption.replicas.records.first()
     {
-        planted::hook!(mutants::ADOPT_FORGETS_RECORDS => break);
+        planted::hook!(ADOPT_FORGETS_RECORDS => break);
         let slots = &adoption.replicas.slots;
         let record = slots.entry(reference).or(Err(ReplayError::Damaged))?;
         if let Some(record) = record.map(|record| slots.bytes_of(&record)) {

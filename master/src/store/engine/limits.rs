@@ -65,7 +65,7 @@ impl Writer {
 
     /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
     pub(crate) fn room(&self, next: u64) -> u64 {
-        planted::hook!(mutants::NO_RESTART_RESERVE => return self.room_for_replays(next));
+        planted::hook!(NO_RESTART_RESERVE => return self.room_for_replays(next));
         let off_log = self.indexes.bytes + self.index.index().bytes() / INDEX_RESERVE;
         self.room_beside(off_log, next).saturating_sub(self.account.budget() / RESTART_RESERVE)
     }

@@ -14,7 +14,6 @@ use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId};
 use super::{Store, Writer};
 use crate::index::Reference;
 use crate::log::{CleanableSegment, OpenSegment};
-use crate::mutants;
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;
@@ -194,7 +193,7 @@ impl Writer {
         len: usize,
     ) {
         let mut old = original;
-        planted::hook!(mutants::SHOW_COPIES_UNASKED => old = self.index.index().lookup(hash, |_| true).unwrap_or(original));
+        planted::hook!(SHOW_COPIES_UNASKED => old = self.index.index().lookup(hash, |_| true).unwrap_or(original));
         if self.index.replace(hash, old, copy) {
             let usage = &mut self.log.usage;
             usage.remove_object(original.slot(), len);

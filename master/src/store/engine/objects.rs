@@ -347,10 +347,8 @@ impl Writer {
         owned: Owned<'_>,
         old: &CurrentObject,
     ) -> Result<Visibility, RefusedOp> {
-        if mutants::LOSE_TOMBSTONE.is_planted() {
-            self.discard_object(owned.hash(), owned.key().len(), old);
-            return Ok(self.ack_visibility(self.log.appended_position()));
-        }
+        planted::hook!(LOSE_TOMBSTONE => return Ok(self.remove_unlogged(owned, old)));
+        planted::hook!(EVICT_UNLOGGED if call.is_none() => return Ok(self.remove_unlogged(owned, old)));
         let end = self.tombstone_and_unlink(call, owned, old)?;
         self.removals.record(owned, old.version);
         self.transactions.absences.removed(owned.hash(), end);
@@ -364,11 +362,8 @@ impl Writer {
         old: &CurrentObject,
     ) -> Result<(), RefusedOp> {
         self.departures.admit(owned.table())?;
-        if mutants::EVICT_UNLOGGED.is_planted() {
-            self.discard_object(owned.hash(), owned.key().len(), old);
-        } else {
-            _ = self.remove_object(None, owned, old)?;
-        }
+
+        _ = self.remove_object(None, owned, old)?;
         self.quotas.update(owned.table(), |counts| counts.evicted += 1);
         self.departures.record(owned, DepartureCause::Evicted, self.log.appended_position());
         Ok(())
@@ -461,6 +456,12 @@ impl Writer {
         self.notify_change(KeyChange::Discarded { hash, key_len, old });
     }
 
+    /// The mistake of the planted faults that lose a tombstone.
+    pub(crate) fn remove_unlogged(&mut self, owned: Owned<'_>, old: &CurrentObject) -> Visibility {
+        self.discard_object(owned.hash(), owned.key().len(), old);
+        self.ack_visibility(self.log.appended_position())
+    }
+
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> Tombstone<'k> {
         Tombstone {
             table: owned.table(),
@@ -534,14 +535,14 @@ impl Writer {
     pub fn close_head(&mut self) {
         // As for an append, the survivor that is being filled is the cleaner's.
         let mut filling = self.log.segment_count() - self.log.client_segment_count();
-        planted::hook!(mutants::HEAD_WAITS_FOR_SURVIVOR => filling = 0);
+        planted::hook!(HEAD_WAITS_FOR_SURVIVOR => filling = 0);
         let _ = self.log.roll(0, self.client_segment_limit() + filling);
     }
 
     /// When a mutation that ends at `end` may be acknowledged.
     #[inline]
     pub(crate) fn ack_visibility(&self, end: LogPosition) -> Visibility {
-        planted::hook!(mutants::ACK_EARLY => return Visibility::Now(Durable::planted()));
+        planted::hook!(ACK_EARLY => return Visibility::Now(Durable::planted()));
         self.log.durability().visibility(end)
     }
 

@@ -24,7 +24,7 @@ impl Store {
     /// ranges of its table have moved away (SAFETY 60). Nothing has changed then.
     pub fn take_tablets(&self, grants: &[TabletGrant]) -> Result<Vec<LogPosition>, NotTaken> {
         let mut writer = self.writer();
-        planted::hook!(mutants::TAKE_RELEASED => return self.take(&mut writer, grants));
+        planted::hook!(TAKE_RELEASED => return self.take(&mut writer, grants));
         // A table's first tablets are all taken before any of it moves, so this order is late.
         let has_left = |grant: &&TabletGrant| writer.moves.has_released(grant.table);
         match grants.iter().find(has_left) {

@@ -21,7 +21,7 @@ impl Writer {
                 return Err(ReplayError::Served(*range));
             }
         }
-        planted::hook!(mutants::LATE_ORDER_ENDS_REPLAY => self.end_overlapping_replay(ranges));
+        planted::hook!(LATE_ORDER_ENDS_REPLAY => self.end_overlapping_replay(ranges));
         if self.replays.overlapping(ranges).is_some() {
             return Err(ReplayError::InUse);
         }

@@ -13,7 +13,6 @@ use ramkeep_wire::{Version, WallTime};
 use super::decide::new_record;
 use super::overdraft::admit_lock;
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::mutants;
 use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
 
 /// The operation whose rights an item needs.
@@ -57,15 +56,9 @@ impl Mutation<'_> {
             key: self.owned.key(),
             intent,
         };
+        planted::hook!(READS_TAKE_NO_LOCK if intent.change == Change::Read => return Ok(self.vote_without_lock()));
         let writer = &mut *self.writer;
         let key = participant.key(RecordKind::Lock);
-        if intent.change == Change::Read && mutants::READS_TAKE_NO_LOCK.is_planted() {
-            return Ok(MutationAnswer::new(
-                Status::Ok,
-                Version(1),
-                self.unchanged(Status::Ok).visibility,
-            ));
-        }
         let mut value = Vec::with_capacity(item.key.len() + item.value.len() + 32);
         lock.write(&mut value);
         let is_reserved = admit_lock(writer, &participant, &lock, value.len(), prepare.shrinks)?;
@@ -75,6 +68,11 @@ impl Mutation<'_> {
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
         Ok(MutationAnswer::appended(version, writer.ack_visibility(end)))
+    }
+
+    /// The mistake of a planted fault.
+    fn vote_without_lock(&self) -> MutationAnswer {
+        MutationAnswer::new(Status::Ok, Version(1), self.unchanged(Status::Ok).visibility)
     }
 
     /// Applies the change of a transaction's only key. `given` is the deadline of the request.

@@ -12,7 +12,6 @@ use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 use ramkeep_wire::{Version, WallTime};
 
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::mutants;
 use crate::state::{MutationAnswer, RefusedOp, SortedIndexes, charged_len};
 use crate::store::engine::make_room;
 
@@ -50,7 +49,7 @@ impl Mutation<'_> {
         let removals = self.writer.removals();
         let owned = self.owned;
         let removed = removals.of_table(owned.table());
-        planted::hook!(mutants::RESTORE_BELOW_REMOVAL => self.current?);
+        planted::hook!(RESTORE_BELOW_REMOVAL => self.current?);
         match self.current {
             Some(old) if self.rules.exists => Some((Status::Rejected, old.version)),
             Some(old) => (version <= old.version).then_some((Status::Rejected, old.version)),

@@ -139,7 +139,7 @@ impl Mutation<'_> {
 #[inline]
 fn version_after(log: &Log, old: Version) -> Version {
     let safe = log.safe_version().0;
-    planted::hook!(mutants::REUSE_LOST_VERSION => return old.next());
+    planted::hook!(REUSE_LOST_VERSION => return old.next());
     old.next().max(Version(safe - safe % LOST_VERSIONS))
 }
 

@@ -157,7 +157,7 @@ impl<'g> PageContext<'g> {
         let coming = coming.into_iter();
         let coming =
             coming.filter(|sort_key| wanted.iter().any(|interval| interval.contains(sort_key)));
-        planted::hook!(mutants::SCAN_IGNORES_LOCKS => return Ok(None));
+        planted::hook!(SCAN_IGNORES_LOCKS => return Ok(None));
         Ok(match self.request.is_reversed {
             true => coming.max(),
             false => coming.min(),

@@ -251,16 +251,13 @@ fn replay_tombstone(
     owned: Owned<'_>,
     version: Version,
 ) -> Result<bool, RefusedOp> {
-    planted::hook!(mutants::REPLAY_FORGETS_TOMBSTONES => return Ok(false));
+    planted::hook!(REPLAY_FORGETS_TOMBSTONES => return Ok(false));
     match writer.current(guard, owned) {
         Some(newer) if newer.version > version => return Ok(false),
         Some(dead) => {
-            if mutants::REPLAY_LEAVES_NO_TOMBSTONE.is_planted() {
-                writer.discard_object(owned.hash(), owned.key().len(), &dead);
-            } else {
-                let appended = writer.append_tombstone(None, owned, &dead)?;
-                writer.unlink_object(owned, &dead, appended.last);
-            }
+            planted::hook!(REPLAY_LEAVES_NO_TOMBSTONE => { _ = writer.remove_unlogged(owned, &dead); return Ok(true) });
+            let appended = writer.append_tombstone(None, owned, &dead)?;
+            writer.unlink_object(owned, &dead, appended.last);
         }
         None => {}
     }

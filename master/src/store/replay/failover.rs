@@ -13,7 +13,6 @@ use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{CertificateKey, LogPosition};
 
 use super::{Replay, ReplayStep};
-use crate::mutants;
 use crate::state::{Adoption, Adoptions, DAMAGED, MemoryNeed, RefusedOp, ReplayError};
 use crate::store::engine::Store;
 use crate::store::follower::Follower;
@@ -47,7 +46,7 @@ impl Replay {
         drop(writer);
         self.adopts = true;
         self.removals = data.removals;
-        planted::hook!(mutants::ADOPT_FORGETS_CALLS => return Some(data.unindexed));
+        planted::hook!(ADOPT_FORGETS_CALLS => return Some(data.unindexed));
         while let Some(completion) = data.calls.pop() {
             let is_here = self.scope.tablets.tablet_of(completion.table, completion.hash).is_some();
             if self.calls.apply_ack(&completion) && is_here {
@@ -107,7 +106,7 @@ fn tombstone_for_adopted<'e>(
     segment: &VerifiedSegment<'_>,
     entry: &Entry<'e>,
 ) -> Option<Tombstone<'e>> {
-    planted::hook!(mutants::TAIL_BURIES_NOTHING => return None);
+    planted::hook!(TAIL_BURIES_NOTHING => return None);
     match entry {
         // A record is written once, so one that died in its own segment is in no other.
         Entry::Tombstone(dead)
@@ -117,11 +116,11 @@ fn tombstone_for_adopted<'e>(
         }
         // A tombstone may name a survivor that no digest lists, while the original is adopted.
         Entry::Tombstone(dead) => {
-            planted::hook!(mutants::TAIL_TRUSTS_VICTIM => if !adoptions.has_segment(dead.segment) { return None; });
+            planted::hook!(TAIL_TRUSTS_VICTIM => if !adoptions.has_segment(dead.segment) { return None; });
             Some(*dead)
         }
         Entry::Object(object) => {
-            planted::hook!(mutants::TAIL_FORGETS_REPLACES => return None);
+            planted::hook!(TAIL_FORGETS_REPLACES => return None);
             object.tombstone().filter(|dead| adoptions.has_segment(dead.segment))
         }
         Entry::Completion(_)

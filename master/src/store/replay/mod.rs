@@ -211,17 +211,16 @@ impl Replay {
         if self.adopts && !settle_adoption(&mut writer, &store.pin())? {
             return Ok(None);
         }
-        let safe = match mutants::REPLAY_FORGETS_SAFE_VERSION.is_planted() {
-            true => Version(1),
-            false if self.has_lost => {
-                let next = self.safe.0.div_ceil(LOST_VERSIONS) + 1;
-                Version(next.saturating_mul(LOST_VERSIONS))
-            }
-            false => self.safe,
+        let mut safe = if self.has_lost {
+            let next = self.safe.0.div_ceil(LOST_VERSIONS) + 1;
+            Version(next.saturating_mul(LOST_VERSIONS))
+        } else {
+            self.safe
         };
+        planted::hook!(REPLAY_FORGETS_SAFE_VERSION => safe = Version(1));
         // A power failure must not lose this entry after a client has seen such a version. So they
         // are given out only with the tablets, when the replay is synced.
-        planted::hook!(mutants::VERSIONS_BEFORE_SYNC => writer.log_mut().raise_safe_version(safe));
+        planted::hook!(VERSIONS_BEFORE_SYNC => writer.log_mut().raise_safe_version(safe));
         let entry = NewEntry::SafeVersion(writer.log_mut().record_safe_version(safe));
         let end = match writer.append(&[entry], 0, 0) {
             Ok(appended) => appended.end,

@@ -53,13 +53,6 @@ impl OperationBatch<'_> {
         if self.store.is_outdated(self.begun) {
             return MutationAnswer::refused(Status::RetryLater);
         }
-        let is_elsewhere =
-            |part: &CommitPart<'_>| self.tablets.owned(part.item.table, part.item.key).is_none();
-        if mutants::DECLINE_BEFORE_SAVED_RESULT.is_planted()
-            && commit.parts.iter().any(is_elsewhere)
-        {
-            return MutationAnswer::refused(Status::NeedsTwoPhases);
-        }
         let is_allowed = commit.parts.iter().all(|CommitPart { change, item }| {
             self.peer.may(if *change == Change::Read { Op::Read } else { Op::Write }, item.table)
         });
@@ -73,8 +66,14 @@ impl OperationBatch<'_> {
             guard: &self.guard,
             wall,
         };
+        planted::hook!(DECLINE_BEFORE_SAVED_RESULT if !owns_all(&one_phase) => return MutationAnswer::refused(Status::NeedsTwoPhases));
         writer.call(owned, self.caller, item, gate, wall, |writer, call| {
             one_phase.run(writer, call.ok_or(RefusedOp(Status::Invalid))?, versions)
         })
     }
+}
+
+fn owns_all(one_phase: &OnePhase<'_>) -> bool {
+    let OnePhase { commit, tablets, .. } = one_phase;
+    commit.parts.iter().all(|part| tablets.owned(part.item.table, part.item.key).is_some())
 }

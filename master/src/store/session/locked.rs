@@ -9,7 +9,6 @@ use ramkeep_wire::{KeyHash, Version};
 use super::batch::OperationBatch;
 use super::replies::{object_response, response};
 use crate::log::Visibility;
-use crate::mutants;
 use crate::state::{ParkedRead, ReaderKind, RefusedOp, WatchedKey};
 use crate::store::ops;
 use crate::store::ranges::range_page;
@@ -145,7 +144,7 @@ impl OperationBatch<'_> {
         let page = range_page(writer, self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log().appended_position();
         let mut visibility = self.store.durability().visibility(end);
-        planted::hook!(mutants::RANGE_BEFORE_DURABLE => visibility = Visibility::UNCONDITIONAL);
+        planted::hook!(RANGE_BEFORE_DURABLE => visibility = Visibility::UNCONDITIONAL);
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &page));
         Ok(())
     }

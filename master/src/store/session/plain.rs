@@ -75,7 +75,7 @@ impl OperationBatch<'_> {
     ) -> bool {
         let read = self.store.read(&self.guard, owned);
         let mut found = read.object.map(|object| (object, wall.attributes(&object)));
-        planted::hook!(mutants::EXPIRE_UNLOGGED => found.take_if(|(_, attributes)| attributes.is_none()));
+        planted::hook!(EXPIRE_UNLOGGED => found.take_if(|(_, attributes)| attributes.is_none()));
         let item = match found {
             Some((object, Some(attributes))) => object_response(id, &object, attributes),
             Some((_, None)) => return false,

@@ -25,7 +25,6 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 use super::host::wall_micros;
 use super::{CommandFault, Databases, FrontHost, HostTable, JobAttempt};
 use crate::data::{CHANNELS, DbKey, KeyClock};
-use crate::mutants;
 
 /// An attempt takes a reading from before its start only if that is this precise. On a fast network, one
 /// reading so serves for almost 200 ms.
@@ -182,12 +181,12 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             Err(CommandFault::Refused(_)) => self.table(self.user, *db, Rights::WRITE).await?,
             table => table?,
         };
+        let own = KeyClock::of_front(self.keyspace.now);
         // A front may learn the version only with its first table.
         if host.cluster_version() < ProtocolVersion::V16 {
-            return Ok(KeyClock::of_front(self.keyspace.now));
-        } else if mutants::FIELDS_FOLLOW_FRONT.is_planted() {
-            return Ok(KeyClock { is_from_master: true, ..KeyClock::of_front(self.keyspace.now) });
+            return Ok(own);
         }
+        planted::hook!(FIELDS_FOLLOW_FRONT => return Ok(KeyClock { is_from_master: true, ..own }));
         let latest = &self.front.master_clocks.latest;
         let master = || host.master_of(&table.handle, key);
         let known = master().and_then(|master| latest.borrow().get(&master).copied());

@@ -62,7 +62,7 @@ pub(crate) fn run_on_open_collection<C, T>(
         }
         let result = run(keyspace, command);
         is_full = keyspace.meter.taken() > MAX_BATCH_MEMORY;
-        planted::hook!(mutants::BATCH_DROPS_CHANGES => return result.map(Some));
+        planted::hook!(BATCH_DROPS_CHANGES => return result.map(Some));
         match (result?, &keyspace.batch) {
             (_, BatchState::Lent) => {
                 Err("a command of a batch has not saved its collection".into())

@@ -253,7 +253,7 @@ impl Collection {
         keyspace.changes_large_collection |=
             self.kind != KeyType::LongString && (self.tree.id != 0 || self.registered.0 != 0);
         let mut is_registered = self.registered == (self.tree.id, bound(&self.tree));
-        planted::hook!(mutants::BOUND_UNREGISTERED => is_registered = self.registered.0 == self.tree.id);
+        planted::hook!(BOUND_UNREGISTERED => is_registered = self.registered.0 == self.tree.id);
         if self.tree.id != 0 && !is_registered {
             let key = Registration::listing(keyspace.db, self.tree.id);
             let registration = Registration {

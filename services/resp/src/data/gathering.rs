@@ -12,7 +12,6 @@ use bytes::Bytes;
 use super::node::{Child, TreeNode};
 use super::tree::read_free;
 use super::{CollectionContents, CollectionRoot, Entry};
-use crate::mutants;
 
 /// The parts of one large collection that were read so far.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +49,7 @@ impl GatheredParts {
 
     /// The node that a parent names.
     pub(super) fn node(&self, child: Child) -> Option<TreeNode> {
-        planted::hook!(mutants::GATHER_IGNORES_STAMPS => return self.latest_node(child.number));
+        planted::hook!(GATHER_IGNORES_STAMPS => return self.latest_node(child.number));
         let (value, _) = self.nodes.get(&(child.number, child.stamp))?;
         TreeNode::of_part(value.clone()).filter(|node| node.is(child))
     }

@@ -33,7 +33,6 @@ use super::clients::TimedBatch;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::traffic::BatchTimer;
-use crate::mutants;
 
 /// A client's connection to this server. Its [`DataSession`] runs the operations on the store. The
 /// connection adds what the store does not know: replication, the master lease and wakes.
@@ -278,11 +277,8 @@ impl<C: LinkCarrier> DataConnection<C> {
         operations.answer_waits();
         let (reads, mutations, table) = operations.counts();
         operations.end(|| {
-            if mutants::WAIT_WITHOUT_LEASE.is_planted() {
-                MasterLease::Held
-            } else {
-                master.lease(clock())
-            }
+            planted::hook!(WAIT_WITHOUT_LEASE => return MasterLease::Held);
+            master.lease(clock())
         });
         let now = clock();
         if let held @ 1.. = self.session.held_replies() - held {

@@ -190,7 +190,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn handle_tick(&mut self, now: Micros, outbox: &mut Outbox, resident: u64) {
         if now >= self.next_tick {
             self.next_tick = now + TICK;
-            planted::hook!(mutants::KNOW_BEFORE_FENCING => self.fence());
+            planted::hook!(KNOW_BEFORE_FENCING => self.fence());
             if let Some(plane) = self.plane.clone() {
                 plane.master().handle_tick(now);
                 if outbox.has_version(ProtocolVersion::V15) {

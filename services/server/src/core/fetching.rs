@@ -21,7 +21,6 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use super::adaptive_timeout::{AdaptiveTimeout, MAX_RESPONSE_TIMEOUT};
-use crate::mutants;
 
 /// How long a backup on a fast link may be silent.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -222,7 +221,7 @@ impl Fetches {
 
     /// Reports a request as lost.
     fn report_lost(&mut self, now: Micros, master: &Master, purpose: FetchPurpose) -> bool {
-        planted::hook!(mutants::FORGET_LOST_FETCH => return false);
+        planted::hook!(FORGET_LOST_FETCH => return false);
         self.answer(now, master, purpose, None)
     }
 

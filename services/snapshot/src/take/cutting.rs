@@ -83,10 +83,8 @@ impl Cutting {
 
     fn send_all(&mut self, now: Micros, masters: &mut Masters, step: &SnapshotStep) {
         self.awaited = masters.servers();
-        let at_once = match *step == SnapshotStep::Pause && mutants::CUT_ONE_BY_ONE.is_planted() {
-            true => 1,
-            false => usize::MAX,
-        };
+        let mut at_once = usize::MAX;
+        planted::hook!(CUT_ONE_BY_ONE if *step == SnapshotStep::Pause => at_once = 1);
         for server in self.awaited.iter().take(at_once) {
             masters.send(now, *server, step.clone());
         }
@@ -153,7 +151,7 @@ impl Cutting {
         use CutPhase::{Listing, Pausing, Preparing, Resuming};
         match (self.phase, &reply) {
             (Preparing | Pausing | Resuming, Ok((SnapshotResponse::Done, _))) => {
-                planted::hook!(mutants::CUT_ONE_BY_ONE => if self.resume_alone(now, masters, server) { return Ok(()); });
+                planted::hook!(CUT_ONE_BY_ONE => if self.resume_alone(now, masters, server) { return Ok(()); });
                 self.awaited.remove(&server);
             }
             (Listing(until), Ok((SnapshotResponse::NotYet, _))) => {

@@ -6,7 +6,6 @@ use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
 use subtle::ConstantTimeEq;
 
 use super::refusal::{HelloError, append, append_with_version, refuse};
-use crate::mutants;
 use crate::protocol::identity::{
     Identity, IdentityMismatch, PartyInCluster, check_same_cluster, is_for,
 };
@@ -61,7 +60,7 @@ impl AwaitHello {
         }
         let accepting = PartyInCluster { party: local, cluster };
         let mut mismatch = check_same_cluster(connecting(&hello), accepting).err();
-        planted::hook!(mutants::HELLO_ANY_CLUSTER => mismatch.take_if(|it| matches!(it, IdentityMismatch::Cluster)));
+        planted::hook!(HELLO_ANY_CLUSTER => mismatch.take_if(|it| matches!(it, IdentityMismatch::Cluster)));
         if let Some(mismatch) = mismatch {
             return refuse(mismatch.refusal(cluster));
         }

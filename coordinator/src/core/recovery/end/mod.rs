@@ -305,7 +305,7 @@ impl EndFinder {
                 FinderStep::Stuck(format!("{why}: upgrade this coordinator").as_str().into())
             }
             step if dead.is_partly_recovered => {
-                planted::hook!(mutants::TWO_ENDS_OF_A_LOG => return step);
+                planted::hook!(TWO_ENDS_OF_A_LOG => return step);
                 dead.keep_decided_end(step, gone)
             }
             step => step,
@@ -620,7 +620,7 @@ fn is_certified_head(replica: &ReplicaInfo) -> bool {
 
 /// The longest replica. A tie goes to an open replica, whose certificate also verifies the others.
 fn longest<'a>(replicas: impl Iterator<Item = &'a HeldReplica>) -> Option<&'a HeldReplica> {
-    planted::hook!(mutants::SHORTEST_END => return replicas.min_by_key(|held| held.replica.length));
+    planted::hook!(SHORTEST_END => return replicas.min_by_key(|held| held.replica.length));
     replicas.max_by_key(|held| (held.replica.length, !held.replica.closed))
 }
 

@@ -237,7 +237,7 @@ impl EndSearch {
             LiveBackup { is_cut_off: true, refuses: true, .. } => Some(self.begins),
             LiveBackup { is_new: true, .. } => Some(self.begins + NEW_BACKUP_TIMEOUT),
             LiveBackup { refuses: true, .. } => {
-                planted::hook!(mutants::WAIT_FOR_THE_SILENT => return None);
+                planted::hook!(WAIT_FOR_THE_SILENT => return None);
                 Some(self.begins + SILENT_BACKUP_TIMEOUT)
             }
             // This backup may still acknowledge the dead master's writes.
