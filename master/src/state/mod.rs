@@ -3,7 +3,7 @@
 //!
 //! | subject | modules |
 //! |---|---|
-//! | keys and results | `tablets`, `entries`, `answer`, `completions`, `removals` |
+//! | keys and results | `tablets`, `entries`, `changes`, `answer`, `completions`, `removals` |
 //! | limits | `memory`, `quotas`, `evictor`, `cleaner_pace`, `work` |
 //! | features of clients | `transactions`, `waits`, `deadlines`, `clock`, `sorted`, `small_tables` |
 //! | hints for Redis fronts | `redis_garbage`, `departures` |
@@ -12,6 +12,7 @@
 
 mod adoption;
 mod answer;
+mod changes;
 mod cleaner_pace;
 mod clock;
 mod completions;
@@ -48,6 +49,7 @@ pub(crate) use adoption::{
     KeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
 };
 pub(crate) use answer::RefusedOp;
+pub(crate) use changes::{ChangeObserver, KeyChange, ObjectMarks, OldObject, WrittenObject};
 pub(crate) use cleaner_pace::{
     ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, free_target, surplus_in_pause,
 };
@@ -61,7 +63,7 @@ pub(crate) use evictor::{
 };
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
 pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};
-pub(crate) use quotas::{CountedObject, Quotas, WriteId};
+pub(crate) use quotas::{Quotas, WriteId};
 pub(crate) use redis_garbage::RedisGarbage;
 pub(crate) use removals::Removals;
 pub(crate) use replays::{ReplayPhase, Replays, retry_or_fail};

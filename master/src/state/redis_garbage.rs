@@ -14,6 +14,7 @@ use ramkeep_wire::redis_keys::{CLAIM_TIMEOUT, MAX_CLAIMED_ORPHANS, id_of_parts};
 use ramkeep_wire::{TableId, WallTime};
 
 use crate::index::Reference;
+use crate::state::changes::{ChangeObserver, KeyChange};
 use crate::state::clock::WallTimer;
 
 /// Maximum number of orphans that wait for a front.
@@ -52,10 +53,25 @@ pub(crate) struct RedisGarbage {
     expiring: BTreeSet<(WallTime, TableId, u64)>,
 }
 
+impl ChangeObserver for RedisGarbage {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        if change.served.is_some()
+            && let Some(old) = change.old.filter(|old| old.marks.may_have_parts)
+        {
+            let new = change.new.map(|new| new.reference);
+            self.key_replaced(change.memory, change.table, old.reference, new);
+        }
+        if let Some(new) = change.new.filter(|new| new.counted.expires) {
+            self.deadline_set(new.entry);
+        }
+    }
+}
+
 impl RedisGarbage {
     /// Notes an object that was written with a deadline, if it has parts.
     #[inline]
-    pub(crate) fn deadline_set(&mut self, entry: &NewEntry<'_>) {
+    fn deadline_set(&mut self, entry: &NewEntry<'_>) {
         if let Some(object) = entry.object()
             && let Some(owner) = PartsOwner::of(object)
         {
@@ -65,7 +81,7 @@ impl RedisGarbage {
 
     /// Records the parts of a key's `old` object as orphaned, unless its `new` object shares them.
     #[inline(never)]
-    pub(crate) fn key_replaced(
+    fn key_replaced(
         &mut self,
         memory: &SegmentMemory,
         table: TableId,

@@ -9,6 +9,8 @@ use std::collections::btree_map::Entry;
 
 use ramkeep_wire::{Spot, TableId};
 
+use crate::state::changes::{ChangeObserver, KeyChange};
+
 /// Maximum objects of a small table on one master.
 pub const MAX_SMALL_TABLE: usize = 16_384;
 /// Maximum objects in all lists. They take about 3 MiB, outside the memory budget.
@@ -28,9 +30,24 @@ struct TableSpots {
     list: Option<BTreeMap<Spot, u32>>,
 }
 
+impl ChangeObserver for SmallTables {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        // Clients cannot scan locks and commit records.
+        if change.table.is_shadow() {
+            return;
+        }
+        if change.old.is_none() {
+            self.added(change.table, change.hash.spot());
+        } else if change.new.is_none() {
+            self.removed(change.table, change.hash.spot());
+        }
+    }
+}
+
 impl SmallTables {
     /// Records that a key has entered the index.
-    pub(crate) fn added(&mut self, table: TableId, spot: Spot) {
+    fn added(&mut self, table: TableId, spot: Spot) {
         let new = || TableSpots { objects: 0, list: Some(BTreeMap::new()) };
         let spots = self.tables.entry(table).or_insert_with(new);
         if let Some(list) = &mut spots.list {
@@ -46,7 +63,7 @@ impl SmallTables {
     }
 
     /// Records that a key has left the index.
-    pub(crate) fn removed(&mut self, table: TableId, spot: Spot) {
+    fn removed(&mut self, table: TableId, spot: Spot) {
         let Some(spots) = self.tables.get_mut(&table) else { return };
         if let Some(list) = &mut spots.list {
             let Entry::Occupied(mut count) = list.entry(spot) else { return };

@@ -26,6 +26,7 @@ use ramkeep_wire::limits::{
 use ramkeep_wire::{KeyHash, Micros, TableId};
 
 use crate::mutants;
+use crate::state::changes::{ChangeObserver, KeyChange};
 use crate::state::tablets::Tablets;
 
 /// Minimum interval between two scans of all waits.
@@ -141,6 +142,16 @@ pub(crate) struct ParkedWaits {
     next: u64,
     bytes: usize,
     ticked: Micros,
+}
+
+impl ChangeObserver for ParkedWaits {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        planted::hook!(WAIT_MISSES_REMOVAL if change.new.is_none() => return);
+        if change.served.is_some() && !self.is_empty() {
+            self.changed(change.table, change.hash);
+        }
+    }
 }
 
 impl ParkedWaits {

@@ -13,7 +13,7 @@ use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::{EvictionPolicy, Scarcity};
 use ramkeep_wire::{KeyHash, TableId};
 
-use crate::state::quotas::CountedObject;
+use crate::state::changes::{ChangeObserver, CountedObject, KeyChange};
 use crate::state::tablets::Owned;
 use pressure::SpaceDemand;
 
@@ -66,6 +66,17 @@ pub(crate) struct Evictor {
     bytes_until_check: u64,
 }
 
+impl ChangeObserver for Evictor {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        if let Some(owned) = change.served
+            && self.is_enabled()
+        {
+            self.record_change(owned, change.counted_before(), change.counted_after());
+        }
+    }
+}
+
 impl Evictor {
     pub(crate) fn new(uses: Arc<AccessTimes>) -> Self {
         Self {
@@ -110,7 +121,7 @@ impl Evictor {
 
     /// Records that a key's `old` object was replaced by `new`.
     #[inline(never)]
-    pub(crate) fn record_change(
+    fn record_change(
         &mut self,
         owned: Owned<'_>,
         old: Option<CountedObject>,

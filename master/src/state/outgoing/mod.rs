@@ -13,6 +13,7 @@ use ramkeep_wire::placement::GrowthLimits;
 use ramkeep_wire::{EndedClients, KeyHash, LogPosition, Micros, SegmentId, TableId, Version};
 
 use crate::mutants;
+use crate::state::changes::{ChangeObserver, KeyChange};
 use crate::state::tablets::{OwnedTablet, Tablets, overlap};
 use inflow::InflowLimit;
 use shedding::Shedding;
@@ -35,6 +36,18 @@ pub(crate) struct OutgoingMoves {
     is_spreading: bool,
     /// Set while a table of this master spreads, or may have to.
     inflow: Option<InflowLimit>,
+}
+
+impl ChangeObserver for OutgoingMoves {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        if let Some(outflow) = self.outflow_mut()
+            && let Some(owned) = change.served
+        {
+            let removed = change.old.filter(|_| change.new.is_none());
+            outflow.changed(owned, removed.map_or(Version(0), |old| old.version));
+        }
+    }
 }
 
 impl OutgoingMoves {

@@ -23,6 +23,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
+use crate::state::changes::{ChangeObserver, CountedObject, KeyChange};
 use crate::state::tablets::{Tablets, width};
 use allowance::{ALL_HASHES, Allowance, fraction};
 
@@ -62,15 +63,6 @@ struct QuotaShare {
     overdraft: Overdraft,
 }
 
-/// The properties of an object that its table's counts depend on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CountedObject {
-    /// Bytes of key and value.
-    pub(crate) bytes: usize,
-    pub(crate) is_part: bool,
-    pub(crate) expires: bool,
-}
-
 impl CountedObject {
     /// Applies `step` to each count that the object is in, with the object's amount.
     #[inline]
@@ -82,6 +74,16 @@ impl CountedObject {
         } else {
             counts.keys = step(counts.keys, 1);
             counts.expiring = step(counts.expiring, self.expires.into());
+        }
+    }
+}
+
+impl ChangeObserver for Quotas {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        // Most overwrites keep the size, and so skip the lookup of the table.
+        if change.counted_before() != change.counted_after() {
+            self.replaced(change.table, change.counted_before(), change.counted_after());
         }
     }
 }
@@ -230,12 +232,7 @@ impl Quotas {
 
     /// Updates the counts after `new` has replaced a key's `old` object.
     #[inline]
-    pub(crate) fn replaced(
-        &mut self,
-        table: TableId,
-        old: Option<CountedObject>,
-        new: Option<CountedObject>,
-    ) {
+    fn replaced(&mut self, table: TableId, old: Option<CountedObject>, new: Option<CountedObject>) {
         self.update(table, |counts| {
             // Corrupt memory can make an object look longer than it was.
             old.iter().for_each(|old| old.count(counts, u64::saturating_sub));

@@ -11,6 +11,7 @@ mod copying;
 mod limits;
 mod maintenance;
 mod objects;
+mod observers;
 mod ownership;
 mod replays;
 mod snapshot;

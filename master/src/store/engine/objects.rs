@@ -20,23 +20,22 @@
 //! 1. An object or tombstone is in the log before the index reflects it.
 //! 2. A removal raises the safe version above the removed version.
 //! 3. A call's effect and its completion are in one entry group.
-//! 4. Every object that enters or leaves the index passes through [`Writer::notify_change`].
+//! 4. Every object that enters or leaves the index is reported to [`observers::notify`].
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{DepartureCause, Status};
 use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::MAX_WORK;
-use ramkeep_wire::redis_keys::{MARK, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version, WallTime};
 
-use super::Writer;
 use super::copying::copy_if_adopted;
+use super::{Writer, observers};
 use crate::index::{IndexWriter, Reference};
 use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
 use crate::mutants;
 use crate::state::{
-    CountedHashes, CountedObject, Entries, Fresh, LocatedObject, Owned, RefusedOp, WallClock,
-    cause_of_expiry, charged_len, due_time_of_entry,
+    CountedHashes, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned, RefusedOp,
+    WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
 };
 
 /// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
@@ -70,9 +69,7 @@ pub(crate) struct CurrentObject {
     pub(crate) len: usize,
     pub(crate) value_len: usize,
     pub(crate) expiry: Option<WallTime>,
-    is_part: bool,
-    /// Whether its value may be the root of a Redis collection.
-    may_have_parts: bool,
+    marks: ObjectMarks,
     /// The segment of the previous version, if this entry acts as that version's tombstone.
     replaces: Option<SegmentId>,
     pub(crate) end: u32,
@@ -89,29 +86,17 @@ impl CurrentObject {
             len: object.lasting_len(),
             value_len: object.value.len(),
             expiry: object.expiry,
-            is_part: is_part(object.key),
-            may_have_parts: object.value.first() == MARK.first(),
+            marks: ObjectMarks::of(object),
             replaces: object.replaces,
             end: found.end(),
         }
     }
-}
 
-/// A change to a key in the index.
-#[derive(Clone, Copy, Debug)]
-enum KeyChange<'a> {
-    /// The key has a new object at `reference`.
-    Written {
-        owned: Owned<'a>,
-        old: Option<&'a CurrentObject>,
-        reference: Reference,
-        entry: &'a NewEntry<'a>,
-        new: CountedObject,
-    },
-    /// The key's object was removed with a tombstone.
-    Removed { owned: Owned<'a>, old: &'a CurrentObject },
-    /// The object was dropped without a tombstone. The key is not served, so no move sends it.
-    Discarded { hash: KeyHash, key_len: usize, old: &'a CurrentObject },
+    #[inline(always)]
+    fn for_observers(&self, key_len: usize) -> OldObject {
+        let counted = self.marks.counted(key_len + self.value_len, self.expiry.is_some());
+        OldObject { reference: self.reference, version: self.version, counted, marks: self.marks }
+    }
 }
 
 impl Writer {
@@ -211,102 +196,15 @@ impl Writer {
             }
         }
         self.account.added(key_len, value_len, len);
-        let is_part = current.map_or_else(|| is_part(owned.key()), |old| old.is_part);
         if let Some(due) = due_time_of_entry(&object) {
             self.deadlines.record(appended.end.segment(), reference, due);
         }
-        let new =
-            CountedObject { bytes: key_len + value_len, is_part, expires: new.expiry.is_some() };
-        let old = current.as_ref();
-        self.notify_change(KeyChange::Written { owned, old, reference, entry: &object, new });
+        let marks = current.map_or_else(|| ObjectMarks::of_new_key(owned.key()), |old| old.marks);
+        let counted = marks.counted(key_len + value_len, new.expiry.is_some());
+        let new = WrittenObject { reference, entry: &object, counted };
+        let old = current.map(|old| old.for_observers(key_len));
+        observers::notify(self, owned.table(), owned.hash(), Some(owned), old, Some(new));
         Ok(appended.end)
-    }
-
-    /// Reports a change in the index to the move, scans, quotas, eviction, Redis's garbage, waits,
-    /// locks and sorted indexes. Each caller has one kind of change, so inlining removes the matches.
-    #[inline(always)]
-    fn notify_change(&mut self, change: KeyChange<'_>) {
-        if let Some(outflow) = self.moves.outflow_mut() {
-            match change {
-                KeyChange::Written { owned, .. } => outflow.changed(owned, Version(0)),
-                KeyChange::Removed { owned, old } => outflow.changed(owned, old.version),
-                KeyChange::Discarded { .. } => {}
-            }
-        }
-        let (table, key_len, old) = match change {
-            KeyChange::Written { owned, old, .. } => (owned.table(), owned.key().len(), old),
-            KeyChange::Removed { owned, old } => (old.table, owned.key().len(), Some(old)),
-            KeyChange::Discarded { key_len, old, .. } => (old.table, key_len, Some(old)),
-        };
-        let before = old.map(|old| CountedObject {
-            bytes: key_len + old.value_len,
-            is_part: old.is_part,
-            expires: old.expiry.is_some(),
-        });
-        let (new, after) = match change {
-            KeyChange::Written { reference, new, .. } => (Some(reference), Some(new)),
-            KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, None),
-        };
-        match change {
-            // Clients cannot scan locks and commit records.
-            _ if table.is_shadow() => {}
-            KeyChange::Written { old: Some(_), .. } => {}
-            KeyChange::Written { owned, .. } => self.small_tables.added(table, owned.hash().spot()),
-            KeyChange::Removed { owned, .. } => {
-                self.small_tables.removed(table, owned.hash().spot());
-            }
-            KeyChange::Discarded { hash, .. } => self.small_tables.removed(table, hash.spot()),
-        }
-        // Most overwrites keep the size, and so skip the lookup of the table.
-        if before != after {
-            self.quotas.replaced(table, before, after);
-        }
-        if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
-            && self.evictor.is_enabled()
-        {
-            self.evictor.record_change(owned, before, after);
-        }
-        if let KeyChange::Written { .. } | KeyChange::Removed { .. } = change
-            && let Some(old) = old.filter(|old| old.may_have_parts)
-        {
-            self.redis_garbage.key_replaced(self.log.memory(), table, old.reference, new);
-        }
-        if let KeyChange::Written { entry, new, .. } = change
-            && new.expires
-        {
-            self.redis_garbage.deadline_set(entry);
-        }
-        if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
-            && !self.waits.is_empty()
-            && (new.is_some() || !mutants::WAIT_MISSES_REMOVAL.is_planted())
-        {
-            self.waits.changed(table, owned.hash());
-        }
-        if table.is_shadow() || self.indexes.covers(table) {
-            self.update_locks_and_indexes(table, old.map(|old| old.reference), new);
-        }
-    }
-
-    /// Updates the locks or the sorted indexes: the index had `old` for a key, and has `new`.
-    #[inline(never)]
-    fn update_locks_and_indexes(
-        &mut self,
-        table: TableId,
-        old: Option<Reference>,
-        new: Option<Reference>,
-    ) {
-        let guard = self.log.memory().pin();
-        let entries = Entries::new(&self.hasher, self.log.memory(), &guard);
-        let old = old.and_then(|old| entries.object(old));
-        let new = new.and_then(|new| entries.object(new));
-        if !table.is_shadow() {
-            self.charged += self.indexes.changed(table, old.as_ref(), new.as_ref());
-            return;
-        }
-        let records = &mut self.transactions.records;
-        let quotas = &mut self.quotas;
-        old.iter().for_each(|old| records.removed(old, quotas));
-        new.iter().for_each(|new| records.added(new, quotas));
     }
 
     pub(crate) fn has_valid_checksum(&mut self, guard: &Guard, at: Reference) -> bool {
@@ -421,7 +319,8 @@ impl Writer {
         assert!(removed, "the index lost the object that was found in it");
         let key_len = owned.key().len();
         self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
-        self.notify_change(KeyChange::Removed { owned, old });
+        let removed = Some(old.for_observers(key_len));
+        observers::notify(self, old.table, owned.hash(), Some(owned), removed, None);
     }
 
     /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
@@ -453,7 +352,7 @@ impl Writer {
         let usage = &mut self.log.usage;
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
-        self.notify_change(KeyChange::Discarded { hash, key_len, old });
+        observers::notify(self, old.table, hash, None, Some(old.for_observers(key_len)), None);
     }
 
     /// The mistake of the planted faults that lose a tombstone.
