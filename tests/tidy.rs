@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Folders of crates with a pure core, as far as there are such crates.
 const CORES: [&str; 10] = [
@@ -71,7 +72,21 @@ struct Source {
     text: String,
 }
 
-fn sources() -> Vec<Source> {
+fn sources() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_sources);
+    &SOURCES
+}
+
+/// The name of every function and scenario.
+fn test_names() -> BTreeSet<&'static str> {
+    let name = |line: &'static str| {
+        declared(line, &["fn"])
+            .or_else(|| line.trim().strip_prefix("name: \"")?.strip_suffix("\","))
+    };
+    sources().iter().flat_map(|source| source.text.lines()).filter_map(name).collect()
+}
+
+fn read_sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
     let mut pending: Vec<PathBuf> = vec![root.to_owned()];
@@ -145,7 +160,7 @@ fn every_crate_but_one_forbids_unsafe() {
         let tests = source.path.starts_with("tests/") || source.path.contains("/tests/");
         let allowed = source.path.starts_with(UNSAFE_CRATE);
         if root && !tests && !allowed && !source.text.contains("#![forbid(unsafe_code)]") {
-            findings.push(source.path);
+            findings.push(source.path.clone());
         }
     }
     assert_none("a crate root opens with #![forbid(unsafe_code)]", &findings);
@@ -300,11 +315,12 @@ fn no_assertion_stands_in_a_crate_whose_profile_turns_it_off() {
         _ => Vec::from_iter(members.get(name).and_then(|member| member.get("path")?.as_str())),
     }));
     let mark = ["debug", "_assert"].concat();
-    let is_idle = |source: &Source| {
+    let is_idle = |source: &&Source| {
         folders.iter().any(|folder| Path::new(&source.path).starts_with(folder))
             && source.text.contains(&mark)
     };
-    let findings = Vec::from_iter(sources().into_iter().filter(is_idle).map(|source| source.path));
+    let findings =
+        Vec::from_iter(sources().iter().filter(is_idle).map(|source| source.path.clone()));
     assert_none("Cargo.toml turns these assertions off", &findings);
 }
 
@@ -423,10 +439,11 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
         .filter(|(_, rule)| !is_there(*rule))
         .map(|(path, rule)| format!("{path}: SAFETY {rule}"))
         .collect();
-    let lines = all.iter().flat_map(|source| source.text.lines());
-    let declarations: String =
-        lines.filter(|line| line.contains("fn ") || line.ends_with("\",")).collect();
+    let names = test_names();
     let rules: Vec<&str> = rules.split("\n**").skip(1).collect();
+    let faults: toml::Table = include_str!("faults.toml").parse().unwrap();
+    let broken = faults.values().filter_map(|fault| fault.get("rules")?.as_array());
+    let broken = Vec::from_iter(broken.flatten().cloned());
     let mut held_by: toml::Table = include_str!("safety.toml").parse().unwrap();
     for rule in &rules {
         let (number, _) = rule.split_once('.').unwrap();
@@ -435,21 +452,42 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
             continue;
         };
         let tests = listed_names(&section, "tests");
-        let faults = listed_names(&section, "faults");
-        if tests.is_empty() || faults.is_empty() || !rule.contains("*Story:*") {
+        let has_fault = broken.contains(&toml::Value::Integer(number.parse().unwrap()));
+        if tests.is_empty() || !has_fault || !rule.contains("*Story:*") {
             findings.push(format!("rule {number}: expected a story, a test and a planted fault"));
         }
-        // A test or a story is a function, a planted fault has its name in quotes.
-        let tests = tests.into_iter().filter(|name| !declarations.contains(*name));
-        let faults =
-            faults.into_iter().filter(|name| !declarations.contains(&format!("= \"{name}\"")));
-        for name in tests.chain(faults) {
+        for name in tests.into_iter().filter(|name| !names.contains(name)) {
             findings.push(format!("rule {number}: there is no {name}"));
         }
     }
     findings.extend(held_by.keys().map(|number| format!("the page has no rule {number}")));
     assert!(rules.len() >= 33, "{} rules were found", rules.len());
     assert_none("docs/safety.md and the sources name each other", &findings);
+}
+
+#[test]
+fn every_planted_fault_is_listed_with_what_catches_it() {
+    let list: toml::Table = include_str!("faults.toml").parse().unwrap();
+    let files = sources().iter().filter(|source| source.path.ends_with("/src/mutants.rs"));
+    let lines = files.flat_map(|source| source.text.lines());
+    let declared = lines.filter_map(|line| line.trim().strip_suffix("\",")?.split_once(" = \""));
+    let mut unknown = BTreeSet::from_iter(list.keys().map(String::as_str));
+    let mut findings = Vec::new();
+    for (constant, name) in declared {
+        unknown.remove(name);
+        let field = |key: &str| list.get(name)?.get(key);
+        let is_caught = match field("test").and_then(toml::Value::as_str) {
+            Some(path) => sources()
+                .iter()
+                .any(|source| source.path.starts_with(path) && source.text.contains(constant)),
+            None => ["scenarios", "seed", "check"].into_iter().any(|key| field(key).is_some()),
+        };
+        if !is_caught {
+            findings.push(format!("nothing catches {name}"));
+        }
+    }
+    findings.extend(unknown.iter().map(|name| format!("no crate has {name}")));
+    assert_none("tests/faults.toml lists each planted fault", &findings);
 }
 
 #[test]
@@ -461,13 +499,8 @@ fn every_test_that_the_page_on_security_names_is_there() {
         assert!(page.contains(&format!("\n## {heading}\n")), "the page has no section {heading}");
         tests.extend(listed_names(section, "tests"));
     }
-    let all = sources();
-    let is_there = |name: &str| {
-        let test = format!("fn {name}(");
-        let story = format!("name: \"{name}\"");
-        all.iter().any(|source| source.text.contains(&test) || source.text.contains(&story))
-    };
-    let missing = tests.iter().filter(|name| !is_there(name));
+    let names = test_names();
+    let missing = tests.iter().filter(|name| !names.contains(*name));
     let missing: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
     assert!(tests.len() > 30, "{} tests were found", tests.len());
     assert_none("tests/security.toml names tests that exist", &missing);

@@ -6,7 +6,7 @@ use std::fmt;
 use paxos::{Ballot, Group, Incarnation, PeerId, Slot};
 
 /// A property that every run must have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Deserialize)]
 pub enum Check {
     /// Every peer applies the same entry in a slot, also after restarts.
     Agreement,

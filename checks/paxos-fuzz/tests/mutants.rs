@@ -17,25 +17,9 @@ const SEEDS: u64 = 4_000;
 
 /// The check that catches a fault; none where no seed is likely to, and a scenario does.
 fn caught_by(mutant: Mutant) -> Option<Check> {
-    Some(match mutant {
-        mutants::VOTE_BEFORE_DISK | mutants::HALF_IS_ENOUGH | mutants::COUNT_WIPED_MEMBER => {
-            Check::QuorumOnDisk
-        }
-        mutants::ANSWER_BEFORE_DISK | mutants::BALLOT_BEFORE_DISK => Check::PersistFirst,
-        mutants::FORGET_PROMISE | mutants::ACCEPT_LOWER => Check::PromiseKept,
-        mutants::FORGET_GRANT
-        | mutants::LEASE_FROM_RECEIPT
-        | mutants::PROMISE_IN_GRANT
-        | mutants::READ_WITHOUT_LEASE => Check::LeaseExclusive,
-        mutants::ADOPT_LOWEST_BALLOT | mutants::COMMIT_ANY_BALLOT => Check::Agreement,
-        mutants::TRIM_PAST_SNAPSHOT | mutants::SKIP_NOOP => Check::Progress,
-        mutants::APPLY_OUT_OF_ORDER => Check::Order,
-        mutants::SKIP_OPENING => Check::Durability,
-        mutants::DOUBLE_APPLY => Check::ExactlyOnce,
-        mutants::SKIP_BARRIER => Check::OneChange,
-        mutants::SKIP_PREPARE_OF_NEW_GROUP => return None,
-        _ => panic!("no check is named for {mutant:?}"),
-    })
+    let list: toml::Table =
+        std::fs::read_to_string("../../tests/faults.toml").unwrap().parse().unwrap();
+    list[mutant.0].get("check").map(|check| check.clone().try_into().unwrap())
 }
 
 #[test]
