@@ -3,4 +3,6 @@
 
 mod asking;
 mod conversation;
+#[cfg(feature = "shell")]
+mod fake_leader;
 mod sockets;

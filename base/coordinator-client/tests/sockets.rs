@@ -23,37 +23,20 @@ enum Behaviour {
     Silent,
 }
 
-impl Session for Behaviour {
-    fn handle_batch(
-        &mut self,
-        _now: Micros,
-        batch: &mut Batch<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        for request in batch {
-            let (round, answer) = match self.clone() {
-                Self::Silent => continue,
-                Self::Leads(round) => (round, Answer::Servers(None)),
-                Self::Names(leader) => {
-                    let coordinators = Vec::new();
-                    let refused = Refused::NotLeader { leader, coordinators, why: None };
-                    (0, Answer::Refused(refused))
-                }
-            };
-            let peer = PeerId(1);
-            let ballot = Ballot { round, peer };
-            let payload = postcards::encode(&Response::new(ballot, answer));
-            let header = request.header.reply(Kind::CoordinatorResponse);
-            envelope::append(out, header, &payload);
-        }
-        Ok(())
-    }
-}
-
 /// A coordinator that plays this part on every connection.
 fn play(pool: &WorkerPool, behaviour: Behaviour) -> (Serving, Address) {
-    let open = move |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(behaviour.clone()) };
-    let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
+    let (round, answer) = match behaviour {
+        Behaviour::Silent => (0, None),
+        Behaviour::Leads(round) => (round, Some(Answer::Servers(None))),
+        Behaviour::Names(leader) => {
+            let refused = Refused::NotLeader { leader, coordinators: Vec::new(), why: None };
+            (0, Some(Answer::Refused(refused)))
+        }
+    };
+    let router = crate::fake_leader::router(Ballot { round, peer: PeerId(1) }, move || {
+        let answer = answer.clone();
+        move |_| answer.clone()
+    });
     let identity = Identity::new(None)
         .with_cluster(ClusterId([1; 16]))
         .with_party(Party::coordinator(PeerId(1)));

@@ -2,31 +2,32 @@
 //! answer or close, and go on serving others.
 #![no_main]
 
+#[path = "../../../base/coordinator-client/tests/fake_leader.rs"]
+mod fake_leader;
+
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use ramkeep_backup::shell::{BackupService, Stock};
 use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_coordinator::core::default_settings;
-use ramkeep_rpc::{
-    Address, Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
-};
+use ramkeep_rpc::{Address, Identity, PollMode, Serving, WorkerPool, clock};
 use ramkeep_server::core::SCRUB_INTERVAL;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::coordinator::{Answer, Request, Response, Roles, ServerList, Settings};
+use ramkeep_wire::coordinator::{Answer, Request, Roles, ServerList, Settings};
 use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
-use ramkeep_wire::hello::{Hello, Proof, Refusal};
+use ramkeep_wire::hello::{Hello, Proof};
 use ramkeep_wire::limits::MAX_VALUE;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{
-    Ballot, ClientId, ClusterId, EndedClients, KeyHash, LeaseSecret, Micros, Party, PeerId, RpcId,
-    Secrets, ServerId, TableId, postcards,
+    Ballot, ClientId, ClusterId, EndedClients, KeyHash, LeaseSecret, Party, PeerId, RpcId, Secrets,
+    ServerId, TableId, postcards,
 };
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
@@ -66,8 +67,8 @@ fn start() -> FuzzedServer {
     let at_leader = Address::Unix(directory.path().join("leader"));
     let identity =
         Identity::new(None).with_party(Party::coordinator(PeerId(1))).with_cluster(CLUSTER);
-    let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(FakeLeader) };
-    let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
+    let router =
+        fake_leader::router(Ballot::default(), || |request| Some(answer_as_leader(request)));
     let leader = pool.serve(&at_leader, &identity, router).expect("a socket for the leader");
     let geometry = Geometry::new(4, 8 << 20).expect("a possible geometry");
     let frames = directory.path().join("frames");
@@ -110,40 +111,24 @@ fn start() -> FuzzedServer {
     server
 }
 
-/// A coordinator leader that enlists every server.
-struct FakeLeader;
-
-impl Session for FakeLeader {
-    fn handle_batch(
-        &mut self,
-        _: Micros,
-        batch: &mut Batch<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        for asked in batch {
-            let answer = match postcards::decode(asked.payload) {
-                Ok(Request::Enlist(_)) => Answer::Enlisted {
-                    server: SERVER,
-                    cluster: CLUSTER,
-                    key: CertificateKey([2; 32]),
-                    secrets: Secrets::default(),
-                    settings: Settings { replicas: 0, ..default_settings() },
-                    list: ServerList::default(),
-                },
-                Ok(Request::Heartbeat(_)) => Answer::Heard {
-                    list: None,
-                    lease_us: 200_000,
-                    ended: EndedClients::default(),
-                    over: Vec::new(),
-                },
-                _ => Answer::Noted,
-            };
-            let ballot = Ballot::default();
-            let response = postcards::encode(&Response::new(ballot, answer));
-            let header = asked.header.reply(Kind::CoordinatorResponse);
-            envelope::append(out, header, &response);
-        }
-        Ok(())
+/// Enlists every server.
+fn answer_as_leader(request: Request) -> Answer {
+    match request {
+        Request::Enlist(_) => Answer::Enlisted {
+            server: SERVER,
+            cluster: CLUSTER,
+            key: CertificateKey([2; 32]),
+            secrets: Secrets::default(),
+            settings: Settings { replicas: 0, ..default_settings() },
+            list: ServerList::default(),
+        },
+        Request::Heartbeat(_) => Answer::Heard {
+            list: None,
+            lease_us: 200_000,
+            ended: EndedClients::default(),
+            over: Vec::new(),
+        },
+        _ => Answer::Noted,
     }
 }
 

@@ -1,6 +1,9 @@
 //! A fake cluster in this process, over real sockets: one coordinator, and servers that share their
 //! objects. Tests inject faults one at a time.
 
+#[path = "../../../base/coordinator-client/tests/fake_leader.rs"]
+mod fake_leader;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,16 +114,22 @@ impl Cluster {
         let party = server.map_or(Party::coordinator(PeerId(1)), Party::server);
         let identity = Identity::new(self.key.clone()).with_cluster(self.id).with_party(party);
         let world = self.world.clone();
-        let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
+        let connected = move || {
             world.lock().connections += 1;
-            let world = world.clone();
-            Box::new(FakeSession { world, server })
+            world.clone()
         };
-        let kind = match server {
-            Some(_) => Kind::DataRequest,
-            None => Kind::CoordinatorRequest,
+        let router = match server {
+            Some(server) => {
+                let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
+                    Box::new(FakeSession { world: connected(), server })
+                };
+                Router::new().route(&[Kind::DataRequest], Arc::new(open))
+            }
+            None => fake_leader::router(Ballot { round: 1, peer: PeerId(1) }, move || {
+                let world = connected();
+                move |request| Some(world.lock().coordinate(request))
+            }),
         };
-        let router = Router::new().route(&[kind], Arc::new(open));
         let serving = self.pool.serve(at, &identity, router).unwrap();
         let address = serving.address().to_string();
         self.serving.push(serving);
@@ -192,7 +201,7 @@ impl Cluster {
 /// One connection's other side.
 struct FakeSession {
     world: Arc<Mutex<World>>,
-    server: Option<ServerId>,
+    server: ServerId,
 }
 
 impl Session for FakeSession {
@@ -204,18 +213,15 @@ impl Session for FakeSession {
     ) -> Result<(), Refusal> {
         let mut world = self.world.lock();
         for envelope in batch {
-            match self.server {
-                None => world.coordinate(&envelope, out),
-                Some(server) => world.serve(server, &envelope, out)?,
-            }
+            world.serve(self.server, &envelope, out)?;
         }
         Ok(())
     }
 }
 
 impl World {
-    fn coordinate(&mut self, request: &Envelope<'_>, out: &mut Vec<u8>) {
-        let answer = match postcards::decode(request.payload).unwrap() {
+    fn coordinate(&mut self, request: Request) -> Answer {
+        match request {
             _ if self.deposed => Answer::Refused(Refused::NotLeader {
                 leader: None,
                 coordinators: Vec::new(),
@@ -239,11 +245,7 @@ impl World {
                 Answer::Noted
             }
             other => Answer::Refused(Refused::Invalid(format!("{other:?}"))),
-        };
-        let ballot = Ballot { round: 1, peer: PeerId(1) };
-        let payload = postcards::encode(&Response::new(ballot, answer));
-        let header = request.header.reply(Kind::CoordinatorResponse);
-        envelope::append(out, header, &payload);
+        }
     }
 
     fn create(&mut self, name: String) -> MappedTable {

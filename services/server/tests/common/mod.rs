@@ -1,5 +1,8 @@
 //! A fake coordinator leader on real sockets, and a server that enlists with it.
 
+#[path = "../../../../base/coordinator-client/tests/fake_leader.rs"]
+mod fake_leader;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,26 +90,6 @@ impl Leader {
     }
 }
 
-impl Session for Leader {
-    fn handle_batch(
-        &mut self,
-        _: Micros,
-        batch: &mut Batch<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        for asked in batch {
-            let response = Response {
-                ballot: Ballot::default(),
-                group: None,
-                answer: self.answer(postcards::decode(asked.payload).unwrap()),
-            };
-            let header = asked.header.reply(Kind::CoordinatorResponse);
-            envelope::append(out, header, &postcards::encode(&response));
-        }
-        Ok(())
-    }
-}
-
 /// A master on workers of its own, enlisted.
 pub(crate) struct Running {
     pub(crate) shell: Arc<ServerShell>,
@@ -128,8 +111,10 @@ impl Running {
         let pool = WorkerPool::start(1, mode).unwrap();
         let (tell, told) = unbounded_channel();
         let leader = Leader { server, settings, list, told: tell };
-        let open = move |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(leader.clone()) };
-        let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
+        let router = fake_leader::router(Ballot::default(), move || {
+            let leader = leader.clone();
+            move |request| Some(leader.answer(request))
+        });
         let party = Party::coordinator(PeerId(1));
         let identity = Identity::new(None).with_cluster(CLUSTER).with_party(party);
         let anywhere = "127.0.0.1:0".parse().unwrap();
