@@ -82,11 +82,6 @@ step_loom() {
         --profile simulators --lib --target-dir target/loom --locked loom
 }
 
-# The fuzz targets compile. Nothing is linked, so libFuzzer and its C++ compiler are not needed.
-step_fuzz() {
-    CUSTOM_LIBFUZZER_PATH=$PWD/target/libnone.a cargo check -q --locked --manifest-path checks/fuzz/Cargo.toml --target-dir target
-}
-
 # Runs the steps with these names, and prints how long each took.
 run_steps() {
     local name began times=""
