@@ -16,7 +16,6 @@ pub(crate) mod outages;
 pub(crate) mod picture;
 pub(crate) mod ports;
 pub(crate) mod puts;
-pub(crate) mod record;
 pub(crate) mod replacement;
 pub(crate) mod report;
 pub(crate) mod resizing;

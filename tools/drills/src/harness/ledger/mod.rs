@@ -6,8 +6,6 @@
 //! 2. A writer's keys have the same first owner, so a master that is down stops no other's load.
 //! 3. The client is gone when the workload has finished, so it repeats no change after a reboot.
 
-mod verdict;
-
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -23,8 +21,8 @@ use super::background::{Background, until};
 use super::report::{Report, facts};
 use super::values::{key, length, mean, sequence_of, value};
 use super::workload::{ClusterAccess, RECOVERY_DEADLINE, TABLE};
-pub(crate) use verdict::AllowedLoss;
-use verdict::{KeyChange, KeyHistory, ObservedValue, PowerVerdict};
+pub(crate) use super::workload::verdict::AllowedLoss;
+use super::workload::verdict::{KeyChange, KeyHistory, ObservedValue, PowerVerdict};
 
 const SIZES: RangeInclusive<usize> = 200..=32_000;
 const WRITERS_PER_MASTER: u64 = 8;

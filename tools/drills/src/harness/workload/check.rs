@@ -4,7 +4,7 @@ use super::access::ClusterAccess;
 use super::state::{BATCH, KeyGroup, WorkloadState};
 use crate::harness::counts::Finding;
 use crate::harness::down::Down;
-use crate::harness::record::{ReadValue, ReadVerdict, TrackedObject};
+use super::record::{ReadValue, ReadVerdict, TrackedObject};
 use crate::harness::values::{key, sequence_of};
 use ramkeep_client::{Object, Table};
 use ramkeep_command_runtime::Failure;

@@ -13,7 +13,7 @@ use super::spread::Spread;
 use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
 use crate::harness::counts::Counts;
 use crate::harness::fill::ClusterMemory;
-use crate::harness::record::TrackedObject;
+use super::record::TrackedObject;
 use crate::harness::values::{key, length, mean, value};
 
 /// Number of concurrent loading tasks.

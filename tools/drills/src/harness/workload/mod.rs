@@ -10,9 +10,11 @@
 mod access;
 mod check;
 mod load;
+mod record;
 mod spread;
 mod state;
 mod tasks;
+pub(super) mod verdict;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use super::access::TABLE;
 use super::spread::Spread;
 use crate::harness::counts::{Counts, Tally};
 use crate::harness::outages::OutageLog;
-use crate::harness::record::TrackedObject;
+use super::record::TrackedObject;
 use crate::harness::samples::Samples;
 use crate::harness::values::mean;
 

@@ -16,7 +16,7 @@ use super::state::{BATCH, KeyGroup, LOOP_INTERVAL, TASKS_PER_SERVER, WorkloadSta
 use crate::harness::background::Stop;
 use crate::harness::counts::Finding;
 use crate::harness::outages::MIN_OUTAGE;
-use crate::harness::record::{ReadValue, TrackedObject, removes};
+use super::record::{ReadValue, TrackedObject, removes};
 use crate::harness::text::listed;
 use crate::harness::values::{key, length, pick, value};
 

@@ -27,26 +27,26 @@ use crate::harness::report::{Report, facts};
 
 /// A write or a removal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyChange {
-    pub(super) is_removal: bool,
-    pub(super) sent: SystemTime,
-    pub(super) acknowledged: Option<SystemTime>,
+pub(crate) struct KeyChange {
+    pub(crate) is_removal: bool,
+    pub(crate) sent: SystemTime,
+    pub(crate) acknowledged: Option<SystemTime>,
     /// The version that was written or removed.
-    pub(super) version: Option<Version>,
+    pub(crate) version: Option<Version>,
 }
 
 /// All changes of a key. A value holds the index of its change.
 #[derive(Clone, Debug)]
-pub(super) struct KeyHistory {
-    pub(super) number: u64,
+pub(crate) struct KeyHistory {
+    pub(crate) number: u64,
     /// The key's first owner.
-    pub(super) master: ServerId,
-    pub(super) changes: Vec<KeyChange>,
+    pub(crate) master: ServerId,
+    pub(crate) changes: Vec<KeyChange>,
 }
 
 /// The result of reading a key.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum ObservedValue {
+pub(crate) enum ObservedValue {
     Nothing,
     /// The value of the change with this index.
     Write(usize, Version),
@@ -55,7 +55,7 @@ pub(super) enum ObservedValue {
 
 impl KeyHistory {
     /// The changes after the observed one. `None` if the observed value was never written.
-    pub(super) fn lost(&self, found: ObservedValue) -> Option<&[KeyChange]> {
+    pub(crate) fn lost(&self, found: ObservedValue) -> Option<&[KeyChange]> {
         let kept = match found {
             ObservedValue::Nothing => self.changes.iter().rposition(|change| change.is_removal),
             ObservedValue::Write(at, version) => {
@@ -97,7 +97,7 @@ impl AllowedLoss {
 
 /// The findings about all keys.
 #[derive(Debug, Default)]
-pub(super) struct PowerVerdict {
+pub(crate) struct PowerVerdict {
     acknowledged: u64,
     /// For each master, when its lost changes were acknowledged.
     lost: BTreeMap<ServerId, Vec<SystemTime>>,
@@ -113,7 +113,7 @@ pub(super) struct PowerVerdict {
 
 impl PowerVerdict {
     /// Verifies one key. `next` is the version of a write that followed the read.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         key: &KeyHistory,
         found: ObservedValue,
@@ -162,7 +162,7 @@ impl PowerVerdict {
     }
 
     /// Adds the findings to a report.
-    pub(super) fn report(&self, report: &mut Report) {
+    pub(crate) fn report(&self, report: &mut Report) {
         let lost = self.lost.values().map(Vec::len).sum::<usize>() as u64;
         report.add(facts! {
             acknowledged_writes: self.acknowledged,
