@@ -16,7 +16,7 @@ use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Facts, Report, facts, line};
 use crate::harness::testbed::{Round, Testbed};
 use crate::harness::values::{key, sizes};
-use crate::harness::workload::{Amount, ClusterAccess, DataSet, RECOVERY_DEADLINE};
+use crate::harness::workload::{Amount, ClusterAccess, DataSet, Pace, RECOVERY_DEADLINE};
 
 /// Objects of a table that is dropped.
 const DROPPED: u64 = 2_000;
@@ -70,7 +70,7 @@ impl ChurnArgs {
             amount: Amount::Room(share),
             sizes: self.value_size.clone(),
             tables: 1,
-            churns: true,
+            pace: Pace::Churn,
             ..setup.data
         };
         let mut testbed = Testbed::begin("churn", round, setup).await?;
@@ -109,7 +109,7 @@ impl ChurnArgs {
             if began.elapsed() >= self.time / WARM_UP_DIVISOR {
                 seen.settled.get_or_insert(seen.anonymous);
             }
-            let writes = testbed.workload.shared.tally(|_| true).acknowledged_writes;
+            let writes = testbed.workload.tally().acknowledged_writes;
             let text = format!("{writes} writes; {}", line(&seen.facts()));
             testbed.timeline.print(text);
         }

@@ -1,7 +1,7 @@
 //! `drill disk`: one server's disk goes bad under load. The cluster must lose that disk and nothing
 //! else, and `status` must say so. A frozen file system stops its server, which is then recovered.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use paxos::rng::SplitMix;
@@ -11,10 +11,10 @@ use ramkeep_wire::coordinator::ServerState;
 
 use crate::harness::counts::ms;
 use crate::harness::flags::Rounds;
-use crate::harness::ledger::{AllowedLoss, LedgerLoad};
 use crate::harness::report::{Report, Series, facts};
 use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
 use crate::harness::testbed::Round;
+use crate::harness::workload::{AllowedLoss, VerifiedWorkload};
 
 /// Bytes that a slow disk writes in a second.
 const SLOW_RATE: u64 = 64 << 10;
@@ -85,8 +85,9 @@ impl DiskDrillArgs {
     async fn run_one(&self, kind: BadDisk, round: Round<'_>) -> Result<Report, Failure> {
         let mut random = SplitMix(round.seed);
         let mut site = Site::start(&self.site, &SiteSetup::default(), round.global).await?;
-        let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
-        load.wait_for_progress().await?;
+        let mut load =
+            VerifiedWorkload::flood(&site.access, self.site.size.0, random.draw()).await?;
+        load.wait_for_writes().await?;
         let mut crashes = watchers::new_crashes(&site.access).await;
         let victim = site.first_server() + random.below(site.cluster.servers.len() as u64) as usize;
         let id = site.process(victim).announcement.id;
@@ -100,26 +101,25 @@ impl DiskDrillArgs {
             BadDisk::Frozen => machine.freeze_disk()?,
         }
         let start = Instant::now();
-        let before = load.acknowledged();
+        let before = load.tally().acknowledged_writes;
         round.timeline.print(format_args!("the disk of server {id} is bad"));
         let may_crash = kind == BadDisk::Frozen;
         let warning = until_warned(&site, id, may_crash).await?;
         let noticed = start.elapsed();
         tokio::time::sleep(self.time).await;
-        load.wait_for_progress().await?;
+        load.wait_for_writes().await?;
 
         let mut report = Report::new("disk");
-        let meanwhile = load.acknowledged() - before;
-        let ledger = load.finish(SystemTime::now()).await?;
+        let meanwhile = load.tally().acknowledged_writes - before;
+        load.finish().await?;
         report.add(facts! { victims: [id], status: warning });
         report.add(facts! {
             noticed_ms: warning.as_ref().map(|_| ms(noticed)),
             writes_meanwhile: meanwhile,
-            slowest_write_ms: ms(ledger.slowest()),
         });
         // Every master must still take a write of each of its keys.
         let excuse = AllowedLoss::none();
-        ledger.check(&site.access, &excuse, &mut report).await?;
+        load.check(&site.access, &excuse, &mut report).await?;
         let mut crashed = crashes.finish().await?;
         report.add(facts! { victim_crashed: crashed.contains(&id) });
         crashed.retain(|server| !(may_crash && *server == id));

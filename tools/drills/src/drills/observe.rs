@@ -26,7 +26,7 @@ use crate::harness::report::{Report, facts};
 use crate::harness::text::listed;
 use crate::harness::timeline::Timeline;
 use crate::harness::workload::{
-    ClusterAccess, DataSet, KeyGroup, VerifiedWorkload, WorkloadState, read_back,
+    AllowedLoss, ClusterAccess, DataSet, KeyGroup, VerifiedWorkload, WorkloadState, read_back,
 };
 use crate::not_passed;
 
@@ -185,9 +185,11 @@ async fn verify(access: &ClusterAccess, shared: &WorkloadState) -> Result<usize,
             sleep(WATCH_INTERVAL).await;
         }
     };
+    let client = access.connect().await?;
+    let may = AllowedLoss::none();
     let down = Down::default();
     let read = tokio::select! {
-        read = read_back(access, shared, &down) => Some(read?),
+        read = read_back(&client, shared, &down, &may) => Some(read?.objects),
         () = first_failure => None,
     };
     read.filter(|_| failed() == before).ok_or_else(|| Failure::new("some keys cannot be read"))

@@ -10,7 +10,6 @@ pub(crate) mod fill;
 pub(crate) mod flags;
 pub(crate) mod front;
 pub(crate) mod healing;
-pub(crate) mod ledger;
 pub(crate) mod metadata;
 pub(crate) mod outages;
 pub(crate) mod picture;

@@ -17,8 +17,8 @@ use super::ports::free_ports;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
 use super::workload::{
-    Amount, ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload,
-    read_back,
+    AllowedLoss, Amount, ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE,
+    VerifiedWorkload, read_back,
 };
 
 /// Maximum bytes of log per byte of loaded data, including keys and headers.
@@ -248,12 +248,12 @@ impl Testbed {
             tokio::time::sleep(picture::AFTER).await;
         }
         self.workload.finish().await?;
+        let client = self.access.connect().await?;
         if !self.down.is_empty() {
-            let client = self.access.connect().await?;
             self.down.locate(&client.tablet_map().await?);
         }
         let shared = &self.workload.shared;
-        let read = read_back(&self.access, shared, &self.down).await?;
+        let read = read_back(&client, shared, &self.down, &AllowedLoss::none()).await?.objects;
         self.timeline.print(format_args!("{read} objects read back"));
         Ok(shared.tally(|_| true))
     }

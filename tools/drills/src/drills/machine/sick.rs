@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use ramkeep_cluster::{ChildProcess, ClusterDirectory, command};
 use ramkeep_command_runtime::network::NamespaceNetwork;
@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{COORDINATORS, MachineArgs};
 use crate::harness::counts::ms;
-use crate::harness::ledger::{AllowedLoss, LedgerLoad};
 use crate::harness::report::{Report, Series, facts};
 use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
 use crate::harness::testbed::{Round, make_certificates};
+use crate::harness::workload::{AllowedLoss, VerifiedWorkload};
 
 /// The objects with a time to live, which must all outlast the case.
 const EXPIRING_KEYS: usize = 300;
@@ -216,16 +216,17 @@ impl<'a> SickCase<'a> {
         for key in &keys {
             expiring.write_for(key, b"kept", TIME_TO_LIVE).await?;
         }
-        let load =
-            LedgerLoad::start(&access, (args.memory.0 as f64 * args.fill) as u64, seed).await?;
-        load.wait_for_progress().await?;
+        let mut load =
+            VerifiedWorkload::flood(&access, (args.memory.0 as f64 * args.fill) as u64, seed)
+                .await?;
+        load.wait_for_writes().await?;
         let mut crashes = watchers::new_crashes(&access).await;
 
         self.fall_sick().await?;
         let (warning, newcomer) =
             tokio::join!(self.watch_commands(told), self.try_new_client(&keys));
         let (warning, diagnosis) = warning?;
-        load.wait_for_progress().await?;
+        load.wait_for_writes().await?;
         let is_whole_too_soon = self.wait_whole(args, "2s").await?.status.success();
         let crashed = crashes.finish().await?;
 
@@ -238,14 +239,14 @@ impl<'a> SickCase<'a> {
         let whole_ms = ms(repaired.elapsed());
         self.site.cut_power(&[self.other, self.site.first_server() + self.other]).await?;
         let kept = expiring.multi_read(&keys).await?.iter().flatten().count();
-        load.wait_for_progress().await?;
+        load.wait_for_writes().await?;
 
-        let ledger = load.finish(SystemTime::now()).await?;
+        load.finish().await?;
         let mut report = Report::new("machine");
         report.add(
-            facts! { status: warning, doctor: diagnosis, unavailable_ms: ms(ledger.slowest()), whole_ms: whole_ms },
+            facts! { status: warning, doctor: diagnosis, unavailable_ms: ms(load.tally().slowest_write), whole_ms: whole_ms },
         );
-        ledger.check(&access, &AllowedLoss::none(), &mut report).await?;
+        load.check(&access, &AllowedLoss::none(), &mut report).await?;
         report.check(facts! {
             faults_unnamed: u64::from(warning.is_none() || diagnosis.is_none()),
             new_clients_failed: u64::from(newcomer.is_err()),

@@ -20,10 +20,10 @@ use ramkeep_wire::disk::{DiskLimit, DiskReport};
 
 use crate::harness::counts::ms;
 use crate::harness::flags::Rounds;
-use crate::harness::ledger::{AllowedLoss, LedgerLoad};
 use crate::harness::report::{Report, Series, facts, table};
 use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
 use crate::harness::testbed::Round;
+use crate::harness::workload::{AllowedLoss, VerifiedWorkload};
 use accounts::AccountLoad;
 use outage::Warning;
 
@@ -203,14 +203,15 @@ impl PowerArgs {
         let mut site = Site::start(&self.site, &story.setup, round.global).await?;
         let mut accounts = AccountLoad::start(&site.access, round.seed, self.fast_commits).await?;
         let synced = tokio::time::Instant::now() + 2 * SYNC_INTERVAL;
-        let mut load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
+        let mut load =
+            VerifiedWorkload::flood(&site.access, self.site.size.0, random.draw()).await?;
         let disks = story.setup.disk_rate.map(|_| watchers::disks(&site.access));
         timeline.print("cluster ready, workload runs");
         until_cleaned(&site, &mut report).await?;
         tokio::time::sleep_until(synced).await;
         if let Some(idle_workload) = story.idle_workload {
             match idle_workload {
-                IdleWorkload::PlainWrites => load.stop().await?,
+                IdleWorkload::PlainWrites => load.finish().await?,
                 IdleWorkload::Accounts => accounts.finish(SystemTime::now()).await?,
             }
             timeline.print("one of the two workloads has ended");
@@ -231,7 +232,7 @@ impl PowerArgs {
 
         let outage = story.warning.run(&mut site, &mut random, &mut report);
         let outage = outage.await?;
-        let ledger = load.finish(outage.began).await?;
+        load.finish().await?;
         accounts.finish(outage.began).await?;
         for &at in &outage.machines {
             site.machines[at].reboot()?;
@@ -244,13 +245,14 @@ impl PowerArgs {
         let back = restart::until_served(&site).await?;
         back.report(story.acceptor, outage.cut, &mut report);
         let excuse = AllowedLoss {
+            began: outage.began,
             cut: outage.cut,
             window: (story.acceptor != Acceptor::Nobody && back.accepted > 0)
                 .then_some(SYNC_INTERVAL),
             kept_until: back.kept_until,
         };
-        report.add(facts! { machines_rebooted: count, slowest_write_ms: ms(ledger.slowest()) });
-        ledger.check(&site.access, &excuse, &mut report).await?;
+        report.add(facts! { machines_rebooted: count });
+        load.check(&site.access, &excuse, &mut report).await?;
         accounts.check(&site.access, &excuse, &mut report).await?;
         Ok(report)
     }

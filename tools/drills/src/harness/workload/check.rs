@@ -1,20 +1,21 @@
-//! Checks reads during the workload, and all keys at its end.
+//! Decodes what reads return, and reads keys back for the verdict.
 
-use super::access::ClusterAccess;
-use super::state::{BATCH, KeyGroup, WorkloadState};
+use ramkeep_client::{Client, Object, Table};
+use ramkeep_command_runtime::Failure;
+
+use super::record::ReadValue;
+use super::state::{BATCH, KeyGroup, Pace, WorkloadState};
+use super::verdict::{AllowedLoss, LossVerdict};
 use crate::harness::counts::Finding;
 use crate::harness::down::Down;
-use super::record::{ReadValue, ReadVerdict, TrackedObject};
 use crate::harness::values::{key, sequence_of};
-use ramkeep_client::{Object, Table};
-use ramkeep_command_runtime::Failure;
 
 /// Decodes the result of reading an object.
 pub(super) fn object(shared: &WorkloadState, number: u64, found: Option<&Object>) -> ReadValue {
     match found {
         None => ReadValue::Absent,
         Some(object) => match sequence_of(shared.spread.table(number), number, &object.value) {
-            Some(sequence) => ReadValue::Written(sequence),
+            Some(sequence) => ReadValue::Written(sequence, object.version),
             None => ReadValue::Foreign,
         },
     }
@@ -29,55 +30,42 @@ pub(super) fn counter(found: Option<&Object>) -> ReadValue {
     bytes.map_or(ReadValue::Foreign, |bytes| ReadValue::Sum(u64::from_le_bytes(bytes)))
 }
 
-/// Verifies a read that began when the record's floor was `floor`. A stale value counts as
-/// `if_old`.
-pub(super) fn verify(
-    group: &KeyGroup,
-    record: &TrackedObject,
-    floor: u64,
-    name: &str,
-    found: ReadValue,
-    if_old: Finding,
-) {
-    let finding = match record.verify(floor, found) {
-        ReadVerdict::Fine => return,
-        ReadVerdict::Stale => if_old,
-        ReadVerdict::Wrong => Finding::Wrong,
-    };
-    let attempted = record.attempted();
-    let what = format_args!("{name}: {found}, not {floor} to {attempted}");
-    group.counts.find(finding, what);
-}
-
-/// Reads back every served key and counts lost writes. Returns the number of objects read.
+/// Reads back every served key. After a flood it also writes each again.
 pub(crate) async fn read_back(
-    access: &ClusterAccess,
+    client: &Client,
     shared: &WorkloadState,
     down: &Down,
-) -> Result<usize, Failure> {
-    let client = access.connect().await?;
+    may: &AllowedLoss,
+) -> Result<LossVerdict, Failure> {
     let hasher = client.key_hasher();
-    let tables = shared.spread.open(&client, &shared.data).await?;
-    let mut read = 0;
+    let tables = shared.spread.open(client, &shared.data).await?;
+    let mut verdict = LossVerdict::default();
     for group in &shared.groups {
         let mut numbers = group.keys.clone();
         numbers.retain(|number| {
             let table = shared.spread.table(*number);
             !down.has(&hasher, table, &key(*number))
         });
-        read += numbers.len();
+        verdict.objects += numbers.len();
         for (table_index, batch) in shared.spread.parts(&numbers, BATCH) {
-            verify_objects(shared, group, &tables[table_index], batch).await;
+            let table = &tables[table_index];
+            verify_objects(shared, group, table, batch, may, &mut verdict).await;
+            if shared.data.pace == Pace::Flood {
+                let items = Vec::from_iter(batch.iter().map(|it| (key(*it), b"again".to_vec())));
+                for (number, next) in batch.iter().zip(table.multi_write(&items).await) {
+                    verdict.add_rewrite(&shared.record(*number), next?);
+                }
+            }
         }
         for (name, record) in &group.counters {
             if down.has(&hasher, shared.table(), name) {
                 continue;
             }
             let found = tables[0].read(name).await?;
-            verify_idle_key(group, record, name, counter(found.as_ref()));
+            verdict.add(group, name, &mut record.lock(), counter(found.as_ref()), may);
         }
     }
-    Ok(read)
+    Ok(verdict)
 }
 
 /// Checks objects of one table that are not being written.
@@ -86,6 +74,8 @@ pub(super) async fn verify_objects(
     group: &KeyGroup,
     table: &Table,
     numbers: &[u64],
+    may: &AllowedLoss,
+    verdict: &mut LossVerdict,
 ) {
     let keys: Vec<String> = numbers.iter().map(|number| key(*number)).collect();
     let found = match table.multi_read(&keys).await {
@@ -94,13 +84,6 @@ pub(super) async fn verify_objects(
     };
     for (number, found) in numbers.iter().zip(found) {
         let found = object(shared, *number, found.as_ref());
-        let record = &shared.records[*number as usize].0;
-        verify_idle_key(group, record, &key(*number), found);
+        verdict.add(group, &key(*number), &mut shared.record(*number), found, may);
     }
-}
-
-/// Checks that an idle key has its last acknowledged write, or a later attempted write.
-fn verify_idle_key(group: &KeyGroup, record: &TrackedObject, name: &str, found: ReadValue) {
-    let floor = record.acknowledged();
-    verify(group, record, floor, name, found, Finding::Lost);
 }

@@ -1,19 +1,19 @@
 //! Loads the objects, and groups their keys by owner.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use paxos::rng::SplitMix;
-use ramkeep_client::{Client, Table, Version};
+use ramkeep_client::{Client, Table};
 use ramkeep_command_runtime::Failure;
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::{MappedTable, Tablet};
 
-use super::spread::Spread;
-use super::state::{Amount, BATCH, DataSet, KeyGroup, TASKS_PER_SERVER};
-use crate::harness::counts::Counts;
-use crate::harness::fill::ClusterMemory;
 use super::record::TrackedObject;
+use super::spread::Spread;
+use super::state::{Amount, BATCH, DataSet, KeyGroup, Pace, TASKS_PER_SERVER};
+use crate::harness::fill::ClusterMemory;
 use crate::harness::values::{key, length, mean, value};
 
 /// Number of concurrent loading tasks.
@@ -36,7 +36,7 @@ pub(super) struct Loader {
     pub(super) data: DataSet,
 }
 
-type LoadedData = Vec<(TrackedObject, Version)>;
+type LoadedData = Vec<Mutex<TrackedObject>>;
 
 impl Loader {
     /// Loads the configured amount of data.
@@ -76,6 +76,9 @@ impl Loader {
     }
 
     async fn load_concurrently(&self, numbers: Range<u64>) -> Result<LoadedData, Failure> {
+        if self.data.pace == Pace::Flood {
+            return Ok(numbers.map(|number| TrackedObject::with_history(number).into()).collect());
+        }
         let part = (numbers.end - numbers.start).div_ceil(LOADERS).max(1);
         let mut loaders = Vec::new();
         for first in numbers.clone().step_by(part as usize) {
@@ -100,10 +103,13 @@ impl Loader {
                 let len = length(&self.data.sizes, &mut random);
                 items.push((key(*number), value(table.id(), *number, 1, len)));
             }
-            for written in table.multi_write(&items).await {
-                let record = TrackedObject::default();
-                record.acknowledge(record.begin());
-                loaded.push((record, written?));
+            let answers = table.multi_write(&items).await;
+            let now = SystemTime::now();
+            for written in answers {
+                let mut record = TrackedObject::default();
+                record.begin(now);
+                record.acknowledge(Some(written?), now);
+                loaded.push(record.into());
             }
         }
         Ok(loaded)
@@ -134,14 +140,7 @@ pub(super) fn groups(
             .ok_or_else(|| Failure::new("a key of the drill belongs to no tablet"))?;
         match groups.iter_mut().find(|group| group.owner == owner) {
             Some(group) => group.keys.push(number),
-            None => groups.push(KeyGroup {
-                owner,
-                keys: vec![number],
-                probes: Vec::new(),
-                counters: Vec::new(),
-                counts: Counts::default(),
-                done: Default::default(),
-            }),
+            None => groups.push(KeyGroup { owner, keys: vec![number], ..KeyGroup::default() }),
         }
     }
     for group in &mut groups {
@@ -150,7 +149,7 @@ pub(super) fn groups(
             names.filter(|name| owner(0, name) == Some(group.owner))
         };
         let counters = own("counter").take(TASKS_PER_SERVER as usize);
-        group.counters = counters.map(|name| (name, TrackedObject::default())).collect();
+        group.counters = counters.map(|name| (name, Mutex::default())).collect();
         group.probes = own("probe").take(PROBES).collect();
     }
     Ok(groups)

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  the read shows write   1 to 4   5 to 7   9
-//!  verdict                Stale    Fine     Wrong
+//!  verdict                stale    fine     wrong
 //! ```
 //!
 //! # Invariants
@@ -14,30 +14,48 @@
 //!    and at most what was attempted before it ended: with one writer that is linearizability.
 //! 3. The sequence number determines whether a write is a removal, so absence can be checked too.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::SystemTime;
 
-/// Every write whose sequence number is a multiple of this is a removal.
+use ramkeep_client::Version;
+
+use crate::harness::counts::Finding;
+
+/// One write in this many is a removal.
 const REMOVAL_PERIOD: u64 = 8;
-
-/// Whether the write with this sequence number is a removal. Does not apply to counters.
-pub(crate) fn removes(sequence: u64) -> bool {
-    sequence.is_multiple_of(REMOVAL_PERIOD)
-}
 
 /// An object with one writer, or a counter with one incrementer, whose sequence number is its sum.
 /// Sequence 0: it was never written.
 #[derive(Debug, Default)]
-pub(crate) struct TrackedObject {
-    attempted: AtomicU64,
-    acknowledged: AtomicU64,
-    seen: AtomicU64,
+pub(super) struct TrackedObject {
+    pub(super) attempted: u64,
+    pub(super) acknowledged: u64,
+    seen: u64,
+    /// The version of the last acknowledged value, also after its removal.
+    pub(super) version: Version,
+    /// Optional and boxed, because a drill may have many millions of objects.
+    history: Option<Box<KeyHistory>>,
+}
+
+#[derive(Debug)]
+struct KeyHistory {
+    /// The first removal comes this many writes early, so that keys with few writes are removed too.
+    removal_lead: u64,
+    writes: Vec<PastWrite>,
+}
+
+/// A write or a removal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PastWrite {
+    pub(super) sent: SystemTime,
+    pub(super) acknowledged: Option<SystemTime>,
+    version: Option<Version>,
 }
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadValue {
+pub(super) enum ReadValue {
     /// The value that the write of this sequence number left.
-    Written(u64),
+    Written(u64, Version),
     /// No object.
     Absent,
     /// A counter's value.
@@ -49,7 +67,7 @@ pub(crate) enum ReadValue {
 impl std::fmt::Display for ReadValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Written(sequence) => write!(f, "the value of write {sequence}"),
+            Self::Written(sequence, version) => write!(f, "write {sequence} at version {version}"),
             Self::Absent => f.write_str("no object"),
             Self::Sum(sum) => write!(f, "the sum {sum}"),
             Self::Foreign => f.write_str("a value that was never written"),
@@ -57,111 +75,170 @@ impl std::fmt::Display for ReadValue {
     }
 }
 
-/// The result of checking a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadVerdict {
-    /// The value is allowed.
-    Fine,
-    /// The value is older than one that was acknowledged or read before this read began.
-    Stale,
-    /// The value was never written.
-    Wrong,
-}
-
 impl TrackedObject {
-    /// The sequence number of the write that begins now.
-    pub(crate) fn begin(&self) -> u64 {
-        self.attempted.fetch_add(1, SeqCst) + 1
+    /// The object with this number, which remembers each of its writes.
+    pub(super) fn with_history(number: u64) -> Self {
+        let history =
+            KeyHistory { removal_lead: number % (REMOVAL_PERIOD - 1), writes: Vec::new() };
+        Self { history: Some(Box::new(history)), ..Self::default() }
     }
 
-    /// Records that a write was acknowledged.
-    pub(crate) fn acknowledge(&self, sequence: u64) {
-        self.acknowledged.fetch_max(sequence, SeqCst);
+    /// Whether there is no object after this write. Does not apply to counters.
+    pub(super) fn removes(&self, sequence: u64) -> bool {
+        let lead = self.history.as_ref().map_or(0, |history| history.removal_lead);
+        sequence == 0 || (sequence + lead).is_multiple_of(REMOVAL_PERIOD)
     }
 
-    /// The highest sequence number that was acknowledged.
-    pub(crate) fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(SeqCst)
+    /// The object's version after the last acknowledged write, if the object then exists.
+    pub(super) fn current(&self) -> Option<Version> {
+        (!self.removes(self.acknowledged)).then_some(self.version)
     }
 
-    /// The highest sequence number that was attempted.
-    pub(crate) fn attempted(&self) -> u64 {
-        self.attempted.load(SeqCst)
+    /// Whether the outcome of the last write is unknown.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.attempted > self.acknowledged
+    }
+
+    /// That write, if the object has a history.
+    pub(super) fn past(&self, sequence: u64) -> Option<&PastWrite> {
+        self.history.as_ref()?.writes.get(sequence.checked_sub(1)? as usize)
+    }
+
+    /// Records a write before it is sent, because it may take effect without an answer. Returns its
+    /// sequence number.
+    pub(super) fn begin(&mut self, sent: SystemTime) -> u64 {
+        if let Some(history) = &mut self.history {
+            history.writes.push(PastWrite { sent, acknowledged: None, version: None });
+        }
+        self.attempted += 1;
+        self.attempted
+    }
+
+    /// Records the answer to the last write: the version that it wrote or removed. Returns what is
+    /// wrong with that version.
+    pub(super) fn acknowledge(
+        &mut self,
+        version: Option<Version>,
+        at: SystemTime,
+    ) -> Option<Finding> {
+        let is_right = match self.removes(self.attempted) {
+            true => version == self.current(),
+            false => version > Some(self.version),
+        };
+        self.acknowledged = self.attempted;
+        self.version = version.unwrap_or(self.version);
+        if let Some(last) = self.history.as_mut().and_then(|history| history.writes.last_mut()) {
+            *last = PastWrite { acknowledged: Some(at), version, ..*last };
+        }
+        (!is_right).then_some(if version.is_some() { Finding::Wrong } else { Finding::Lost })
     }
 
     /// The lowest sequence number that a read which begins now may return.
-    pub(crate) fn floor(&self) -> u64 {
-        self.acknowledged().max(self.seen.load(SeqCst))
+    pub(super) fn floor(&self) -> u64 {
+        self.acknowledged.max(self.seen)
     }
 
-    /// Verifies a read that began when the floor was `floor`.
-    pub(crate) fn verify(&self, floor: u64, found: ReadValue) -> ReadVerdict {
+    /// The write that a read shows, which began when the floor was `floor`. `None` if there was no
+    /// such write.
+    pub(super) fn identify(&mut self, floor: u64, found: ReadValue) -> Option<u64> {
         let sequence = match found {
-            ReadValue::Written(sequence) if removes(sequence) => return ReadVerdict::Wrong,
-            ReadValue::Written(sequence) | ReadValue::Sum(sequence) => sequence,
-            ReadValue::Absent => self.removal(floor),
-            ReadValue::Foreign => return ReadVerdict::Wrong,
+            ReadValue::Written(sequence, version) => {
+                self.has_written(sequence, version).then_some(sequence)?
+            }
+            ReadValue::Sum(sum) => (sum <= self.attempted).then_some(sum)?,
+            // Absence does not say which removal it shows. The earliest from the floor on raises the
+            // floor least, so no later read is wrongly called stale.
+            ReadValue::Absent => {
+                (floor..=self.attempted).chain((0..floor).rev()).find(|at| self.removes(*at))?
+            }
+            ReadValue::Foreign => return None,
         };
-        if sequence > self.attempted() {
-            return ReadVerdict::Wrong;
-        }
         // Once a read has shown a write, later reads must too, even if it is never acknowledged.
-        self.seen.fetch_max(sequence, SeqCst);
-        if sequence < floor { ReadVerdict::Stale } else { ReadVerdict::Fine }
+        self.seen = self.seen.max(sequence);
+        Some(sequence)
     }
 
-    /// The first attempted removal at or after `floor`, or else the last removal before `floor`.
-    fn removal(&self, floor: u64) -> u64 {
-        // Absence does not say which removal it shows. The earliest raises the floor least, so no
-        // later read is wrongly called stale.
-        let next = floor.next_multiple_of(REMOVAL_PERIOD);
-        if next <= self.attempted() { next } else { floor / REMOVAL_PERIOD * REMOVAL_PERIOD }
+    fn has_written(&self, sequence: u64, version: Version) -> bool {
+        let last = (sequence == self.acknowledged).then_some(self.version);
+        let reported = last.or_else(|| self.past(sequence)?.version);
+        sequence <= self.attempted
+            && !self.removes(sequence)
+            && reported.is_none_or(|it| it == version)
+    }
+
+    /// What is wrong with a read that began when the floor was `floor`.
+    pub(super) fn verify(&mut self, floor: u64, found: ReadValue) -> Option<Finding> {
+        match self.identify(floor, found) {
+            Some(sequence) => (sequence < floor).then_some(Finding::Stale),
+            None => Some(Finding::Wrong),
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
+    use Finding::{Lost, Stale, Wrong};
     use ReadValue::{Absent, Foreign, Sum, Written};
 
-    fn written(times: u64) -> TrackedObject {
-        let record = TrackedObject::default();
-        (0..times).for_each(|_| record.acknowledge(record.begin()));
-        record
+    pub(crate) fn write(sequence: u64) -> ReadValue {
+        Written(sequence, Version(sequence))
+    }
+
+    pub(crate) fn written(times: u64) -> TrackedObject {
+        TrackedObject {
+            attempted: times,
+            acknowledged: times,
+            version: Version(times),
+            ..TrackedObject::default()
+        }
     }
 
     #[test]
     fn a_read_is_judged_by_what_was_acknowledged_and_seen_before_it() {
-        let record = written(1);
-        let floor = record.floor();
-        assert_eq!((floor, record.begin()), (1, 2));
-        assert_eq!(record.verify(floor, Written(1)), ReadVerdict::Fine);
-        assert_eq!(record.verify(floor, Written(2)), ReadVerdict::Fine, "it may have run");
-        assert_eq!(record.verify(floor, Written(3)), ReadVerdict::Wrong);
-        assert_eq!(record.verify(floor, Absent), ReadVerdict::Stale);
-        assert_eq!(record.verify(floor, Foreign), ReadVerdict::Wrong);
+        let mut record = written(1);
+        assert_eq!((record.begin(UNIX_EPOCH), record.floor()), (2, 1));
+        assert_eq!(record.verify(1, write(1)), None);
+        assert_eq!(record.verify(1, write(2)), None, "it may have run");
+        assert_eq!(record.verify(1, Absent), Some(Stale));
+        for wrong in [write(3), Written(1, Version(5)), Foreign] {
+            assert_eq!(record.verify(1, wrong), Some(Wrong));
+        }
         assert_eq!(record.floor(), 2, "nobody may read 1 any more");
-        assert_eq!(record.verify(record.floor(), Written(1)), ReadVerdict::Stale);
+        assert_eq!(record.verify(2, write(1)), Some(Stale));
     }
 
     #[test]
     fn nothing_is_found_after_a_removal_alone() {
-        let record = written(7);
-        assert_eq!(record.verify(7, Absent), ReadVerdict::Stale);
-        assert!(removes(record.begin()));
-        assert_eq!(record.verify(7, Absent), ReadVerdict::Fine, "it may have run");
+        let mut record = written(7);
+        assert_eq!(record.verify(7, Absent), Some(Stale));
+        record.begin(UNIX_EPOCH);
+        assert_eq!(record.verify(7, Absent), None, "it may have run");
         assert_eq!(record.floor(), 8);
-        assert_eq!(record.verify(8, Written(7)), ReadVerdict::Stale);
-        assert_eq!(record.verify(8, Written(8)), ReadVerdict::Wrong, "it wrote nothing");
-        record.acknowledge(record.begin());
-        assert_eq!(record.verify(record.floor(), Absent), ReadVerdict::Stale, "9 is there");
+        assert_eq!(record.verify(8, write(7)), Some(Stale));
+        assert_eq!(record.verify(8, write(8)), Some(Wrong), "it wrote nothing");
+        assert_eq!(written(9).verify(9, Absent), Some(Stale));
+    }
+
+    #[test]
+    fn a_write_raises_the_version_and_a_removal_names_it() {
+        let answer = |writes, version: Option<u64>| {
+            let mut record = written(writes);
+            record.begin(UNIX_EPOCH);
+            record.acknowledge(version.map(Version), UNIX_EPOCH)
+        };
+        assert_eq!([4, 3].map(|version| answer(3, Some(version))), [None, Some(Wrong)]);
+        assert_eq!(
+            [Some(7), Some(6), None].map(|it| answer(7, it)),
+            [None, Some(Wrong), Some(Lost)]
+        );
     }
 
     #[test]
     fn a_counter_has_no_removals() {
-        let record = written(16);
-        assert_eq!(record.verify(16, Sum(16)), ReadVerdict::Fine);
-        assert_eq!(record.verify(16, Sum(15)), ReadVerdict::Stale);
-        assert_eq!(record.verify(16, Sum(17)), ReadVerdict::Wrong);
+        let findings = [15, 16, 17].map(|sum| written(16).verify(16, Sum(sum)));
+        assert_eq!(findings, [Some(Stale), None, Some(Wrong)]);
     }
 }

@@ -2,16 +2,17 @@
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use ramkeep_client::{TableId, Version};
+use parking_lot::{Mutex, MutexGuard};
+use ramkeep_client::TableId;
 use ramkeep_wire::ServerId;
 
 use super::access::TABLE;
+use super::record::TrackedObject;
 use super::spread::Spread;
 use crate::harness::counts::{Counts, Tally};
 use crate::harness::outages::OutageLog;
-use super::record::TrackedObject;
 use crate::harness::samples::Samples;
 use crate::harness::values::mean;
 
@@ -33,14 +34,27 @@ pub(crate) struct DataSet {
     pub(crate) amount: Amount,
     /// The range of value sizes in bytes, with a log-uniform distribution.
     pub(crate) sizes: RangeInclusive<usize>,
-    /// Bytes of a value that the workload writes, unless it churns.
+    /// Bytes of a value that the workload writes, if its pace is steady.
     pub(crate) written: usize,
     /// The number of tables. Half of the data is in the first, half in every tenth of the others.
     pub(crate) tables: u32,
     /// The name of the first table.
     pub(crate) first_table: String,
-    /// Whether writers overwrite batches of objects as fast as they can.
-    pub(crate) churns: bool,
+    pub(crate) pace: Pace,
+    /// The seed of the tasks' random choices.
+    pub(crate) seed: u64,
+}
+
+/// How the writers work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// Operations of all kinds, with pauses.
+    Steady,
+    /// Batches of writes and removals, without pauses.
+    Churn,
+    /// Single writes and removals, without pauses. Each key has a history, so the verdict can tell
+    /// how old a lost write was. The writers load the data, so that the histories are complete.
+    Flood,
 }
 
 /// How much is loaded.
@@ -63,7 +77,8 @@ impl DataSet {
             written: WRITTEN_VALUE,
             tables: 1,
             first_table: TABLE.to_owned(),
-            churns: false,
+            pace: Pace::Steady,
+            seed: 0,
         }
     }
 
@@ -74,7 +89,7 @@ impl DataSet {
 }
 
 /// The keys that one server owned at the start, and what was found about them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct KeyGroup {
     pub(crate) owner: ServerId,
     /// Numbers of its objects.
@@ -82,10 +97,10 @@ pub(crate) struct KeyGroup {
     /// Keys that the workload does not use. Reading them shows when the tablets are served again.
     pub(crate) probes: Vec<String>,
     /// Its counters, one for each writer.
-    pub(super) counters: Vec<(String, TrackedObject)>,
+    pub(super) counters: Vec<(String, Mutex<TrackedObject>)>,
     /// Operations and findings on these keys.
     pub(crate) counts: Counts,
-    /// Completed operations per task.
+    /// Completed operations per task. The tasks of a flood share these counts.
     pub(super) done: [AtomicU64; 2 * TASKS_PER_SERVER as usize],
 }
 
@@ -103,16 +118,22 @@ pub(crate) struct WorkloadState {
     pub(super) data: DataSet,
     /// Bytes of loaded values.
     pub(crate) bytes: u64,
-    pub(super) records: Vec<(TrackedObject, Version)>,
+    pub(super) records: Vec<Mutex<TrackedObject>>,
     /// The keys, grouped by their first owner.
     pub(crate) groups: Vec<KeyGroup>,
     /// How long operations took, for the picture.
     pub(crate) samples: Samples,
     /// When operations failed or took long.
     pub(crate) outages: OutageLog,
+    /// When each failed operation ended, and whether it may have been applied.
+    pub(super) failures: Mutex<Vec<(SystemTime, bool)>>,
 }
 
 impl WorkloadState {
+    pub(super) fn record(&self, number: u64) -> MutexGuard<'_, TrackedObject> {
+        self.records[number as usize].lock()
+    }
+
     /// How many objects were loaded.
     pub(crate) fn objects(&self) -> usize {
         self.records.len()

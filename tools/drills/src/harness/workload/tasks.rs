@@ -3,27 +3,34 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use paxos::rng::SplitMix;
 use ramkeep_client::{Error, Object, Reject, Table, Version};
 use ramkeep_command_runtime::Failure;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use super::access::ClusterAccess;
 use super::check;
-use super::state::{BATCH, KeyGroup, LOOP_INTERVAL, TASKS_PER_SERVER, WorkloadState};
+use super::record::{ReadValue, TrackedObject};
+use super::state::{BATCH, KeyGroup, LOOP_INTERVAL, Pace, TASKS_PER_SERVER, WorkloadState};
+use super::verdict::{AllowedLoss, LossVerdict};
 use crate::harness::background::Stop;
 use crate::harness::counts::Finding;
 use crate::harness::outages::MIN_OUTAGE;
-use super::record::{ReadValue, TrackedObject, removes};
 use crate::harness::text::listed;
 use crate::harness::values::{key, length, pick, value};
 
 /// A churning writer checks one in this many batches before it writes the batch.
 const VERIFY_ONE_IN: u64 = 4;
-/// Clients that the tasks share.
-const CLIENTS: usize = 2;
+/// Writers of each server's keys in a flood.
+const FLOOD_WRITERS: u64 = 8;
+/// One operation of a flood in this many is a read.
+const READ_ONE_IN: u64 = 8;
+/// One operation of a flood in this many may use the second half of the keys. So the cleaner has old
+/// objects to move.
+const COLD_ONE_IN: u64 = 64;
 
 /// Reads and writes until it is stopped.
 pub(super) async fn run(
@@ -32,40 +39,51 @@ pub(super) async fn run(
     deadline: Duration,
     stop: Stop,
 ) -> Result<(), Failure> {
+    let is_flood = shared.data.pace == Pace::Flood;
+    let clients = if is_flood { 1 } else { 2 };
+    let writers = if is_flood { FLOOD_WRITERS } else { TASKS_PER_SERVER };
     let mut tables = Vec::new();
-    for _ in 0..CLIENTS {
+    for _ in 0..clients {
         let client = access.enter_and_connect().await?.with_deadline(deadline);
         tables.push(Arc::from(shared.spread.open(&client, &shared.data).await?));
     }
     let mut tasks = JoinSet::new();
     for group in 0..shared.groups.len() {
-        for part in 0..TASKS_PER_SERVER {
+        for part in 0..writers {
             let task = |tables: &Arc<[Table]>, number| WorkloadTask {
                 tables: tables.clone(),
                 shared: shared.clone(),
                 group,
-                part,
                 number,
-                random: SplitMix((group as u64) << 32 | part),
+                random: SplitMix(shared.data.seed ^ ((group as u64) << 32 | part)),
                 stop: stop.clone(),
             };
-            let at = (group + part as usize) % CLIENTS;
+            let at = (group + part as usize) % clients;
             let writer = task(&tables[at], part);
-            match shared.data.churns {
-                true => tasks.spawn(writer.churn()),
-                false => {
-                    // This takes long with many keys, and no other task may be timing an operation meanwhile.
-                    let own = writer.known_keys();
-                    tasks.spawn(writer.write(own))
-                }
+            // This takes long with many keys, and no other task may be timing an operation meanwhile.
+            let keys = shared.groups[group].keys.iter().copied();
+            let own = Vec::from_iter(keys.filter(|number| number % writers == part));
+            match shared.data.pace {
+                Pace::Steady => tasks.spawn(writer.write(own)),
+                Pace::Churn => tasks.spawn(writer.churn(own)),
+                Pace::Flood => tasks.spawn(writer.flood(own)),
             };
-            // The reader uses the other client, so the order of one connection cannot hide a stale
-            // read.
-            tasks.spawn(task(&tables[CLIENTS - 1 - at], TASKS_PER_SERVER + part).read());
+            if !is_flood {
+                // The reader uses the other client, so the order of one connection cannot hide a
+                // stale read.
+                tasks.spawn(task(&tables[1 - at], writers + part).read());
+            }
         }
     }
+    if is_flood {
+        // The cluster may have no power, so answers are not awaited.
+        stop.wait().await;
+        tasks.abort_all();
+    }
     while let Some(ended) = tasks.join_next().await {
-        ended.map_err(|error| Failure::new(format_args!("a task of the drill: {error}")))?;
+        if let Some(error) = ended.err().filter(JoinError::is_panic) {
+            return Err(Failure::new(format_args!("a task of the drill: {error}")));
+        }
     }
     Ok(())
 }
@@ -76,19 +94,10 @@ struct WorkloadTask {
     tables: Arc<[Table]>,
     shared: Arc<WorkloadState>,
     group: usize,
-    part: u64,
-    /// The index among the tasks of its group.
+    /// The index among the tasks of its group. The writers come first.
     number: u64,
     random: SplitMix,
     stop: Stop,
-}
-
-/// The expected state of one of a writer's keys.
-#[derive(Clone, Copy)]
-struct KnownKey {
-    /// The version of the last write, also after a removal.
-    version: Version,
-    exists: bool,
 }
 
 impl WorkloadTask {
@@ -104,9 +113,11 @@ impl WorkloadTask {
     fn failed(&self, what: &str, began: Instant, error: &Error) {
         let took = began.elapsed();
         self.shared.outages.record(self.group().owner, began, began + took);
+        let is_uncertain = matches!(error, Error::Timeout { maybe_applied: true });
+        self.shared.failures.lock().push((SystemTime::now(), is_uncertain));
         let what = format_args!("{what} after {took:.1?}: {error}");
         self.group().counts.find(Finding::Failed, what);
-        if let Error::Timeout { maybe_applied: true } = error {
+        if is_uncertain {
             self.group().counts.uncertain();
         }
     }
@@ -117,174 +128,154 @@ impl WorkloadTask {
         if took >= MIN_OUTAGE {
             self.shared.outages.record(self.group().owner, began, began + took);
         }
-        self.group().done[self.number as usize].fetch_add(1, Relaxed);
+        let done = &self.group().done;
+        done[self.number as usize % done.len()].fetch_add(1, Relaxed);
         took
     }
 
-    /// Numbers of the objects that this task writes.
-    fn own(&self) -> impl Iterator<Item = u64> {
-        let all = self.group().keys.iter().copied();
-        all.filter(|number| number % TASKS_PER_SERVER == self.part)
-    }
-
-    /// The keys that this task writes, as they were loaded.
-    fn known_keys(&self) -> Vec<(u64, Option<KnownKey>)> {
-        let known = |number: u64| {
-            let version = self.shared.records[number as usize].1;
-            (number, Some(KnownKey { version, exists: true }))
-        };
-        self.own().map(known).collect()
-    }
-
-    /// Writes until stopped. A key in `own` has `None` after a write with an unknown outcome.
-    async fn write(mut self, mut own: Vec<(u64, Option<KnownKey>)>) {
-        let mut counts = true;
+    /// Changes the objects with these numbers and a counter, until it is stopped.
+    async fn write(mut self, own: Vec<u64>) {
         while !self.stop.is_set() {
             let choice = self.random.draw() % 10;
-            if choice == 0 && counts {
-                counts = self.increment().await;
+            let (name, counter) = &self.group().counters[self.number as usize];
+            if choice == 0 && !counter.lock().is_in_doubt() {
+                self.increment(name, counter).await;
             } else if !own.is_empty() {
-                let at = self.random.below(own.len() as u64) as usize;
-                let (number, known) = own[at];
-                match known {
-                    Some(known) if choice == 1 => self.refused(number, known).await,
-                    Some(known) => own[at].1 = self.change(number, known, choice == 2).await,
-                    None => {}
+                let number = *pick(&mut self.random, &own);
+                match choice {
+                    _ if self.shared.record(number).is_in_doubt() => {}
+                    1 => self.refused(number).await,
+                    _ => _ = self.change(number, choice == 2).await,
                 }
             }
             tokio::time::sleep(LOOP_INTERVAL).await;
         }
     }
 
+    /// Writes each object once, and then goes on with random ones until an operation fails.
+    async fn flood(mut self, own: Vec<u64>) {
+        let mut unwritten = own.iter();
+        let mut goes_on = !own.is_empty();
+        while goes_on {
+            let is_cold = self.random.below(COLD_ONE_IN) == 0;
+            let among = if is_cold { own.len() } else { own.len().div_ceil(2) };
+            let number = *pick(&mut self.random, &own[..among]);
+            goes_on = match unwritten.next() {
+                Some(first) => self.change(*first, false).await,
+                None if self.random.below(READ_ONE_IN) == 0 => self.read_object(number).await,
+                None => self.change(number, false).await,
+            };
+        }
+    }
+
     /// Overwrites and removes many objects at once, as fast as it can, and reads others back.
-    async fn churn(mut self) {
+    async fn churn(mut self, mut own: Vec<u64>) {
         let table = self.tables[0].clone();
-        let mut own: Vec<u64> = self.own().collect();
+        let may = AllowedLoss::none();
+        let mut verdict = LossVerdict::default();
         while !self.stop.is_set() && !own.is_empty() {
             let some = (0..BATCH).map(|_| *pick(&mut self.random, &own));
             // No key may occur twice, because an object has one write at a time.
             let some: Vec<u64> = some.collect::<BTreeSet<u64>>().into_iter().collect();
             if self.random.draw().is_multiple_of(VERIFY_ONE_IN) {
                 let began = Instant::now();
-                check::verify_objects(&self.shared, self.group(), &table, &some).await;
+                check::verify_objects(
+                    &self.shared,
+                    self.group(),
+                    &table,
+                    &some,
+                    &may,
+                    &mut verdict,
+                )
+                .await;
                 self.group().counts.read(began.elapsed());
             }
-            let in_doubt = self.overwrite(&table, &some).await;
-            if !in_doubt.is_empty() {
-                own.retain(|number| !in_doubt.contains(number));
+            if !self.overwrite(&table, &some).await {
+                own.retain(|number| !self.shared.record(*number).is_in_doubt());
             }
         }
     }
 
-    /// Writes or removes each object. Returns the objects whose outcome is unknown.
-    async fn overwrite(&mut self, table: &Table, some: &[u64]) -> Vec<u64> {
-        let shared = self.shared.clone();
-        let began = Instant::now();
-        let record = |number: u64| &shared.records[number as usize].0;
-        let next = some.iter().map(|number| (*number, record(*number).begin()));
-        let (removed, written): (Vec<_>, Vec<_>) = next.partition(|(_, next)| removes(*next));
-        let items = written.iter().map(|(number, sequence)| {
-            let len = length(&shared.data.sizes, &mut self.random);
-            (key(*number), value(table.id(), *number, *sequence, len))
-        });
-        let items: Vec<_> = items.collect();
-        let keys: Vec<_> = removed.iter().map(|(number, _)| key(*number)).collect();
-        let done = table.multi_write(&items).await.into_iter();
-        let done = done.map(|version| version.map(Some));
-        let gone = table.multi_remove(&keys).await;
-        let mut in_doubt = Vec::new();
-        for ((number, sequence), done) in
-            written.into_iter().zip(done).chain(removed.into_iter().zip(gone))
-        {
-            let counts = &self.group().counts;
-            match done {
-                Ok(version) => {
-                    record(number).acknowledge(sequence);
-                    counts.written(began.elapsed());
-                    if version.is_none() {
-                        let what = format_args!("{} was not there to be removed", key(number));
-                        counts.find(Finding::Lost, what);
-                    }
-                }
-                Err(error) => {
-                    self.failed("a write", began, &error);
-                    in_doubt.push(number);
+    /// Records the object's next change, and returns its value. A removal has none.
+    fn begin_change(&mut self, number: u64) -> Option<Vec<u8>> {
+        let len = match self.shared.data.pace {
+            Pace::Steady => self.shared.data.written,
+            Pace::Churn | Pace::Flood => length(&self.shared.data.sizes, &mut self.random),
+        };
+        let mut record = self.shared.record(number);
+        let sequence = record.begin(SystemTime::now());
+        (!record.removes(sequence)).then(|| value(self.table(number).id(), number, sequence, len))
+    }
+
+    /// Records and checks the answer to a change. Returns whether the change was acknowledged.
+    fn end_change(
+        &self,
+        number: u64,
+        began: Instant,
+        answer: &Result<Option<Version>, Error>,
+    ) -> bool {
+        let mut record = self.shared.record(number);
+        let known = record.version;
+        let find = |finding, version: Option<Version>| {
+            let what = format_args!("{}: version {} after {known}", key(number), listed(version));
+            self.group().counts.find(finding, what);
+        };
+        match answer {
+            Ok(version) => {
+                self.group().counts.written(began.elapsed());
+                if let Some(finding) = record.acknowledge(*version, SystemTime::now()) {
+                    find(finding, *version);
                 }
             }
+            Err(Error::Rejected { version }) => find(Finding::Wrong, *version),
+            Err(error) => self.failed("a write", began, error),
+        }
+        answer.is_ok()
+    }
+
+    /// Writes or removes each object. Returns whether all changes were acknowledged.
+    async fn overwrite(&mut self, table: &Table, some: &[u64]) -> bool {
+        let began = Instant::now();
+        let changes = some.iter().map(|number| (*number, self.begin_change(*number)));
+        let (written, removed): (Vec<_>, Vec<_>) = changes.partition(|(_, value)| value.is_some());
+        let numbers = Vec::from_iter(written.iter().chain(&removed).map(|(number, _)| *number));
+        let items = written.into_iter().filter_map(|(number, value)| Some((key(number), value?)));
+        let items = Vec::from_iter(items);
+        let keys = Vec::from_iter(removed.iter().map(|(number, _)| key(*number)));
+        let done = table.multi_write(&items).await;
+        let gone = table.multi_remove(&keys).await;
+        let answers = done.into_iter().map(|version| version.map(Some)).chain(gone);
+        let mut are_acknowledged = true;
+        for (number, answer) in numbers.into_iter().zip(answers) {
+            are_acknowledged &= self.end_change(number, began, &answer);
         }
         self.took(began);
-        in_doubt
+        are_acknowledged
     }
 
-    /// Writes or removes the object. Returns its new state, or `None` if that is unknown.
-    async fn change(&self, number: u64, known: KnownKey, conditional: bool) -> Option<KnownKey> {
-        let record = &self.shared.records[number as usize].0;
-        let sequence = record.begin();
-        let rule = match (conditional, known.exists) {
-            (false, _) => Reject::never(),
-            (true, true) => Reject::unless_version(known.version),
-            (true, false) => Reject::exists(),
+    /// Writes or removes the object. Returns whether the change was acknowledged.
+    async fn change(&mut self, number: u64, is_conditional: bool) -> bool {
+        let rule = match self.shared.record(number).current() {
+            _ if !is_conditional => Reject::never(),
+            Some(version) => Reject::unless_version(version),
+            None => Reject::exists(),
         };
         let began = Instant::now();
-        let done = if removes(sequence) {
-            self.remove(number, known, rule).await
-        } else {
-            self.write_one(number, sequence, rule).await
+        let answer = match self.begin_change(number) {
+            Some(value) => self.table(number).write_with(key(number), value, rule).await.map(Some),
+            None => self.table(number).remove_with(key(number), rule).await,
         };
-        let counts = &self.group().counts;
-        match done {
-            Ok(now) => {
-                record.acknowledge(sequence);
-                counts.written(self.took(began));
-                if now.exists && now.version <= known.version {
-                    let now = now.version;
-                    let known = known.version;
-                    let what = format_args!("version {now} of {} after {known}", key(number));
-                    counts.find(Finding::Wrong, what);
-                }
-                Some(now)
-            }
-            Err(Error::Rejected { version: found }) => {
-                let version = known.version;
-                let what =
-                    format_args!("{} is at version {}, not {version}", key(number), listed(found));
-                counts.find(Finding::Wrong, what);
-                None
-            }
-            Err(error) => {
-                self.failed("a write", began, &error);
-                None
-            }
+        if answer.is_ok() {
+            self.took(began);
         }
-    }
-
-    async fn write_one(&self, number: u64, sequence: u64, rule: Reject) -> Result<KnownKey, Error> {
-        let table = self.table(number);
-        let bytes = value(table.id(), number, sequence, self.shared.data.written);
-        let version = table.write_with(key(number), bytes, rule).await?;
-        let exists = true;
-        Ok(KnownKey { version, exists })
-    }
-
-    async fn remove(&self, number: u64, known: KnownKey, rule: Reject) -> Result<KnownKey, Error> {
-        let removed = self.table(number).remove_with(key(number), rule).await?;
-        if removed != known.exists.then_some(known.version) {
-            let what = format_args!(
-                "{} removed at version {}, not {}",
-                key(number),
-                listed(removed),
-                known.version
-            );
-            self.group().counts.find(Finding::Wrong, what);
-        }
-        Ok(KnownKey { exists: false, ..known })
+        self.end_change(number, began, &answer)
     }
 
     /// Checks that a conditional write is rejected with the known version.
-    async fn refused(&self, number: u64, known: KnownKey) {
+    async fn refused(&self, number: u64) {
         let counts = &self.group().counts;
-        let rule = if known.exists { Reject::exists() } else { Reject::absent() };
-        let expected = known.exists.then_some(known.version);
+        let expected = self.shared.record(number).current();
+        let rule = if expected.is_some() { Reject::exists() } else { Reject::absent() };
         let began = Instant::now();
         let table = self.table(number);
         match table.write_with(key(number), b"never", rule).await {
@@ -303,74 +294,67 @@ impl WorkloadTask {
         }
     }
 
-    /// Increments this task's counter. Returns whether the increment was acknowledged.
-    async fn increment(&self) -> bool {
-        let group = self.group();
-        let Some((name, record)) = group.counters.get(self.part as usize) else {
-            return false;
-        };
-        let before = record.floor();
-        let attempted = record.begin();
+    /// Increments a counter. The sum shows an increment that was lost or ran twice.
+    async fn increment(&self, name: &str, record: &Mutex<TrackedObject>) {
+        let counts = &self.group().counts;
+        let expected = record.lock().begin(SystemTime::now());
         let began = Instant::now();
         match self.tables[0].increment(name, 1).await {
             Ok(sum) => {
-                let sum = u64::try_from(sum).unwrap_or(u64::MAX);
-                record.acknowledge(sum);
-                group.counts.written(self.took(began));
-                if sum <= before || sum > attempted {
-                    let what = format_args!("{name}: {sum} after {before}, attempt {attempted}");
-                    group.counts.find(Finding::Wrong, what);
+                record.lock().acknowledged = expected;
+                counts.written(self.took(began));
+                if sum != expected.cast_signed() {
+                    counts.find(Finding::Wrong, format_args!("{name}: {sum}, not {expected}"));
                 }
-                true
             }
-            Err(error) => {
-                self.failed("an increment", began, &error);
-                false
-            }
+            Err(error) => self.failed("an increment", began, &error),
         }
     }
 
     async fn read(mut self) {
         while !self.stop.is_set() {
-            let shared = self.shared.clone();
-            let group = &shared.groups[self.group];
-            let counter = self
-                .random
-                .draw()
-                .is_multiple_of(10)
-                .then(|| pick(&mut self.random, &group.counters));
-            let number = *pick(&mut self.random, &group.keys);
-            let began = Instant::now();
-            let done = match counter {
-                Some((name, record)) => {
-                    self.read_one(&self.tables[0], record, name, check::counter).await
-                }
-                None => {
-                    let seen = |found: Option<&Object>| check::object(&shared, number, found);
-                    let record = &shared.records[number as usize].0;
-                    self.read_one(self.table(number), record, &key(number), seen).await
-                }
-            };
-            match done {
-                Ok(()) => group.counts.read(self.took(began)),
-                Err(error) => self.failed("a read", began, &error),
+            let group = &self.shared.groups[self.group];
+            if self.random.draw().is_multiple_of(10) {
+                let (name, record) = pick(&mut self.random, &group.counters);
+                self.read_one(&self.tables[0], record, name, check::counter).await;
+            } else {
+                let number = *pick(&mut self.random, &group.keys);
+                self.read_object(number).await;
             }
             tokio::time::sleep(LOOP_INTERVAL).await;
         }
     }
 
+    async fn read_object(&self, number: u64) -> bool {
+        let decode = |found: Option<&Object>| check::object(&self.shared, number, found);
+        let record = &self.shared.records[number as usize];
+        self.read_one(self.table(number), record, &key(number), decode).await
+    }
+
+    /// Reads and checks a key. Returns whether the read was answered.
     async fn read_one(
         &self,
         table: &Table,
-        record: &TrackedObject,
+        record: &Mutex<TrackedObject>,
         name: &str,
-        seen: impl Fn(Option<&Object>) -> ReadValue,
-    ) -> Result<(), Error> {
+        decode: impl Fn(Option<&Object>) -> ReadValue,
+    ) -> bool {
+        let counts = &self.group().counts;
+        let began = Instant::now();
         // Taken first: the read need not show a write that is acknowledged while it runs.
-        let floor = record.floor();
-        let found = table.read(name).await?;
-        let found = seen(found.as_ref());
-        check::verify(self.group(), record, floor, name, found, Finding::Stale);
-        Ok(())
+        let floor = record.lock().floor();
+        let answer = table.read(name).await.map(|found| decode(found.as_ref()));
+        match &answer {
+            Ok(found) => {
+                let mut record = record.lock();
+                if let Some(finding) = record.verify(floor, *found) {
+                    let last = record.attempted;
+                    counts.find(finding, format_args!("{name}: {found}, not {floor} to {last}"));
+                }
+                counts.read(self.took(began));
+            }
+            Err(error) => self.failed("a read", began, error),
+        }
+        answer.is_ok()
     }
 }

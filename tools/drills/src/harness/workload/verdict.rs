@@ -22,58 +22,16 @@ use std::time::{Duration, SystemTime};
 use ramkeep_client::Version;
 use ramkeep_wire::ServerId;
 
-use crate::harness::counts::ms;
+use super::record::{ReadValue, TrackedObject};
+use super::state::KeyGroup;
+use crate::harness::counts::{Finding, ms};
 use crate::harness::report::{Report, facts};
-
-/// A write or a removal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyChange {
-    pub(crate) is_removal: bool,
-    pub(crate) sent: SystemTime,
-    pub(crate) acknowledged: Option<SystemTime>,
-    /// The version that was written or removed.
-    pub(crate) version: Option<Version>,
-}
-
-/// All changes of a key. A value holds the index of its change.
-#[derive(Clone, Debug)]
-pub(crate) struct KeyHistory {
-    pub(crate) number: u64,
-    /// The key's first owner.
-    pub(crate) master: ServerId,
-    pub(crate) changes: Vec<KeyChange>,
-}
-
-/// The result of reading a key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ObservedValue {
-    Nothing,
-    /// The value of the change with this index.
-    Write(usize, Version),
-    Damaged,
-}
-
-impl KeyHistory {
-    /// The changes after the observed one. `None` if the observed value was never written.
-    pub(crate) fn lost(&self, found: ObservedValue) -> Option<&[KeyChange]> {
-        let kept = match found {
-            ObservedValue::Nothing => self.changes.iter().rposition(|change| change.is_removal),
-            ObservedValue::Write(at, version) => {
-                let change = self.changes.get(at).filter(|change| !change.is_removal)?;
-                if change.version.is_some_and(|reported| reported != version) {
-                    return None;
-                }
-                Some(at)
-            }
-            ObservedValue::Damaged => return None,
-        };
-        Some(&self.changes[kept.map_or(0, |at| at + 1)..])
-    }
-}
 
 /// Which acknowledged changes may be lost.
 #[derive(Clone, Debug)]
 pub(crate) struct AllowedLoss {
+    /// The beginning of the outage. Operations may fail from then on.
+    pub(crate) began: SystemTime,
     /// The time of the power cut.
     pub(crate) cut: SystemTime,
     /// The window before the cut in which changes may be lost. `None` if nothing may be lost.
@@ -83,9 +41,15 @@ pub(crate) struct AllowedLoss {
 }
 
 impl AllowedLoss {
-    /// No change may be lost.
+    /// No change may be lost, and no operation may have failed.
     pub(crate) fn none() -> Self {
-        Self { cut: SystemTime::now(), window: None, kept_until: BTreeMap::new() }
+        let now = SystemTime::now();
+        Self { began: now, cut: now, window: None, kept_until: BTreeMap::new() }
+    }
+
+    /// Whether a change may be lost that was acknowledged at this time.
+    pub(crate) fn excuses(&self, acknowledged: SystemTime) -> bool {
+        self.window.is_some_and(|window| acknowledged + window >= self.cut)
     }
 
     /// The time that the cluster names for a first owner. Its keys may have moved to any master.
@@ -95,61 +59,61 @@ impl AllowedLoss {
     }
 }
 
-/// The findings about all keys.
+/// What was found in keys that nobody writes. Lost writes and wrong values count in the keys' groups.
 #[derive(Debug, Default)]
-pub(crate) struct PowerVerdict {
-    acknowledged: u64,
+pub(crate) struct LossVerdict {
+    /// The number of objects that were read back.
+    pub(crate) objects: usize,
     /// For each master, when its lost changes were acknowledged.
     lost: BTreeMap<ServerId, Vec<SystemTime>>,
     /// For each master, when its last surviving write was sent.
     survived: BTreeMap<ServerId, SystemTime>,
     oldest_lost: Duration,
-    unexcused: u64,
+    excused: u64,
     before_named: u64,
     revived: u64,
-    wrong_values: u64,
     versions_back: u64,
 }
 
-impl PowerVerdict {
-    /// Verifies one key. `next` is the version of a write that followed the read.
-    pub(crate) fn add(
+impl LossVerdict {
+    /// Checks that a key has its last acknowledged write, or a later attempted write.
+    pub(super) fn add(
         &mut self,
-        key: &KeyHistory,
-        found: ObservedValue,
-        next: Version,
+        group: &KeyGroup,
+        name: &str,
+        record: &mut TrackedObject,
+        found: ReadValue,
         may: &AllowedLoss,
     ) {
-        let changes = key.changes.iter();
-        self.acknowledged +=
-            changes.clone().filter_map(|change| change.acknowledged).count() as u64;
-        self.versions_back +=
-            u64::from(changes.filter_map(|change| change.version).max() >= Some(next));
-        let Some(lost) = key.lost(found) else {
-            self.wrong_values += 1;
-            return;
+        let Some(kept) = record.identify(record.acknowledged, found) else {
+            return group.counts.find(Finding::Wrong, format_args!("{name}: {found}"));
         };
-        if let ObservedValue::Write(at, _) = found {
-            let sent = key.changes[at].sent;
-            let last = self.survived.entry(key.master).or_insert(sent);
-            *last = sent.max(*last);
+        if let Some(write) = record.past(kept).filter(|_| found != ReadValue::Absent) {
+            let last = self.survived.entry(group.owner).or_insert(write.sent);
+            *last = write.sent.max(*last);
         }
         let mut is_revived = false;
-        for change in lost {
-            // Nothing was promised for a change without an answer.
-            let Some(acknowledged) = change.acknowledged else {
-                continue;
-            };
-            let age = may.cut.duration_since(acknowledged).unwrap_or_default();
-            let is_unexcused = may.window.is_none_or(|window| age > window);
-            let is_before_named = may.named(key.master) > Some(&acknowledged);
-            self.lost.entry(key.master).or_default().push(acknowledged);
-            self.oldest_lost = self.oldest_lost.max(age);
-            self.unexcused += u64::from(is_unexcused);
+        for lost in kept + 1..=record.acknowledged {
+            // Without a history the age is unknown, and nothing is excused.
+            let at = record.past(lost).and_then(|write| write.acknowledged);
+            let age = at.map(|at| may.cut.duration_since(at).unwrap_or_default());
+            let is_excused = at.is_some_and(|at| may.excuses(at));
+            let is_before_named = may.named(group.owner) > at.as_ref();
+            if !is_excused {
+                group.counts.find(Finding::Lost, format_args!("{name}: {found}, not write {lost}"));
+            }
+            self.lost.entry(group.owner).or_default().extend(at);
+            self.oldest_lost = self.oldest_lost.max(age.unwrap_or_default());
+            self.excused += u64::from(is_excused);
             self.before_named += u64::from(is_before_named);
-            is_revived |= change.is_removal && (is_unexcused || is_before_named);
+            is_revived |= record.removes(lost) && (!is_excused || is_before_named);
         }
         self.revived += u64::from(is_revived);
+    }
+
+    /// Checks the version of a further write: the cluster must not issue a lost version again.
+    pub(super) fn add_rewrite(&mut self, record: &TrackedObject, next: Version) {
+        self.versions_back += u64::from(next <= record.version);
     }
 
     /// The lost changes that precede a surviving write in their master's log.
@@ -161,64 +125,55 @@ impl PowerVerdict {
         of_master.sum()
     }
 
-    /// Adds the findings to a report.
-    pub(crate) fn report(&self, report: &mut Report) {
-        let lost = self.lost.values().map(Vec::len).sum::<usize>() as u64;
-        report.add(facts! {
-            acknowledged_writes: self.acknowledged,
-            lost_in_window: lost - self.unexcused,
-            oldest_lost_ms: ms(self.oldest_lost),
-        });
+    /// Adds the findings that need the keys' histories to a report.
+    pub(super) fn report(&self, report: &mut Report) {
+        report.add(facts! { lost_in_window: self.excused, oldest_lost_ms: ms(self.oldest_lost) });
         report.check(facts! {
-            lost_writes: self.unexcused,
             lost_before_named_time: self.before_named,
             holes: self.holes(),
             revived_objects: self.revived,
             versions_back: self.versions_back,
-            wrong_values: self.wrong_values,
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::record::tests::{write, written};
     use super::*;
+    use ReadValue::{Absent, Foreign, Written};
 
     fn at(ms: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(ms)
     }
 
-    /// Changes that are sent at these times and take a millisecond. An odd time is a removal's.
-    fn key(master: u64, times: &[u64]) -> KeyHistory {
-        let change = |(version, sent): (u64, &u64)| KeyChange {
-            is_removal: sent % 2 == 1,
-            sent: at(*sent),
-            acknowledged: Some(at(sent + 1)),
-            version: Some(Version(version)),
-        };
-        KeyHistory {
-            number: 0,
-            master: ServerId(master),
-            changes: (0..).zip(times).map(change).collect(),
+    /// Changes that are sent at these times and take a millisecond. The third is a removal.
+    fn key(times: &[u64]) -> TrackedObject {
+        let mut record = TrackedObject::with_history(5);
+        for sent in times {
+            let sequence = record.begin(at(*sent));
+            record.acknowledge(Some(Version(sequence)), at(sent + 1));
         }
-    }
-
-    fn write(index: usize) -> ObservedValue {
-        ObservedValue::Write(index, Version(index as u64))
+        record
     }
 
     /// The power goes at 2,000, a second may be lost, and master 1 is said to be whole until 1,200.
-    fn evaluate(keys: &[(KeyHistory, ObservedValue)], next: u64) -> Vec<&'static str> {
+    fn evaluate(keys: Vec<(u64, TrackedObject, ReadValue)>, next: u64) -> Vec<&'static str> {
         let excuse = AllowedLoss {
+            began: at(2_000),
             cut: at(2_000),
             window: Some(Duration::from_secs(1)),
             kept_until: [(ServerId(1), at(1_200)), (ServerId(2), at(0))].into(),
         };
-        let mut verdict = PowerVerdict::default();
-        for (key, found) in keys {
-            verdict.add(key, *found, Version(next), &excuse);
+        let mut verdict = LossVerdict::default();
+        let mut group = KeyGroup::default();
+        for (master, mut record, found) in keys {
+            group.owner = ServerId(master);
+            verdict.add(&group, "key", &mut record, found, &excuse);
+            verdict.add_rewrite(&record, Version(next));
         }
         let mut report = Report::new("power");
+        group.counts.tally().report(&mut report);
         verdict.report(&mut report);
         let found = report.counts().filter(|(_, count)| *count > 0);
         found.map(|(name, _)| name).collect()
@@ -226,29 +181,30 @@ mod tests {
 
     #[test]
     fn a_lost_tail_within_the_window_is_no_finding() {
-        let keys = [
-            (key(1, &[10, 1_300, 1_501, 1_600]), write(1)),
-            (key(1, &[20, 31, 1_400]), ObservedValue::Nothing),
-            (key(2, &[10, 1_900]), write(1)),
+        let mut unanswered = key(&[10]);
+        unanswered.begin(at(20));
+        let keys = vec![
+            (1, key(&[10, 1_300, 1_500, 1_600]), write(2)),
+            (1, key(&[10, 20, 30, 1_400]), Absent),
+            (1, unanswered, write(1)),
+            (2, key(&[10, 1_900]), write(2)),
         ];
-        assert_eq!(evaluate(&keys, 9), [""; 0]);
+        assert_eq!(evaluate(keys, 9), [""; 0]);
     }
 
     #[test]
     fn each_broken_promise_is_found() {
-        let check_key = |key, found| evaluate(&[(key, found)], 9);
-        assert_eq!(check_key(key(2, &[10, 900]), write(0)), ["lost_writes"]);
-        assert_eq!(check_key(key(2, &[10]), ObservedValue::Nothing), ["lost_writes"]);
-        let revived = check_key(key(2, &[10, 901]), write(0));
-        assert_eq!(revived, ["lost_writes", "revived_objects"]);
-        let early = check_key(key(1, &[10, 1_100]), write(0));
-        assert_eq!(early, ["lost_before_named_time"]);
-        for wrong in [write(1), ObservedValue::Write(0, Version(5)), ObservedValue::Damaged] {
-            assert_eq!(check_key(key(1, &[10]), wrong), ["wrong_values"]);
+        let check = |master, key, found| evaluate(vec![(master, key, found)], 9);
+        assert_eq!(check(2, key(&[10, 900]), write(1)), ["lost_writes"]);
+        assert_eq!(check(2, key(&[10]), Absent), ["lost_writes"]);
+        assert!(check(2, written(2), write(1)).contains(&"lost_writes"));
+        assert_eq!(check(2, key(&[10, 20, 900]), write(2)), ["lost_writes", "revived_objects"]);
+        assert_eq!(check(1, key(&[10, 1_100]), write(1)), ["lost_before_named_time"]);
+        for wrong in [write(4), Written(1, Version(5)), Foreign] {
+            assert_eq!(check(1, key(&[10, 1_500]), wrong), ["wrong_values"]);
         }
-        let tail = (key(1, &[10, 1_500]), write(0));
-        let later = (key(1, &[1_600]), write(0));
-        assert_eq!(evaluate(&[tail.clone(), later], 9), ["holes"]);
-        assert_eq!(evaluate(&[tail], 1), ["versions_back"]);
+        let tail = || (1, key(&[10, 1_500]), write(1));
+        assert_eq!(evaluate(vec![tail(), (1, key(&[1_600]), write(1))], 9), ["holes"]);
+        assert_eq!(evaluate(vec![tail()], 2), ["versions_back"]);
     }
 }

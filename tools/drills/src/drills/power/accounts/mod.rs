@@ -22,8 +22,8 @@ use self::native::NativeAccounts;
 use super::within;
 use crate::harness::background::{Background, Stop};
 use crate::harness::front::DrillFront;
-use crate::harness::ledger::AllowedLoss;
 use crate::harness::report::{Report, facts};
+use crate::harness::workload::AllowedLoss;
 use crate::harness::workload::ClusterAccess;
 
 /// The longest pause between two entries of a task.
