@@ -1,6 +1,7 @@
 //! What the drills share: the cluster, the checked workload, the faults and the report.
 
 pub(crate) mod background;
+pub(crate) mod bank;
 pub(crate) mod binary;
 pub(crate) mod counts;
 pub(crate) mod down;

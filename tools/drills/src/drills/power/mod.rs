@@ -5,7 +5,7 @@
 //! 2. The power goes only after every master has cleaned, and the accounts were filled longer ago
 //!    than a sync may wait.
 
-mod accounts;
+pub(crate) mod accounts;
 mod outage;
 mod restart;
 

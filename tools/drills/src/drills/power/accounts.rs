@@ -7,20 +7,16 @@
 //! 2. The client and the front are gone when the workload has finished, so they repeat no change after
 //!    a reboot.
 
-mod hashes;
-mod journal;
-mod native;
-
 use std::time::{Duration, SystemTime};
 
 use paxos::rng::SplitMix;
 use ramkeep_command_runtime::Failure;
 
-use self::hashes::{HashAccounts, found_by_check};
-use self::journal::{JournalEntry, TASKS, audit};
-use self::native::NativeAccounts;
 use super::within;
 use crate::harness::background::{Background, Stop};
+use crate::harness::bank::hashes::{HashAccounts, found_by_check};
+use crate::harness::bank::journal::{JournalEntry, TASKS, audit};
+use crate::harness::bank::native::NativeAccounts;
 use crate::harness::front::DrillFront;
 use crate::harness::report::{Report, facts};
 use crate::harness::workload::AllowedLoss;
@@ -30,7 +26,7 @@ use crate::harness::workload::ClusterAccess;
 const MAX_PAUSE: Duration = Duration::from_millis(40);
 
 /// A client that changes accounts.
-trait AccountWriter {
+pub(crate) trait AccountWriter {
     /// Number of accounts.
     const ACCOUNTS: u64;
     /// One entry in this many has a transfer.

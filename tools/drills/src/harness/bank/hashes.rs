@@ -9,8 +9,8 @@ use ramkeep_resp::protocol::Reply;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use super::AccountWriter;
 use super::journal::OPENING_BALANCE;
+use crate::drills::power::accounts::AccountWriter;
 use crate::harness::binary::DrillBinary;
 use crate::harness::front::DrillFront;
 use crate::harness::workload::ClusterAccess;
@@ -22,14 +22,14 @@ const FIELDS: u64 = 3_000;
 const DAMAGED: &str = "the collection is damaged";
 
 /// A connection to the hashes.
-pub(super) struct HashAccounts(RedisClient);
+pub(crate) struct HashAccounts(RedisClient);
 
 /// The contents of all hashes.
 #[derive(Default)]
-pub(super) struct HashContents {
-    pub(super) balances: Vec<Option<i64>>,
+pub(crate) struct HashContents {
+    pub(crate) balances: Vec<Option<i64>>,
     /// The hashes that cannot be read, or have other fields than they were given.
-    pub(super) damaged: u64,
+    pub(crate) damaged: u64,
 }
 
 fn key(hash: u64) -> String {
@@ -41,7 +41,7 @@ fn field(number: u64) -> String {
 }
 
 impl HashAccounts {
-    pub(super) async fn connect(address: &str) -> Result<Self, Failure> {
+    pub(crate) async fn connect(address: &str) -> Result<Self, Failure> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Self(RedisClient::new(stream)))
@@ -52,7 +52,7 @@ impl HashAccounts {
         replies.map_err(|error| Failure::new(format_args!("the front does not answer: {error}")))
     }
 
-    pub(super) async fn fill(front: &DrillFront) -> Result<(), Failure> {
+    pub(crate) async fn fill(front: &DrillFront) -> Result<(), Failure> {
         let mut connection = Self::connect(front.address()).await?;
         for hash in 0..HASHES {
             let mut command = vec!["HSET".to_owned(), key(hash)];
@@ -64,7 +64,7 @@ impl HashAccounts {
         Ok(())
     }
 
-    pub(super) async fn contents(front: &DrillFront) -> Result<HashContents, Failure> {
+    pub(crate) async fn contents(front: &DrillFront) -> Result<HashContents, Failure> {
         let mut connection = Self::connect(front.address()).await?;
         let mut contents = HashContents::default();
         for hash in 0..HASHES {
@@ -86,7 +86,7 @@ impl HashAccounts {
 }
 
 /// The damaged collections that `ramkeep resp check` finds. It also reads what no command shows.
-pub(super) async fn found_by_check(access: &ClusterAccess) -> Result<u64, Failure> {
+pub(crate) async fn found_by_check(access: &ClusterAccess) -> Result<u64, Failure> {
     let mut command = DrillBinary::OWN.command(access, &["resp", "check"])?;
     let output = command.output().await?;
     // The command prints its summary even if it fails because of damage.

@@ -3,31 +3,31 @@
 use ramkeep_client::{Client, Error, NewObject, NewValue, Object, Table, Transaction};
 use ramkeep_command_runtime::Failure;
 
-use super::AccountWriter;
 use super::journal::OPENING_BALANCE;
+use crate::drills::power::accounts::AccountWriter;
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
-pub(super) const TABLE: &str = "accounts";
+pub(crate) const TABLE: &str = "accounts";
 
 /// A client and its table of accounts.
 #[derive(Clone)]
-pub(super) struct NativeAccounts {
+pub(crate) struct NativeAccounts {
     client: Client,
     table: Table,
 }
 
 impl NativeAccounts {
-    pub(super) async fn connect(access: &ClusterAccess) -> Result<Self, Failure> {
+    pub(crate) async fn connect(access: &ClusterAccess) -> Result<Self, Failure> {
         let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         let table = client.create_table(TABLE).await?;
         Ok(Self { client, table })
     }
 
-    pub(super) fn with_fast_commits(self, are_fast: bool) -> Self {
+    pub(crate) fn with_fast_commits(self, are_fast: bool) -> Self {
         Self { client: self.client.with_fast_commits(are_fast), ..self }
     }
 
-    pub(super) async fn fill(&self) -> Result<(), Error> {
+    pub(crate) async fn fill(&self) -> Result<(), Error> {
         let mut opening = self.client.transaction();
         let value = NewValue::Counter(OPENING_BALANCE);
         for key in keys() {
@@ -36,7 +36,7 @@ impl NativeAccounts {
         opening.commit().await
     }
 
-    pub(super) async fn balances(&self) -> Result<Vec<Option<i64>>, Error> {
+    pub(crate) async fn balances(&self) -> Result<Vec<Option<i64>>, Error> {
         let all = self.table.multi_read(&Vec::from_iter(keys())).await?;
         let balance = |found: &Option<Object>| found.as_ref()?.counter();
         Ok(all.iter().map(balance).collect())

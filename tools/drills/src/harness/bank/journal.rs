@@ -10,17 +10,17 @@ use std::time::SystemTime;
 use paxos::rng::SplitMix;
 
 /// The initial balance of each account.
-pub(super) const OPENING_BALANCE: i64 = 1_000;
+pub(crate) const OPENING_BALANCE: i64 = 1_000;
 /// One account in this many is a tally.
 const TALLY_STRIDE: u64 = 10;
 /// The tasks that share the tallies.
-pub(super) const TASKS: u64 = 2;
+pub(crate) const TASKS: u64 = 2;
 /// The largest amount of a transfer.
 const MAX_AMOUNT: u64 = 50;
 
 /// An amount that moves between two accounts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Transfer {
+pub(crate) struct Transfer {
     from: u64,
     to: u64,
     amount: i64,
@@ -28,15 +28,15 @@ pub(super) struct Transfer {
 
 /// Changes that take effect together or not at all.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct JournalEntry {
+pub(crate) struct JournalEntry {
     tally: u64,
     transfer: Option<Transfer>,
-    pub(super) acknowledged: Option<SystemTime>,
+    pub(crate) acknowledged: Option<SystemTime>,
 }
 
 impl JournalEntry {
     /// Draws a random entry for `task`. A transfer goes between the two halves of the accounts.
-    pub(super) fn draw(task: u64, accounts: u64, transfers: bool, random: &mut SplitMix) -> Self {
+    pub(crate) fn draw(task: u64, accounts: u64, transfers: bool, random: &mut SplitMix) -> Self {
         let groups = accounts / TALLY_STRIDE;
         let tally = (random.below(groups / TASKS) * TASKS + task) * TALLY_STRIDE;
         let side = random.below(2);
@@ -53,7 +53,7 @@ impl JournalEntry {
     }
 
     /// The accounts that this entry changes, each with its delta.
-    pub(super) fn changes(&self) -> Vec<(u64, i64)> {
+    pub(crate) fn changes(&self) -> Vec<(u64, i64)> {
         let mut changes = vec![(self.tally, 1)];
         if let Some(Transfer { from, to, amount }) = self.transfer {
             changes.extend([(from, -amount), (to, amount)]);
@@ -64,21 +64,21 @@ impl JournalEntry {
 
 /// The result of an audit.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Audit {
-    pub(super) acknowledged: u64,
+pub(crate) struct Audit {
+    pub(crate) acknowledged: u64,
     /// Acknowledged entries that the cluster has not kept.
-    pub(super) lost: u64,
+    pub(crate) lost: u64,
     /// Those that it need not keep. They do not count as lost.
-    pub(super) excused: u64,
+    pub(crate) excused: u64,
     /// Accounts that are missing, or differ from the sum of the kept entries.
-    pub(super) wrong_balances: u64,
+    pub(crate) wrong_balances: u64,
     /// The absolute change in the total of all accounts except the tallies.
-    pub(super) total_off_by: u64,
+    pub(crate) total_off_by: u64,
 }
 
 /// Compares the balances with the entries, which are in the order of their tasks. Entries that were
 /// acknowledged from `excused_from` on may be lost.
-pub(super) fn audit(
+pub(crate) fn audit(
     entries: &[JournalEntry],
     balances: &[Option<i64>],
     excused_from: Option<SystemTime>,
