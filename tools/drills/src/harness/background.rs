@@ -17,6 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Stop(Arc<AtomicBool>);
 
 impl Stop {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Relaxed);
+    }
+
     /// Whether the load must stop.
     pub(crate) fn is_set(&self) -> bool {
         self.0.load(Relaxed)
@@ -55,7 +59,7 @@ impl<T: Send + 'static> Background<T> {
 
     /// Stops the load, and returns its result.
     pub(crate) async fn finish(&mut self) -> Result<T, Failure> {
-        self.stop.0.store(true, Relaxed);
+        self.stop.set();
         let ended = (&mut self.end).await;
         ended.unwrap_or_else(|_| Err(Failure::new("the load of the drill ended by a panic")))
     }
@@ -63,7 +67,7 @@ impl<T: Send + 'static> Background<T> {
 
 impl<T> Drop for Background<T> {
     fn drop(&mut self) {
-        self.stop.0.store(true, Relaxed);
+        self.stop.set();
     }
 }
 

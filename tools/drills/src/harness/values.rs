@@ -8,6 +8,7 @@
 //! ```
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use paxos::rng::SplitMix;
 use ramkeep_client::TableId;
@@ -67,6 +68,11 @@ pub(crate) fn mean(sizes: &RangeInclusive<usize>) -> f64 {
     let min = *sizes.start() as f64;
     let max = *sizes.end() as f64;
     if max > min { (max - min) / (max / min).ln() } else { min }
+}
+
+/// A random time up to `max`.
+pub(crate) fn within(max: Duration, random: &mut SplitMix) -> Duration {
+    Duration::from_micros(random.below(max.as_micros() as u64 + 1))
 }
 
 /// A random element. `among` must not be empty.

@@ -10,25 +10,24 @@ use std::time::{Duration, Instant};
 use clap::{Args, value_parser};
 use parking_lot::Mutex;
 use ramkeep_client::limits::MAX_TRANSACTION_KEYS;
-use ramkeep_client::{Client, Error, NewObject, NewValue, Table};
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::Failure;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
+use tokio::task::JoinSet;
 
-use self::teller::{ACCOUNTS, COUNTS, account, balance};
-use crate::harness::background::{Background, Stop};
+use crate::harness::background::{Background, Stop, until};
+use crate::harness::bank::journal::{BankPlan, EntryOutcome, total_off_by};
+use crate::harness::bank::native::{ACCOUNTS, NativeAccounts, TALLIES};
 use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
 use crate::harness::testbed::{Round, Testbed};
-use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::harness::workload::{AllowedLoss, ClusterAccess};
 
-/// The initial balance of each account.
-const OPENING_BALANCE: i64 = 1_000;
 /// Interval between audits, and between polls of the tellers.
 const LOOP_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -36,7 +35,7 @@ const LOOP_INTERVAL: Duration = Duration::from_millis(20);
 const AFTER_HELP: &str = "\
 After each kill of a server, a client is killed or stopped, and a quarter of the accounts moves. JSON: \
 transfers, conflicts, audits, servers_killed, clients_killed, moves, and longest_lock_ms (from the end of a \
-client until an audit has read all accounts). These must be 0: wrong_totals, overdrawn_accounts, \
+client until an audit has read all accounts). These must be 0: wrong_totals, wrong_accounts, overdrawn_accounts, \
 lost_transfers, miscounted_transfers (ran twice or not at all), failed_transfers.";
 
 /// Flags of `drill bank`.
@@ -72,59 +71,83 @@ struct Audits {
 }
 
 /// The tellers of a drill.
+#[derive(Default)]
 struct Tellers {
     access: ClusterAccess,
     accounts: u64,
     running: Vec<Child>,
-    /// The last line of each teller so far, by its number.
-    reported: Arc<Mutex<Vec<Value>>>,
+    /// The tasks that read the tellers' output.
+    readers: JoinSet<()>,
+    reported: Arc<Mutex<TellerReports>>,
 }
 
-/// The accounts, as the drill's own client sees them.
-#[derive(Clone)]
-struct Auditor {
-    client: Client,
-    table: Table,
-    keys: Vec<String>,
+/// What the tellers have printed so far.
+#[derive(Default)]
+struct TellerReports {
+    journals: Vec<Vec<EntryOutcome>>,
+    /// The conflicts of each teller.
+    conflicts: Vec<u64>,
+    transfers: u64,
+    has_failure: bool,
+}
+
+impl TellerReports {
+    fn add(&mut self, line: &str) -> Option<()> {
+        let line: Value = serde_json::from_str(line).ok()?;
+        let task = line["task"].as_u64()?;
+        let outcome = teller::outcome(&line);
+        self.transfers += u64::from(matches!(outcome, EntryOutcome::Committed(..)));
+        self.has_failure |= matches!(outcome, EntryOutcome::Failed(..));
+        self.journals[task as usize].push(outcome);
+        self.conflicts[(task / teller::TASKS) as usize] = line["conflicts"].as_u64()?;
+        Some(())
+    }
 }
 
 impl Tellers {
     fn start_one(&mut self) -> Result<(), Failure> {
         let reported = self.reported.clone();
-        let number = self.reported.lock().len();
-        reported.lock().push(Value::Null);
+        let number = self.readers.len();
+        reported.lock().conflicts.push(0);
+        reported.lock().journals.extend((0..teller::TASKS).map(|_| Vec::new()));
         let arguments = ["drill", "teller", &number.to_string(), &self.accounts.to_string()];
         let mut command = DrillBinary::OWN.command(&self.access, &arguments)?;
         let command = command.stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut child = command.kill_on_drop(true).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        tokio::spawn(async move {
+        self.readers.spawn(async move {
             while let Ok(Some(line)) = lines.next_line().await {
-                if let Ok(counts) = serde_json::from_str(&line) {
-                    reported.lock()[number] = counts;
-                }
+                reported.lock().add(&line);
             }
         });
         self.running.push(child);
         Ok(())
     }
 
-    fn sum(&self, name: &str) -> u64 {
-        self.reported.lock().iter().filter_map(|counts| counts[name].as_u64()).sum()
+    fn transfers(&self) -> u64 {
+        self.reported.lock().transfers
     }
 
-    /// Waits until `transfers` transfers are acknowledged.
+    /// Waits until `transfers` transfers are acknowledged, or one has failed and so ended its task.
     async fn reach(&self, transfers: u64) -> Result<(), Failure> {
-        let mut progress = (self.sum("transfers"), Instant::now());
-        while progress.0 < transfers {
-            tokio::time::sleep(LOOP_INTERVAL).await;
-            if self.sum("transfers") > progress.0 {
-                progress = (self.sum("transfers"), Instant::now());
-            } else if progress.1.elapsed() > WAIT_TIMEOUT {
-                return Err(Failure::new(format!("no transfer was made for {WAIT_TIMEOUT:?}")));
-            }
+        let has_failure = || self.reported.lock().has_failure;
+        while self.transfers() < transfers && !has_failure() {
+            let seen = self.transfers();
+            until("a transfer", LOOP_INTERVAL, || self.transfers() > seen || has_failure()).await?;
         }
         Ok(())
+    }
+
+    /// Kills all tellers, and reads their last lines.
+    async fn finish(mut self) -> Result<TellerReports, Failure> {
+        for teller in &mut self.running {
+            teller.kill().await?;
+        }
+        self.readers.join_all().await;
+        let mut reported = std::mem::take(&mut *self.reported.lock());
+        // Each task may have been killed with an entry in flight.
+        reported.journals.iter_mut().for_each(|journal| journal.push(EntryOutcome::Unknown));
+        Ok(reported)
     }
 
     /// Kills or stops the oldest teller in the middle of its work. Returns the time until all accounts
@@ -132,7 +155,7 @@ impl Tellers {
     async fn interrupt(
         &mut self,
         signal: Signal,
-        auditor: &Auditor,
+        auditor: &NativeAccounts,
         audits: &mut Audits,
     ) -> Result<Duration, Failure> {
         let mut child = self.running.remove(0);
@@ -140,7 +163,7 @@ impl Tellers {
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let pid = pid.ok_or_else(|| Failure::new("a teller has ended by itself"))?;
         kill_process(pid, signal).map_err(Failure::new)?;
-        auditor.audit(audits).await?;
+        audits.add(auditor).await?;
         let took = began.elapsed();
         if signal == Signal::STOP {
             kill_process(pid, Signal::CONT).map_err(Failure::new)?;
@@ -153,45 +176,26 @@ impl Tellers {
     }
 }
 
-impl Auditor {
-    async fn connect(access: &ClusterAccess, accounts: u64) -> Result<Self, Failure> {
-        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
-        Ok(Self {
-            table: client.create_table(ACCOUNTS).await?,
-            keys: (0..accounts).map(account).collect(),
-            client,
-        })
-    }
-
-    async fn open_accounts(&self) -> Result<(), Error> {
-        let mut opening = self.client.transaction();
-        let value = NewValue::Counter(OPENING_BALANCE);
-        for key in &self.keys {
-            opening.put(&self.table, key, NewObject { value, ttl: None });
-        }
-        opening.commit().await
-    }
-
-    async fn audit(&self, audits: &mut Audits) -> Result<(), Error> {
-        let all = self.client.transact(async |tx| tx.multi_read(&self.table, &self.keys).await);
-        let all = Vec::from_iter(all.await?.iter().map(|object| balance(object.as_ref())));
-        audits.done += 1;
-        audits.wrong_totals +=
-            u64::from(all.iter().sum::<i64>() != OPENING_BALANCE * all.len() as i64);
-        audits.overdrawn += all.iter().filter(|balance| **balance < 0).count() as u64;
+impl Audits {
+    /// Checks what holds at every moment, even while transfers run.
+    async fn add(&mut self, auditor: &NativeAccounts) -> Result<(), Failure> {
+        let all = auditor.snapshot().await?;
+        self.done += 1;
+        self.wrong_totals += u64::from(total_off_by(&all) != 0);
+        self.overdrawn += all.iter().flatten().filter(|balance| **balance < 0).count() as u64;
         Ok(())
     }
 }
 
 async fn keep_auditing(
     access: ClusterAccess,
-    accounts: u64,
+    plan: BankPlan,
     stop: Stop,
 ) -> Result<Audits, Failure> {
-    let auditor = Auditor::connect(&access, accounts).await?;
+    let auditor = NativeAccounts::open(access.connect_for_recovery().await?, plan).await?;
     let mut audits = Audits::default();
     while !stop.is_set() {
-        auditor.audit(&mut audits).await?;
+        audits.add(&auditor).await?;
         tokio::time::sleep(LOOP_INTERVAL).await;
     }
     Ok(audits)
@@ -205,20 +209,17 @@ impl BankArgs {
         let mut testbed = Testbed::begin("bank", round, setup).await?;
         let access = testbed.access.clone();
         let accounts = self.accounts;
+        let plan = teller::plan(accounts);
+        let client = access.connect_for_recovery().await?;
         if self.together {
-            keep_together(&access).await?;
+            client.keep_together(ACCOUNTS, true).await?;
+            client.keep_together(TALLIES, true).await?;
         }
-        let auditor = Auditor::connect(&access, accounts).await?;
-        let counts = auditor.client.create_table(COUNTS).await?;
-        auditor.open_accounts().await?;
-        let mut tellers = Tellers {
-            access: access.clone(),
-            accounts,
-            running: Vec::new(),
-            reported: Arc::default(),
-        };
+        let auditor = NativeAccounts::open(client, plan).await?;
+        auditor.fill().await?;
+        let mut tellers = Tellers { access: access.clone(), accounts, ..Tellers::default() };
         (0..self.tellers).try_for_each(|_| tellers.start_one())?;
-        let mut auditing = Background::start(move |stop| keep_auditing(access, accounts, stop));
+        let mut auditing = Background::start(move |stop| keep_auditing(access, plan, stop));
         let mut audits = Audits::default();
         let mut longest = Duration::ZERO;
         for kill in 0..self.kills {
@@ -228,20 +229,19 @@ impl BankArgs {
             move_quarter(&mut testbed, at).await?;
             let signal = [Signal::KILL, Signal::STOP][kill as usize % 2];
             longest = longest.max(tellers.interrupt(signal, &auditor, &mut audits).await?);
-            let transfers = tellers.sum("transfers");
+            let transfers = tellers.transfers();
             let kills = kill + 1;
             round.timeline.print(format_args!("{transfers} transfers, {kills} kills"));
         }
         tellers.reach(self.transfers).await?;
-        for teller in &mut tellers.running {
-            teller.kill().await?;
-        }
+        let reported = tellers.finish().await?;
         let others = auditing.finish().await?;
-        let acknowledged = tellers.reported.lock().clone();
-        auditor.audit(&mut audits).await?;
+        audits.add(&auditor).await?;
+        let balances = auditor.balances(reported.journals.len() as u64).await?;
+        let audit = plan.audit(&reported.journals, &balances, &AllowedLoss::none());
         testbed.report.add(facts! {
-            transfers: tellers.sum("transfers"),
-            conflicts: tellers.sum("conflicts"),
+            transfers: audit.acknowledged,
+            conflicts: reported.conflicts.iter().sum::<u64>(),
             audits: audits.done + others.done,
             servers_killed: self.kills,
             clients_killed: self.kills,
@@ -251,18 +251,13 @@ impl BankArgs {
         testbed.report.check(facts! {
             wrong_totals: audits.wrong_totals + others.wrong_totals,
             overdrawn_accounts: audits.overdrawn + others.overdrawn,
-            lost_transfers: lost(&counts, &acknowledged).await?,
-            miscounted_transfers: tellers.sum("miscounted"),
-            failed_transfers: tellers.sum("failed"),
+            wrong_accounts: audit.wrong_balances,
+            lost_transfers: audit.lost,
+            miscounted_transfers: audit.miscounted,
+            failed_transfers: audit.failed,
         });
         testbed.finish().await
     }
-}
-
-async fn keep_together(access: &ClusterAccess) -> Result<(), Failure> {
-    let client = access.connect().await?;
-    client.keep_together(ACCOUNTS, true).await?;
-    Ok(client.keep_together(COUNTS, true).await?)
 }
 
 /// Moves a quarter of the accounts to the server with this index, as soon as it takes them.
@@ -281,21 +276,4 @@ async fn move_quarter(testbed: &mut Testbed, at: usize) -> Result<(), Failure> {
             CommandEnd::Failed { .. } => tokio::time::sleep(LOOP_INTERVAL).await,
         }
     }
-}
-
-/// Counts the acknowledged transfers that are missing from the tellers' stored counters.
-async fn lost(counts: &Table, acknowledged: &[Value]) -> Result<u64, Failure> {
-    let mut left =
-        Vec::from_iter(acknowledged.iter().map(|counts| counts["transfers"].as_u64().unwrap_or(0)));
-    let mut all = counts.scan();
-    while let Some((key, count)) = all.next().await.transpose()? {
-        let teller = String::from_utf8_lossy(&key)
-            .split('/')
-            .next()
-            .and_then(|number| number.parse::<usize>().ok());
-        if let Some(left) = teller.and_then(|teller| left.get_mut(teller)) {
-            *left = left.saturating_sub(balance(Some(&count)).cast_unsigned());
-        }
-    }
-    Ok(left.iter().sum())
 }

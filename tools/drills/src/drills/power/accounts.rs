@@ -7,70 +7,41 @@
 //! 2. The client and the front are gone when the workload has finished, so they repeat no change after
 //!    a reboot.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use paxos::rng::SplitMix;
 use ramkeep_command_runtime::Failure;
 
-use super::within;
-use crate::harness::background::{Background, Stop};
-use crate::harness::bank::hashes::{HashAccounts, found_by_check};
-use crate::harness::bank::journal::{JournalEntry, TASKS, audit};
-use crate::harness::bank::native::NativeAccounts;
+use crate::harness::background::Background;
+use crate::harness::bank::Bank;
+use crate::harness::bank::hashes::{ALL_FIELDS, HashAccounts, found_by_check};
+use crate::harness::bank::journal::{BankPlan, EntryOutcome};
+use crate::harness::bank::native::{ACCOUNTS, NativeAccounts, TALLIES};
 use crate::harness::front::DrillFront;
 use crate::harness::report::{Report, facts};
-use crate::harness::workload::AllowedLoss;
-use crate::harness::workload::ClusterAccess;
+use crate::harness::workload::{AllowedLoss, ClusterAccess};
 
 /// The longest pause between two entries of a task.
 const MAX_PAUSE: Duration = Duration::from_millis(40);
-
-/// A client that changes accounts.
-pub(crate) trait AccountWriter {
-    /// Number of accounts.
-    const ACCOUNTS: u64;
-    /// One entry in this many has a transfer.
-    const TRANSFER_ONE_IN: u64;
-
-    /// Adds amounts to accounts atomically.
-    async fn add(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure>;
-}
-
-/// The entries that a task has sent, and the failure that stopped it, if any.
-#[derive(Default)]
-struct TaskJournal {
-    entries: Vec<JournalEntry>,
-    failure: Option<(SystemTime, Failure)>,
-}
-
-/// The tasks that change one kind of accounts, and the entries of those that have ended.
-#[derive(Default)]
-struct Tasks {
-    running: Vec<Background<TaskJournal>>,
-    entries: Vec<JournalEntry>,
-    failed: u64,
-}
-
-impl Tasks {
-    async fn finish(&mut self, excused: SystemTime) -> Result<(), Failure> {
-        for mut task in self.running.drain(..) {
-            let journal = task.finish().await?;
-            self.entries.extend(journal.entries);
-            if let Some((_, failure)) = journal.failure.filter(|(at, _)| *at < excused) {
-                tracing::warn!(%failure, "a change of the accounts failed");
-                self.failed += 1;
-            }
-        }
-        Ok(())
-    }
-}
+/// The tasks of each kind of accounts.
+const TASKS: u64 = 2;
+/// The number of native accounts and tallies.
+const COUNTERS: u64 = 200;
 
 /// The workload.
 pub(super) struct AccountLoad {
     front: DrillFront,
     are_fast: bool,
-    native: Tasks,
-    hashes: Tasks,
+    native: BankPlan,
+    hashes: BankPlan,
+    /// The native tasks come first, here and among the journals.
+    running: Vec<Background<Vec<EntryOutcome>>>,
+    journals: Vec<Vec<EntryOutcome>>,
+}
+
+/// A tenth of all accounts are tallies, so that each master has some.
+fn plan(all: u64, transfer_one_in: u64, seed: u64) -> BankPlan {
+    let tallies_per_task = all / 10 / TASKS;
+    BankPlan { accounts: all - TASKS * tallies_per_task, tallies_per_task, transfer_one_in, seed }
 }
 
 impl AccountLoad {
@@ -81,42 +52,40 @@ impl AccountLoad {
         are_fast: bool,
     ) -> Result<Self, Failure> {
         // Commits take one phase in some rounds, and mostly two in the others.
-        let client = access.connect().await?;
-        for table in [native::TABLE, "db0"] {
+        let client = access.connect_for_recovery().await?;
+        for table in [ACCOUNTS, TALLIES, "db0"] {
             client.keep_together(table, seed % 5 < 3).await?;
             client.create_table(table).await?;
         }
-        let mut load = Self {
-            are_fast,
-            front: DrillFront::start(access, are_fast).await?,
-            native: Tasks::default(),
-            hashes: Tasks::default(),
-        };
-        NativeAccounts::connect(access).await?.fill().await?;
-        HashAccounts::fill(&load.front).await?;
-        let mut seeds = SplitMix(seed);
-        for task in 0..TASKS {
+        let front = DrillFront::start(access, are_fast).await?;
+        let native = plan(COUNTERS, 1, seed);
+        let hashes = plan(ALL_FIELDS, 2, !seed);
+        NativeAccounts::open(client, native).await?.fill().await?;
+        HashAccounts::fill(&front, hashes).await?;
+        let running = Vec::from_iter((0..2 * TASKS).map(|task| {
             let access = access.clone();
-            let random = SplitMix(seeds.draw());
-            load.native.running.push(Background::start(move |stop| async move {
-                let writer = NativeAccounts::connect(&access).await?.with_fast_commits(are_fast);
-                Ok(run_task(writer, task, random, &stop).await)
-            }));
-            let address = load.front.address().to_owned();
-            let random = SplitMix(seeds.draw());
-            load.hashes.running.push(Background::start(move |stop| async move {
-                let writer = HashAccounts::connect(&address).await?;
-                Ok(run_task(writer, task, random, &stop).await)
-            }));
-        }
-        Ok(load)
+            let address = front.address().to_owned();
+            Background::start(move |stop| async move {
+                let plan = if task < TASKS { native } else { hashes };
+                let bank = if task < TASKS {
+                    let client = access.connect_for_recovery().await?;
+                    NativeAccounts::open(client, plan).await?.for_task(are_fast)
+                } else {
+                    Bank::Hashes(HashAccounts::connect(&address).await?)
+                };
+                let mut journal = Vec::new();
+                bank.run(plan, task % TASKS, MAX_PAUSE, stop, |it| journal.push(it)).await;
+                Ok(journal)
+            })
+        }));
+        Ok(Self { front, are_fast, native, hashes, running, journals: Vec::new() })
     }
 
-    /// Stops the workload, if it runs, without waiting for answers. Entries that failed after `excused`
-    /// do not count.
-    pub(super) async fn finish(&mut self, excused: SystemTime) -> Result<(), Failure> {
-        self.native.finish(excused).await?;
-        self.hashes.finish(excused).await?;
+    /// Stops the workload, if it runs, without waiting for answers.
+    pub(super) async fn finish(&mut self) -> Result<(), Failure> {
+        for mut task in self.running.drain(..) {
+            self.journals.push(task.finish().await?);
+        }
         self.front.kill().await
     }
 
@@ -127,12 +96,13 @@ impl AccountLoad {
         excuse: &AllowedLoss,
         report: &mut Report,
     ) -> Result<(), Failure> {
-        let excused_from =
-            excuse.window.filter(|_| self.are_fast).map(|window| excuse.cut - window);
-        let balances = NativeAccounts::connect(access).await?.balances().await?;
-        let native = audit(&self.native.entries, &balances, excused_from);
+        let may = AllowedLoss { window: excuse.window.filter(|_| self.are_fast), ..excuse.clone() };
+        let (native, hashes) = self.journals.split_at(TASKS as usize);
+        let counters =
+            NativeAccounts::open(access.connect_for_recovery().await?, self.native).await?;
+        let native = self.native.audit(native, &counters.balances(TASKS).await?, &may);
         let contents = HashAccounts::contents(&DrillFront::start(access, false).await?).await?;
-        let hashes = audit(&self.hashes.entries, &contents.balances, excused_from);
+        let hashes = self.hashes.audit(hashes, &contents.balances, &may);
         let damaged = contents.damaged.max(found_by_check(access).await?);
         report.add(facts! {
             acknowledged_transfers: native.acknowledged,
@@ -143,7 +113,8 @@ impl AccountLoad {
             lost_transfers: native.lost,
             wrong_accounts: native.wrong_balances,
             accounts_total_off_by: native.total_off_by,
-            failed_account_changes: self.native.failed + self.hashes.failed,
+            failed_account_changes: native.failed + hashes.failed,
+            miscounted_transfers: native.miscounted + hashes.miscounted,
             idle_workloads: u64::from(native.acknowledged == 0) + u64::from(hashes.acknowledged == 0),
         });
         report.check(facts! {
@@ -154,29 +125,4 @@ impl AccountLoad {
         });
         Ok(())
     }
-}
-
-/// Sends entries until one fails, or the load is stopped.
-async fn run_task<W: AccountWriter>(
-    mut writer: W,
-    task: u64,
-    mut random: SplitMix,
-    stop: &Stop,
-) -> TaskJournal {
-    let mut journal = TaskJournal::default();
-    while journal.failure.is_none() && !stop.is_set() {
-        let transfers = random.below(W::TRANSFER_ONE_IN) == 0;
-        let mut entry = JournalEntry::draw(task, W::ACCOUNTS, transfers, &mut random);
-        let changes = entry.changes();
-        tokio::select! {
-            () = stop.wait() => {}
-            added = writer.add(&changes) => match added {
-                Ok(()) => entry.acknowledged = Some(SystemTime::now()),
-                Err(failure) => journal.failure = Some((SystemTime::now(), failure)),
-            },
-        }
-        journal.entries.push(entry);
-        tokio::time::sleep(within(MAX_PAUSE, &mut random)).await;
-    }
-    journal
 }

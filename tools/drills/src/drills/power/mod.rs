@@ -5,11 +5,11 @@
 //! 2. The power goes only after every master has cleaned, and the accounts were filled longer ago
 //!    than a sync may wait.
 
-pub(crate) mod accounts;
+mod accounts;
 mod outage;
 mod restart;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use humantime::format_duration;
@@ -18,11 +18,11 @@ use ramkeep_command_runtime::{Failure, Size, units};
 use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::disk::{DiskLimit, DiskReport};
 
-use crate::harness::counts::ms;
 use crate::harness::flags::Rounds;
 use crate::harness::report::{Report, Series, facts, table};
 use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
 use crate::harness::testbed::Round;
+use crate::harness::values::within;
 use crate::harness::workload::{AllowedLoss, VerifiedWorkload};
 use accounts::AccountLoad;
 use outage::Warning;
@@ -73,7 +73,7 @@ with kind, seed and story), oldest_lost_ms (the largest age of a write that a su
 lost_writes (those that were promised), holes (lost although a later write of their master survived). \
 Beside plain writes, a client transfers amounts between counters, and a front between the fields of 16 large \
 hashes. These must be 0 too: lost_transfers, wrong_accounts, accounts_total_off_by, damaged_collections, \
-lost_hash_changes, wrong_fields, fields_total_off_by, failed_account_changes, idle_workloads.")]
+lost_hash_changes, wrong_fields, fields_total_off_by, failed_account_changes, miscounted_transfers, idle_workloads.")]
 pub struct PowerArgs {
     /// How the power goes
     #[arg(
@@ -212,7 +212,7 @@ impl PowerArgs {
         if let Some(idle_workload) = story.idle_workload {
             match idle_workload {
                 IdleWorkload::PlainWrites => load.finish().await?,
-                IdleWorkload::Accounts => accounts.finish(SystemTime::now()).await?,
+                IdleWorkload::Accounts => accounts.finish().await?,
             }
             timeline.print("one of the two workloads has ended");
             tokio::time::sleep(2 * SYNC_INTERVAL).await;
@@ -233,7 +233,7 @@ impl PowerArgs {
         let outage = story.warning.run(&mut site, &mut random, &mut report);
         let outage = outage.await?;
         load.finish().await?;
-        accounts.finish(outage.began).await?;
+        accounts.finish().await?;
         for &at in &outage.machines {
             site.machines[at].reboot()?;
         }
@@ -256,11 +256,6 @@ impl PowerArgs {
         accounts.check(&site.access, &excuse, &mut report).await?;
         Ok(report)
     }
-}
-
-/// A random time up to `max`.
-fn within(max: Duration, random: &mut SplitMix) -> Duration {
-    Duration::from_micros(random.below(max.as_micros() as u64 + 1))
 }
 
 /// Waits until every master has freed a segment.

@@ -7,11 +7,12 @@ use ramkeep_cluster::watch::{STATUS_POLL_INTERVAL, WAIT_TIMEOUT};
 use ramkeep_command_runtime::Failure;
 use rustix::process::Signal;
 
-use super::{ONE_IN, within};
+use super::ONE_IN;
 use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::report::{Report, facts};
 use crate::harness::site::{Site, watchers};
+use crate::harness::values::within;
 
 /// Maximum delay between the warnings to two machines.
 const MAX_WARNING_STAGGER: Duration = Duration::from_millis(500);

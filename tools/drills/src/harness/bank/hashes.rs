@@ -9,8 +9,7 @@ use ramkeep_resp::protocol::Reply;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use super::journal::OPENING_BALANCE;
-use crate::drills::power::accounts::AccountWriter;
+use super::journal::{BankPlan, JournalEntry};
 use crate::harness::binary::DrillBinary;
 use crate::harness::front::DrillFront;
 use crate::harness::workload::ClusterAccess;
@@ -18,6 +17,8 @@ use crate::harness::workload::ClusterAccess;
 const HASHES: u64 = 16;
 /// Fields per hash. A hash of this size is a tree of objects that spans all masters.
 const FIELDS: u64 = 3_000;
+/// The number of accounts and tallies. They are dealt to the hashes in turn.
+pub(crate) const ALL_FIELDS: u64 = HASHES * FIELDS;
 /// Part of the error of a command that meets a damaged collection.
 const DAMAGED: &str = "the collection is damaged";
 
@@ -25,7 +26,6 @@ const DAMAGED: &str = "the collection is damaged";
 pub(crate) struct HashAccounts(RedisClient);
 
 /// The contents of all hashes.
-#[derive(Default)]
 pub(crate) struct HashContents {
     pub(crate) balances: Vec<Option<i64>>,
     /// The hashes that cannot be read, or have other fields than they were given.
@@ -36,8 +36,12 @@ fn key(hash: u64) -> String {
     format!("accounts{hash}")
 }
 
-fn field(number: u64) -> String {
-    format!("account{number}")
+fn field(account: u64) -> String {
+    format!("account{}", account / HASHES)
+}
+
+fn accounts_of(hash: u64) -> impl Iterator<Item = u64> {
+    (hash..ALL_FIELDS).step_by(HASHES as usize)
 }
 
 impl HashAccounts {
@@ -52,21 +56,21 @@ impl HashAccounts {
         replies.map_err(|error| Failure::new(format_args!("the front does not answer: {error}")))
     }
 
-    pub(crate) async fn fill(front: &DrillFront) -> Result<(), Failure> {
+    pub(crate) async fn fill(front: &DrillFront, plan: BankPlan) -> Result<(), Failure> {
         let mut connection = Self::connect(front.address()).await?;
         for hash in 0..HASHES {
             let mut command = vec!["HSET".to_owned(), key(hash)];
-            command.extend(
-                (0..FIELDS).flat_map(|number| [field(number), OPENING_BALANCE.to_string()]),
-            );
-            succeeded(&connection.call(&[command]).await?)?;
+            for account in accounts_of(hash) {
+                command.extend([field(account), plan.opening_balance(account).to_string()]);
+            }
+            first_integer(&connection.call(&[command]).await?)?;
         }
         Ok(())
     }
 
     pub(crate) async fn contents(front: &DrillFront) -> Result<HashContents, Failure> {
         let mut connection = Self::connect(front.address()).await?;
-        let mut contents = HashContents::default();
+        let mut contents = HashContents { balances: vec![None; ALL_FIELDS as usize], damaged: 0 };
         for hash in 0..HASHES {
             let command = vec!["HGETALL".to_owned(), key(hash)];
             let words = match connection.call(&[command]).await?.remove(0) {
@@ -75,13 +79,28 @@ impl HashAccounts {
                 other => return Err(unexpected(&other)),
             };
             let found = BTreeMap::from_iter(words.chunks(2).filter_map(balance_of_field));
-            let balances = (0..FIELDS).map(|number| found.get(field(number).as_bytes()).copied());
-            let balances = Vec::from_iter(balances);
-            let is_whole = words.len() == 2 * balances.len() && !balances.contains(&None);
+            let mut is_whole = words.len() as u64 == 2 * FIELDS;
+            for account in accounts_of(hash) {
+                let balance = found.get(field(account).as_bytes()).copied();
+                is_whole &= balance.is_some();
+                contents.balances[account as usize] = balance;
+            }
             contents.damaged += u64::from(!is_whole);
-            contents.balances.extend(balances);
         }
         Ok(contents)
+    }
+
+    /// Returns the new value of the tally. Accounts may be overdrawn.
+    pub(super) async fn commit(&mut self, entry: JournalEntry) -> Result<i64, Failure> {
+        let mut commands = Vec::from_iter(entry.changes().map(|(account, amount)| {
+            vec!["HINCRBY".to_owned(), key(account % HASHES), field(account), amount.to_string()]
+        }));
+        if commands.len() > 1 {
+            commands.insert(0, vec!["MULTI".to_owned()]);
+            commands.push(vec!["EXEC".to_owned()]);
+        }
+        let tally = first_integer(&self.call(&commands).await?)?;
+        tally.ok_or_else(|| Failure::new("the front answers an increment without a sum"))
     }
 }
 
@@ -114,29 +133,11 @@ fn unexpected(reply: &Reply) -> Failure {
 }
 
 /// Fails if a reply is an error, or says that a `MULTI` has not run.
-fn succeeded(replies: &[Reply]) -> Result<(), Failure> {
-    replies.iter().try_for_each(|reply| match reply {
-        Reply::Status(_) | Reply::Integer(_) => Ok(()),
-        Reply::Array(inner) => succeeded(inner),
+fn first_integer(replies: &[Reply]) -> Result<Option<i64>, Failure> {
+    replies.iter().try_fold(None, |first, reply| match reply {
+        Reply::Status(_) => Ok(first),
+        Reply::Integer(integer) => Ok(first.or(Some(*integer))),
+        Reply::Array(inner) => Ok(first.or(first_integer(inner)?)),
         other => Err(unexpected(other)),
     })
-}
-
-impl AccountWriter for HashAccounts {
-    const ACCOUNTS: u64 = HASHES * FIELDS;
-    const TRANSFER_ONE_IN: u64 = 2;
-
-    async fn add(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure> {
-        let increment = |(account, amount): &(u64, i64)| {
-            let key = key(account / FIELDS);
-            let field = field(account % FIELDS);
-            vec!["HINCRBY".to_owned(), key, field, amount.to_string()]
-        };
-        let mut commands = Vec::from_iter(changes.iter().map(increment));
-        if commands.len() > 1 {
-            commands.insert(0, vec!["MULTI".to_owned()]);
-            commands.push(vec!["EXEC".to_owned()]);
-        }
-        succeeded(&self.call(&commands).await?)
-    }
 }

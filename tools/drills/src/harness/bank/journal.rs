@@ -1,158 +1,184 @@
-//! Records the changes sent to a set of accounts, and audits the balances against them.
-//!
-//! # Invariants
-//! 1. Each entry adds 1 to a tally: an account that one task alone changes, one entry after the other.
-//!    So a tally tells which of its entries the cluster has kept, and those determine every balance.
-//! 2. A task ends with its first entry that is not acknowledged.
+//! The entries that the tasks send, and the audit of the balances against their outcomes.
 
 use std::time::SystemTime;
 
 use paxos::rng::SplitMix;
 
-/// The initial balance of each account.
+use crate::harness::workload::AllowedLoss;
+
+/// The initial balance of each account that is not a tally.
 pub(crate) const OPENING_BALANCE: i64 = 1_000;
-/// One account in this many is a tally.
-const TALLY_STRIDE: u64 = 10;
-/// The tasks that share the tallies.
-pub(crate) const TASKS: u64 = 2;
 /// The largest amount of a transfer.
 const MAX_AMOUNT: u64 = 50;
 
-/// An amount that moves between two accounts.
+/// The accounts of a bank, and what its tasks do with them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Transfer {
-    from: u64,
-    to: u64,
-    amount: i64,
+pub(crate) struct BankPlan {
+    /// The accounts between which amounts move. The tallies have the numbers after them.
+    pub(crate) accounts: u64,
+    pub(crate) tallies_per_task: u64,
+    /// One entry in this many has a transfer.
+    pub(crate) transfer_one_in: u64,
+    pub(crate) seed: u64,
 }
 
 /// Changes that take effect together or not at all.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct JournalEntry {
-    tally: u64,
-    transfer: Option<Transfer>,
-    pub(crate) acknowledged: Option<SystemTime>,
+pub(super) struct JournalEntry {
+    pub(super) tally: u64,
+    /// Two accounts, each with the amount that it gains.
+    pub(super) transfer: Option<[(u64, i64); 2]>,
 }
 
 impl JournalEntry {
-    /// Draws a random entry for `task`. A transfer goes between the two halves of the accounts.
-    pub(crate) fn draw(task: u64, accounts: u64, transfers: bool, random: &mut SplitMix) -> Self {
-        let groups = accounts / TALLY_STRIDE;
-        let tally = (random.below(groups / TASKS) * TASKS + task) * TALLY_STRIDE;
-        let side = random.below(2);
-        let mut account = |half: u64| {
-            let group = half * groups / 2 + random.below(groups / 2);
-            group * TALLY_STRIDE + 1 + random.below(TALLY_STRIDE - 1)
-        };
-        let transfer = Transfer {
-            from: account(side),
-            to: account(1 - side),
-            amount: 1 + random.below(MAX_AMOUNT) as i64,
-        };
-        Self { tally, transfer: transfers.then_some(transfer), acknowledged: None }
-    }
-
-    /// The accounts that this entry changes, each with its delta.
-    pub(crate) fn changes(&self) -> Vec<(u64, i64)> {
-        let mut changes = vec![(self.tally, 1)];
-        if let Some(Transfer { from, to, amount }) = self.transfer {
-            changes.extend([(from, -amount), (to, amount)]);
-        }
-        changes
+    /// The accounts that this entry changes, each with its delta. The tally is the first.
+    pub(super) fn changes(self) -> impl Iterator<Item = (u64, i64)> {
+        [(self.tally, 1)].into_iter().chain(self.transfer.into_iter().flatten())
     }
 }
 
+/// What a task has learnt about an entry, and when.
+#[derive(Clone, Debug)]
+pub(crate) enum EntryOutcome {
+    /// The entry was acknowledged, with this new value of its tally.
+    Committed(SystemTime, i64),
+    /// The entry would have overdrawn an account, and has changed nothing.
+    Declined,
+    /// The entry may have taken effect despite this error.
+    Failed(SystemTime, String),
+    /// The task ended without an answer.
+    Unknown,
+}
+
 /// The result of an audit.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Audit {
     pub(crate) acknowledged: u64,
     /// Acknowledged entries that the cluster has not kept.
     pub(crate) lost: u64,
     /// Those that it need not keep. They do not count as lost.
     pub(crate) excused: u64,
+    /// Entries whose tally showed that an entry had run twice or not at all.
+    pub(crate) miscounted: u64,
+    pub(crate) failed: u64,
     /// Accounts that are missing, or differ from the sum of the kept entries.
     pub(crate) wrong_balances: u64,
-    /// The absolute change in the total of all accounts except the tallies.
     pub(crate) total_off_by: u64,
 }
 
-/// Compares the balances with the entries, which are in the order of their tasks. Entries that were
-/// acknowledged from `excused_from` on may be lost.
-pub(crate) fn audit(
-    entries: &[JournalEntry],
-    balances: &[Option<i64>],
-    excused_from: Option<SystemTime>,
-) -> Audit {
-    let mut audit = Audit::default();
-    let mut expected = vec![OPENING_BALANCE; balances.len()];
-    for entry in entries {
-        let tally = entry.tally as usize;
-        audit.acknowledged += u64::from(entry.acknowledged.is_some());
-        if balances[tally] > Some(expected[tally]) {
-            for (account, amount) in entry.changes() {
-                expected[account as usize] += amount;
+/// The absolute change in the total of these accounts.
+pub(crate) fn total_off_by(balances: &[Option<i64>]) -> u64 {
+    balances.iter().map(|found| found.unwrap_or(0) - OPENING_BALANCE).sum::<i64>().unsigned_abs()
+}
+
+impl BankPlan {
+    pub(super) fn opening_balance(self, account: u64) -> i64 {
+        if account < self.accounts { OPENING_BALANCE } else { 0 }
+    }
+
+    /// The number of a task's first tally.
+    pub(super) fn first_tally(self, task: u64) -> u64 {
+        self.accounts + task * self.tallies_per_task
+    }
+
+    pub(super) fn entries(self, task: u64) -> impl Iterator<Item = JournalEntry> {
+        let mut random = SplitMix(self.seed.rotate_left(32) ^ task);
+        std::iter::repeat_with(move || {
+            let tally = self.first_tally(task) + random.below(self.tallies_per_task);
+            let from = random.below(self.accounts);
+            let to = (from + 1 + random.below(self.accounts - 1)) % self.accounts;
+            let amount = 1 + random.below(MAX_AMOUNT) as i64;
+            let transfers = random.below(self.transfer_one_in) == 0;
+            JournalEntry { tally, transfer: transfers.then_some([(from, -amount), (to, amount)]) }
+        })
+    }
+
+    /// Compares the balances of all accounts and tallies with the journal of each task.
+    pub(crate) fn audit(
+        self,
+        journals: &[Vec<EntryOutcome>],
+        balances: &[Option<i64>],
+        may: &AllowedLoss,
+    ) -> Audit {
+        let mut audit = Audit::default();
+        let accounts = 0..balances.len() as u64;
+        let mut expected = Vec::from_iter(accounts.map(|account| self.opening_balance(account)));
+        let mut answered = expected.clone();
+        let entries =
+            (0..).zip(journals).flat_map(|(task, journal)| self.entries(task).zip(journal));
+        for (entry, outcome) in entries {
+            let tally = entry.tally as usize;
+            let is_kept = balances[tally] > Some(expected[tally]);
+            match outcome {
+                EntryOutcome::Declined => continue,
+                EntryOutcome::Committed(at, count) => {
+                    audit.acknowledged += 1;
+                    audit.excused += u64::from(!is_kept && may.excuses(*at));
+                    audit.lost += u64::from(!is_kept && !may.excuses(*at));
+                    audit.miscounted += u64::from(*count != answered[tally] + 1);
+                    answered[tally] = *count;
+                }
+                EntryOutcome::Failed(at, failure) if *at < may.began => {
+                    tracing::warn!(%failure, "a change of the accounts failed");
+                    audit.failed += 1;
+                }
+                EntryOutcome::Failed(..) | EntryOutcome::Unknown => {}
             }
-        } else if excused_from.is_some() && entry.acknowledged >= excused_from {
-            audit.excused += 1;
-        } else {
-            audit.lost += u64::from(entry.acknowledged.is_some());
+            if is_kept {
+                entry.changes().for_each(|(account, amount)| expected[account as usize] += amount);
+            }
         }
+        let wrong = balances.iter().zip(expected).filter(|(found, it)| **found != Some(*it));
+        audit.wrong_balances = wrong.count() as u64;
+        audit.total_off_by = total_off_by(&balances[..self.accounts as usize]);
+        audit
     }
-    let mut difference = 0;
-    for (account, (found, expected)) in (0..).zip(balances.iter().zip(expected)) {
-        audit.wrong_balances += u64::from(*found != Some(expected));
-        if account % TALLY_STRIDE != 0 {
-            difference += found.unwrap_or(0) - OPENING_BALANCE;
-        }
-    }
-    audit.total_off_by = difference.unsigned_abs();
-    audit
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::time::{Duration, UNIX_EPOCH};
 
-    /// The findings if only these changes of two transfers are kept. The second is not acknowledged.
-    fn findings(kept: &[usize]) -> [u64; 3] {
-        let entry = |amount, is_acknowledged: bool| JournalEntry {
-            tally: 0,
-            transfer: Some(Transfer { from: 1, to: 2, amount }),
-            acknowledged: is_acknowledged.then_some(SystemTime::UNIX_EPOCH),
-        };
-        let entries = [entry(5, true), entry(7, false)];
-        let changes = Vec::from_iter(entries.iter().flat_map(JournalEntry::changes));
-        let mut balances = [OPENING_BALANCE; 3];
+    use super::*;
+    use EntryOutcome::{Committed, Declined, Failed, Unknown};
+
+    const PLAN: BankPlan =
+        BankPlan { accounts: 2, tallies_per_task: 1, transfer_one_in: 1, seed: 1 };
+
+    /// The audit if only these changes of two transfers are kept. The first was acknowledged long
+    /// ago, and the last minute may be lost.
+    fn audit(second: EntryOutcome, kept: &[usize]) -> Audit {
+        let changes = Vec::from_iter(PLAN.entries(0).take(2).flat_map(JournalEntry::changes));
+        let mut balances = [OPENING_BALANCE, OPENING_BALANCE, 0];
         for (account, amount) in kept.iter().map(|at| changes[*at]) {
             balances[account as usize] += amount;
         }
-        let audit = audit(&entries, &balances.map(Some), None);
-        [audit.lost, audit.wrong_balances, audit.total_off_by]
+        let may = AllowedLoss { window: Some(Duration::from_secs(60)), ..AllowedLoss::none() };
+        PLAN.audit(&[vec![Committed(UNIX_EPOCH, 1), second]], &balances.map(Some), &may)
+    }
+
+    fn findings(second: EntryOutcome, kept: &[usize]) -> [u64; 3] {
+        let audit = audit(second, kept);
+        [audit.lost, audit.wrong_balances, audit.total_off_by.min(1)]
     }
 
     #[test]
-    fn an_entry_without_an_answer_may_be_kept_or_not() {
-        assert_eq!(findings(&[0, 1, 2]), [0; 3]);
-        assert_eq!(findings(&[0, 1, 2, 3, 4, 5]), [0; 3]);
-    }
-
-    #[test]
-    fn what_is_lost_torn_or_repeated_is_found() {
-        assert_eq!(findings(&[]), [1, 0, 0]);
-        assert_eq!(findings(&[0, 1, 2, 4]), [0, 1, 7]);
-        assert_eq!(findings(&[0, 1, 2, 3]), [0, 2, 0]);
-        assert_eq!(findings(&[0, 1, 2, 3, 4, 5, 3, 4, 5]), [0, 3, 0]);
-        assert_eq!(audit(&[], &[Some(OPENING_BALANCE), None], None).wrong_balances, 1);
-    }
-
-    #[test]
-    fn a_task_has_tallies_of_its_own_and_moves_nothing_through_one() {
-        let mut random = SplitMix(1);
-        for task in (0..TASKS).cycle().take(1_000) {
-            let changes = JournalEntry::draw(task, 200, true, &mut random).changes();
-            assert_eq!(changes[0].0 % (TASKS * TALLY_STRIDE), task * TALLY_STRIDE);
-            assert!(changes[1..].iter().all(|(at, _)| at % TALLY_STRIDE != 0));
-            assert_ne!(changes[1].0 / 100, changes[2].0 / 100);
+    fn an_entry_without_an_answer_or_within_the_window_may_be_kept_or_not() {
+        for second in [Unknown, Committed(SystemTime::now(), 2)] {
+            assert_eq!(findings(second.clone(), &[0, 1, 2]), [0; 3]);
+            assert_eq!(findings(second, &[0, 1, 2, 3, 4, 5]), [0; 3]);
         }
+    }
+
+    #[test]
+    fn what_is_lost_torn_repeated_or_failed_is_found() {
+        assert_eq!(findings(Unknown, &[]), [1, 0, 0]);
+        assert_eq!(findings(Unknown, &[0, 1, 2, 4]), [0, 1, 1]);
+        assert_eq!(findings(Unknown, &[0, 1, 2, 3]), [0, 2, 0]);
+        assert_eq!(findings(Unknown, &[0, 1, 2, 3, 4, 5, 3, 4, 5]), [0, 3, 0]);
+        assert_eq!(findings(Declined, &[0, 1, 2, 3, 4, 5]), [0, 3, 0]);
+        assert_eq!([1, 2, 3].map(|it| audit(Committed(UNIX_EPOCH, it), &[]).miscounted), [1, 0, 1]);
+        assert_eq!(audit(Failed(UNIX_EPOCH, String::new()), &[]).failed, 1);
+        assert_eq!(PLAN.audit(&[], &[None, None], &AllowedLoss::none()).wrong_balances, 2);
     }
 }

@@ -41,6 +41,11 @@ impl ClusterAccess {
         self.credentials.apply_to(Client::builder().coordinators(self.addresses.clone()))
     }
 
+    /// Connects a client whose operations outwait a recovery.
+    pub(crate) async fn connect_for_recovery(&self) -> Result<Client, Failure> {
+        Ok(self.connect().await?.with_deadline(RECOVERY_DEADLINE))
+    }
+
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
         // There may be no leader for a while.
         let builder = self.builder().deadline(WAIT_TIMEOUT);

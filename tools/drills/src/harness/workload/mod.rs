@@ -133,7 +133,7 @@ impl VerifiedWorkload {
         may: &AllowedLoss,
         report: &mut Report,
     ) -> Result<(), Failure> {
-        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
+        let client = access.connect_for_recovery().await?;
         let verdict = read_back(&client, &self.shared, &Down::default(), may).await?;
         let failures = self.shared.failures.lock();
         let excused = failures.iter().filter(|(at, _)| *at >= may.began);

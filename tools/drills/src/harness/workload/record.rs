@@ -183,11 +183,11 @@ pub(super) mod tests {
     use Finding::{Lost, Stale, Wrong};
     use ReadValue::{Absent, Foreign, Sum, Written};
 
-    pub(crate) fn write(sequence: u64) -> ReadValue {
+    pub(in crate::harness::workload) fn write(sequence: u64) -> ReadValue {
         Written(sequence, Version(sequence))
     }
 
-    pub(crate) fn written(times: u64) -> TrackedObject {
+    pub(in crate::harness::workload) fn written(times: u64) -> TrackedObject {
         TrackedObject {
             attempted: times,
             acknowledged: times,
