@@ -16,7 +16,7 @@ use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Facts, Report, facts, line};
 use crate::harness::testbed::{Round, Testbed};
 use crate::harness::values::{key, sizes};
-use crate::harness::workload::{Amount, ClusterAccess, DataSet, Pace, RECOVERY_DEADLINE};
+use crate::harness::workload::{Amount, ClusterAccess, DataSet, Pace};
 
 /// Objects of a table that is dropped.
 const DROPPED: u64 = 2_000;
@@ -176,7 +176,7 @@ impl ChurnStats {
 
 /// Creates, fills and drops tables until stopped. Returns their number.
 async fn drop_tables(access: ClusterAccess, stop: Stop) -> Result<u64, Failure> {
-    let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
+    let client = access.connect_for_recovery().await?;
     let mut dropped = 0;
     while !stop.is_set() {
         let name = format!("dropped {dropped}");

@@ -16,7 +16,7 @@ use crate::harness::background::{Background, Stop};
 use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
 use crate::harness::testbed::{Round, Testbed};
-use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::harness::workload::ClusterAccess;
 
 /// Keys that expire.
 const KEYS: usize = 2_000;
@@ -95,7 +95,7 @@ struct ExpiringKeys {
 
 /// Changes and checks the keys until stopped. The last pass begins after the last recovery.
 async fn watch(access: ClusterAccess, seed: u64, stop: Stop) -> Result<ExpiryCounts, Failure> {
-    let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
+    let client = access.connect_for_recovery().await?;
     let mut all = ExpiringKeys {
         table: client.create_table("expiring").await?,
         random: SplitMix(seed),

@@ -18,7 +18,7 @@ use tokio::process::{Child, ChildStdin};
 use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{Counts, Finding};
 use crate::harness::text::listed;
-use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::harness::workload::ClusterAccess;
 
 const TABLE: &str = "old load";
 /// The rows that `load` collects before it writes.
@@ -43,7 +43,7 @@ impl OldLoader {
     /// Makes the table, and starts the process.
     pub(super) async fn begin(old: &DrillBinary, access: &ClusterAccess) -> Result<Self, Failure> {
         old.json(access, &["table", "create", TABLE]).await?;
-        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
+        let client = access.connect_for_recovery().await?;
         let arguments = ["load", "-", "--table", TABLE, "--format=jsonl", "--key=row"];
         let mut command = old.command(access, &arguments)?;
         let mut process = command.stdin(Stdio::piped()).spawn()?;

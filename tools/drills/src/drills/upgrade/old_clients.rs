@@ -4,7 +4,7 @@
 //! 1. The tasks run on the drill's own runtime, so their processes are killed when the drill ends.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ramkeep_command_runtime::Failure;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::commands::OldCommands;
 use super::loader::OldLoader;
-use crate::harness::background::until;
+use crate::harness::background::{Stop, until};
 use crate::harness::binary::DrillBinary;
 use crate::harness::counts::{Counts, Tally};
 use crate::harness::workload::ClusterAccess;
@@ -40,7 +40,7 @@ struct OldClientState {
     counts: Counts,
     commands: AtomicU64,
     batches: AtomicU64,
-    stops: AtomicBool,
+    stop: Stop,
 }
 
 impl OldClients {
@@ -53,11 +53,11 @@ impl OldClients {
         let shared = clients.shared.clone();
         let turn = clients.turn.clone();
         clients.tasks.spawn(async move {
-            while !shared.stops.load(Relaxed) {
+            while !shared.stop.is_set() {
                 let turn = turn.lock().await;
                 let ran = commands.next(&shared.counts).await;
                 drop(turn);
-                ran.inspect_err(|_| shared.stops.store(true, Relaxed))?;
+                ran.inspect_err(|_| shared.stop.set())?;
                 shared.commands.fetch_add(1, Relaxed);
                 tokio::time::sleep(COMMAND_INTERVAL).await;
             }
@@ -65,7 +65,7 @@ impl OldClients {
         });
         let shared = clients.shared.clone();
         clients.tasks.spawn(async move {
-            while !shared.stops.load(Relaxed) && loader.next(&shared.counts).await {
+            while !shared.stop.is_set() && loader.next(&shared.counts).await {
                 shared.batches.fetch_add(1, Relaxed);
                 tokio::time::sleep(LOAD_INTERVAL).await;
             }
@@ -83,7 +83,7 @@ impl OldClients {
         let batches = shared.batches.load(Relaxed).saturating_add(1);
         let is_done = || {
             let loads = shared.batches.load(Relaxed) >= batches;
-            shared.stops.load(Relaxed) || loads && shared.commands.load(Relaxed) >= commands
+            shared.stop.is_set() || loads && shared.commands.load(Relaxed) >= commands
         };
         until("progress of the old clients", POLL_INTERVAL, is_done).await
     }
@@ -95,7 +95,7 @@ impl OldClients {
 
     /// Stops the clients, checks their tables once more, and returns what they found.
     pub(super) async fn finish(mut self) -> Result<Tally, Failure> {
-        self.shared.stops.store(true, Relaxed);
+        self.shared.stop.set();
         while let Some(ended) = self.tasks.join_next().await {
             ended??;
         }

@@ -20,7 +20,7 @@ use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{count_finding, ms};
 use crate::harness::report::{Report, facts};
 use crate::harness::text::listed;
-use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::harness::workload::ClusterAccess;
 
 const TABLE: &str = "new operations";
 const COUNTER: &str = "counter";
@@ -62,7 +62,7 @@ impl VersionChecks {
                  newer binary"
             )));
         }
-        let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
+        let client = access.connect_for_recovery().await?;
         Ok(Self {
             access: access.clone(),
             table: client.create_spread_table(TABLE).await?,
