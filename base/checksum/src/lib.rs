@@ -1,10 +1,13 @@
 //! CRC-32C, and arithmetic on it that saves passes over bytes.
 //!
 //! The library's loops are compiled with their caller, and are 30 times slower without
-//! optimisation. So they stay in this crate, which is optimised in debug builds too.
+//! optimisation. So they have this crate, which is optimised in debug builds too.
 //!
 //! A CRC is the remainder of a polynomial, so it is linear: each part of a message adds its own
 //! remainder, times x to the number of bits that follow. The highest bit of a word stands for x^0.
+//!
+//! This crate is internal to Ramkeep: any release may change it.
+#![forbid(unsafe_code)]
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -41,7 +44,7 @@ pub fn crc32c_of(parts: &[&[u8]]) -> u32 {
 /// The precomputed checksum of an envelope's tail, which lies in a separate buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct TailSum {
-    pub(crate) len: usize,
+    pub len: usize,
     sum: u32,
     factor: u32,
 }
@@ -54,14 +57,14 @@ impl TailSum {
     }
 
     /// The checksum of some bytes and this tail, given the checksum of those bytes.
-    pub(crate) fn after(self, front: u32) -> u32 {
+    pub fn after(self, front: u32) -> u32 {
         times(front, self.factor) ^ self.sum
     }
 }
 
 /// Adds the checksum `front` of earlier bytes to the checksum `sum` of the `len` bytes that follow.
 /// If `sum` already covers both parts, this removes the front instead.
-pub(crate) fn toggle_front(front: u32, sum: u32, len: usize) -> u32 {
+pub fn toggle_front(front: u32, sum: u32, len: usize) -> u32 {
     followed_by(front, len) ^ sum
 }
 
