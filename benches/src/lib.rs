@@ -14,8 +14,6 @@ mod report;
 pub mod resp;
 pub mod rounds;
 
-use std::process::ExitCode;
-
 pub use report::{median, print_head, quantile, short};
 
 /// An error that ends a benchmark.
@@ -23,15 +21,3 @@ pub type BenchError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The result of anything that can end a comparison.
 pub type BenchResult<T> = Result<T, BenchError>;
-
-/// Prints a failure on standard error, and returns the exit code.
-#[must_use]
-pub fn end(program: &str, outcome: BenchResult<()>) -> ExitCode {
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprintln!("{program}: {failure}");
-            ExitCode::FAILURE
-        }
-    }
-}

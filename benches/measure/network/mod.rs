@@ -1,17 +1,19 @@
 //! Counts the round trips of commands, as their time divided by that of a round trip.
+//!
+//! Each machine is a network namespace with a link to a router, in which a thread delays the packets.
+
+mod tcp;
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use ramkeep_benches::region::EmulatedRegion;
 use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, quantile};
 use ramkeep_client::{Client, Table};
 use ramkeep_command_runtime::network::LinkShape;
 use tokio::time::sleep;
-
-use crate::tcp;
-use ramkeep_benches::region::EmulatedRegion;
 
 /// A round trip long enough to make computing time negligible.
 const DISTANT: LinkShape = LinkShape { round_trip: Duration::from_millis(20), mbit: None };
@@ -63,8 +65,9 @@ struct TripCaller {
     front: Connection,
 }
 
-/// Measures, and prints the table.
-pub(crate) async fn print() -> BenchResult<()> {
+// A network namespace belongs to a thread, so all tasks run on this one.
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run() -> BenchResult<()> {
     let mut region = EmulatedRegion::make()?;
     let cluster = region.start(DISTANT, 2).await?;
     let round_trip = tcp::round_trip(&region.network)?;

@@ -1,14 +1,13 @@
 //! A group of 1,000 members with 50 watchers. Members die in a quiet cluster, during a move, and together with a
 //! server. No living member may disappear, and each dead one must within its time to live and a second.
-#![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::{BenchResult, end, print_head};
+use ramkeep_benches::{BenchResult, print_head};
 use ramkeep_client::{Client, Group};
 use ramkeep_cluster::blocking::Supervised;
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,7 +23,7 @@ const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Measures how soon the watchers of a group notice that members have died.
 #[derive(Debug, Parser)]
-struct MembersArgs {
+pub(crate) struct MembersArgs {
     /// Be the process of this number, whose members have it as their value
     #[arg(long, hide = true)]
     process: Option<u8>,
@@ -41,12 +40,11 @@ struct GroupSighting {
 }
 
 #[tokio::main(worker_threads = 1)]
-async fn main() -> ExitCode {
-    let outcome = match MembersArgs::parse().process {
+pub(crate) async fn run(args: &MembersArgs) -> BenchResult<()> {
+    match args.process {
         Some(number) => be_members(number).await,
         None => measure().await,
-    };
-    end("members", outcome)
+    }
 }
 
 async fn group_of(client: Client) -> BenchResult<Group> {
@@ -117,7 +115,7 @@ async fn measure() -> BenchResult<()> {
     let mut processes = Vec::new();
     for number in 0..PROCESSES {
         let mut command = Command::new(std::env::current_exe()?);
-        command.env("RAMKEEP_COORDINATORS", cluster.up.coordinators.join(","));
+        command.arg("members").env("RAMKEEP_COORDINATORS", cluster.up.coordinators.join(","));
         processes.push(Supervised::start(command.arg(format!("--process={number}")))?);
     }
     print_head(&["event", "until all watchers know, s"]);

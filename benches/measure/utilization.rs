@@ -1,14 +1,12 @@
 //! Overwrite throughput at several utilizations. Each utilization has a cluster of its own, and the
 //! clusters take turns. Clients and servers share the processors.
-#![forbid(unsafe_code)]
 
-use std::process::ExitCode;
 use std::thread::sleep;
 
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::rounds::in_turns_blocking;
-use ramkeep_benches::{BenchResult, end, median, print_head, short};
+use ramkeep_benches::{BenchResult, median, print_head, short};
 
 const SERVERS: u32 = 3;
 /// The index grows in steps, so the number of objects is found in several loads. Each reaches this
@@ -22,7 +20,7 @@ const LAPS: f64 = 3.0;
 
 /// Measures overwrites on masters that are more and less full, with the cleaner in a steady state.
 #[derive(Debug, Parser)]
-struct UtilizationArgs {
+pub(crate) struct UtilizationArgs {
     /// Live objects and index, in per cent of --memory; ratios are to the first
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', default_values_t = [40, 85],
         value_parser = value_parser!(u8).range(10..=95))]
@@ -67,11 +65,7 @@ struct AgedCluster {
     load: String,
 }
 
-fn main() -> ExitCode {
-    end("utilization", compare(&UtilizationArgs::parse()))
-}
-
-fn compare(args: &UtilizationArgs) -> BenchResult<()> {
+pub(crate) fn run(args: &UtilizationArgs) -> BenchResult<()> {
     let mut clusters = Vec::new();
     for program in [None].into_iter().chain(args.also.as_deref().map(Some)) {
         for &full in &args.full {

@@ -19,8 +19,8 @@ use ramkeep_wire::standby::RESTART_GRACE;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::load::{RepairLoad, key};
-use crate::{Event, Goal, Measured, RepairArgs, VALUE_BYTES};
+use super::load::{RepairLoad, key};
+use super::{Event, Goal, Measured, RepairArgs, VALUE_BYTES};
 
 /// The first port. It lies below the ephemeral ones, so no connection takes that of a killed process.
 const PORT: u16 = 16_400;
@@ -56,7 +56,7 @@ struct RepairBench<'a> {
 }
 
 /// Fills a new cluster, and measures all rounds on it.
-pub(crate) async fn measure(
+pub(super) async fn measure(
     args: &RepairArgs,
     objects: u64,
     region: Option<&EmulatedRegion>,

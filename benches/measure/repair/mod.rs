@@ -1,18 +1,16 @@
 //! How long three servers take to repair themselves, and what their clients notice of it. Redis with two
 //! replicas does the like, with the same data and load.
-#![forbid(unsafe_code)]
 
 mod load;
 mod ours;
 mod theirs;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
 use ramkeep_benches::region::EmulatedRegion;
-use ramkeep_benches::{BenchResult, end, median, print_head, short};
+use ramkeep_benches::{BenchResult, median, print_head, short};
 use ramkeep_command_runtime::network::LinkShape;
 use ramkeep_command_runtime::{Size, units};
 
@@ -21,7 +19,7 @@ const VALUE_BYTES: usize = 100;
 /// Measures repairs on three servers with their frames on a disk. It fails if an operation fails, an
 /// object is lost, or a healthy server is declared crashed.
 #[derive(Debug, Parser)]
-struct RepairArgs {
+pub(crate) struct RepairArgs {
     /// Numbers of objects with values of 100 bytes; each gets new clusters
     #[arg(long, value_delimiter = ',', default_value = "6000000", value_parser = value_parser!(u64).range(1..))]
     objects: Vec<u64>,
@@ -101,11 +99,7 @@ struct Measured {
     p99: Option<Duration>,
 }
 
-fn main() -> ExitCode {
-    end("repair", compare(&RepairArgs::parse()))
-}
-
-fn compare(args: &RepairArgs) -> BenchResult<()> {
+pub(crate) fn run(args: &RepairArgs) -> BenchResult<()> {
     // This comes first, because only later threads enter the clients' namespace.
     let mut region = None;
     if let Some(round_trip) = args.round_trip {

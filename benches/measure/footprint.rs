@@ -1,11 +1,9 @@
 //! All RAM that three copies of the same objects take: in a cluster as `ramkeep up` starts it, and
 //! in redis with two replicas. Both are counted empty, after loading, and after overwrites. The
 //! cluster is also counted during the overwrites, at its peak.
-#![forbid(unsafe_code)]
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
-use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -14,7 +12,7 @@ use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::connect;
-use ramkeep_benches::{BenchResult, end, print_head, redis, short};
+use ramkeep_benches::{BenchResult, print_head, redis, short};
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
 use ramkeep_resp::protocol::write_request;
 
@@ -31,7 +29,7 @@ const PEAK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Compares the RAM of Ramkeep and redis, each with three copies of 20-byte keys and 100-byte values.
 #[derive(Debug, Parser)]
-struct FootprintArgs {
+pub(crate) struct FootprintArgs {
     /// Numbers of objects; both systems restart for each
     #[arg(long, value_delimiter = ',', default_values_t = [2_500_000, 5_000_000],
         value_parser = value_parser!(u64).range(1..))]
@@ -41,11 +39,7 @@ struct FootprintArgs {
     flags: Vec<String>,
 }
 
-fn main() -> ExitCode {
-    end("footprint", compare(&FootprintArgs::parse()))
-}
-
-fn compare(args: &FootprintArgs) -> BenchResult<()> {
+pub(crate) fn run(args: &FootprintArgs) -> BenchResult<()> {
     print_head(&[
         "objects",
         "ramkeep, MiB",

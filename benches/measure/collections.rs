@@ -42,7 +42,8 @@ fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
     })?)
 }
 
-pub(crate) async fn beside_redis(args: &DiskArgs) -> BenchResult<()> {
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run(args: &DiskArgs) -> BenchResult<()> {
     let (primary, _processes) = redis::start(2)?;
     let folder = on_disk(&args.data)?;
     let flags = format!("--servers 3 --transport tcp --data {}/data", as_word(folder.path())?);

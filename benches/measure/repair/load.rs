@@ -12,18 +12,18 @@ use ramkeep_client::Table;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::VALUE_BYTES;
+use super::VALUE_BYTES;
 
 /// Operations a second.
-pub(crate) const RATE: u32 = 2_000;
+pub(super) const RATE: u32 = 2_000;
 
 /// A key as `ramkeep bench` writes it.
-pub(crate) fn key(number: u64) -> String {
+pub(super) fn key(number: u64) -> String {
     format!("user{number:016}")
 }
 
 /// A running load.
-pub(crate) struct RepairLoad {
+pub(super) struct RepairLoad {
     state: Arc<LoadState>,
     tasks: JoinSet<()>,
 }
@@ -77,7 +77,7 @@ impl LoadState {
 
 impl RepairLoad {
     /// Starts this many `closed_loops`, or else operations at [`RATE`].
-    pub(crate) fn start(table: Table, objects: u64, closed_loops: Option<usize>) -> Self {
+    pub(super) fn start(table: Table, objects: u64, closed_loops: Option<usize>) -> Self {
         let state = Arc::new(LoadState {
             table,
             objects,
@@ -95,14 +95,14 @@ impl RepairLoad {
     }
 
     /// Ends the load, and waits for its last operations. Fails if any operation has.
-    pub(crate) async fn finish(&mut self) -> BenchResult<()> {
+    pub(super) async fn finish(&mut self) -> BenchResult<()> {
         self.state.is_stopped.store(true, Relaxed);
         std::mem::take(&mut self.tasks).join_all().await;
         self.state.failure.get().map_or(Ok(()), |why| Err(why.as_str().into()))
     }
 
     /// The 99th percentile of the operations that were due in this time, if there are enough for one.
-    pub(crate) fn p99(&self, time: &Range<Instant>) -> Option<Duration> {
+    pub(super) fn p99(&self, time: &Range<Instant>) -> Option<Duration> {
         let all = self.state.latencies.lock().expect("no holder panics");
         let within =
             Vec::from_iter(all.iter().filter(|(due, _)| time.contains(due)).map(|(_, took)| *took));

@@ -7,6 +7,7 @@ use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, print_head, redis};
 
+#[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run() -> BenchResult<()> {
     let cluster = BenchCluster::start_unchanged(None, "--resp --servers 3 --transport tcp")?;
     let (primary, _processes) = redis::start(2)?;

@@ -78,6 +78,7 @@ fn zipf_load() -> Vec<usize> {
     draws.map(|draw| sums.partition_point(|sum| *sum < draw)).collect()
 }
 
+#[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run() -> BenchResult<()> {
     let load = zipf_load();
     let flags = format!("--resp --servers {SERVERS} --memory {MEMORY}");

@@ -1,13 +1,11 @@
 //! Transactions on separate keys, with and without a lock that all of them require.
-#![forbid(unsafe_code)]
 
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, end, print_head, short};
+use ramkeep_benches::{BenchResult, print_head, short};
 use ramkeep_client::{Client, Error, LockGuard, Table};
 use tokio::task::JoinSet;
 
@@ -15,10 +13,6 @@ use tokio::task::JoinSet;
 const LOCK_TTL: Duration = Duration::from_secs(2);
 const ROUNDS: u32 = 3;
 const TURN: Duration = Duration::from_secs(1);
-
-fn main() -> ExitCode {
-    end("transactions", compare())
-}
 
 /// The commits a second of tasks that each increment their own `keys`.
 async fn measure(
@@ -56,7 +50,7 @@ async fn measure(
 
 /// Prints the commits a second of both kinds.
 #[tokio::main(flavor = "current_thread")]
-async fn compare() -> BenchResult<()> {
+pub(crate) async fn run() -> BenchResult<()> {
     let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let client = builder.transport("tcp".parse()?).connect().await?;

@@ -13,8 +13,8 @@ use ramkeep_cluster::blocking::{Supervised, free_address};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::load::RATE;
-use crate::{Event, Goal, RepairArgs, VALUE_BYTES};
+use super::load::RATE;
+use super::{Event, Goal, RepairArgs, VALUE_BYTES};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -47,7 +47,7 @@ impl RedisNode {
 }
 
 /// Fills a new redis, and measures all rounds on it.
-pub(crate) fn measure(args: &RepairArgs, objects: u64) -> BenchResult<Vec<(Goal, Duration)>> {
+pub(super) fn measure(args: &RepairArgs, objects: u64) -> BenchResult<Vec<(Goal, Duration)>> {
     let primary = free_address()?;
     let start = |address| RedisNode::start(address, primary, on_disk(&args.data)?);
     let mut nodes = vec![start(primary)?, start(free_address()?)?, start(free_address()?)?];
