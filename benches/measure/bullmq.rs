@@ -4,17 +4,18 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::process::installed;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, print_head, redis};
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run() -> BenchResult<()> {
-    let cluster = BenchCluster::start_unchanged(None, "--resp --servers 3 --transport tcp")?;
-    let (primary, _processes) = redis::start(2)?;
-    print_head(&["concurrency", "Ramkeep, jobs/s", "redis", "ratio"]);
+    let cluster = BenchCluster::start("--resp --servers 3 --transport tcp")?;
+    let (primary, _processes) = redis::start()?;
+    print_head("concurrency | front, jobs/s | redis, jobs/s | ratio");
     for concurrency in ["1", "100"] {
         let rate = async |address: &SocketAddr| {
-            let mut node = Command::new("node");
+            let mut node = Command::new(installed("node")?);
             node.args([
                 concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/system/redis/applications/rate.js"),
                 concurrency,

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
 use clap::Args;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::directory::{as_word, on_disk};
+use ramkeep_benches::process::output;
 use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
 
@@ -29,29 +29,22 @@ pub(crate) struct DiskArgs {
 
 /// The rate that `redis-benchmark` reports with these arguments.
 fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
-    let mut command = Command::new("redis-benchmark");
-    let done = command
-        .args(["--csv", "-p", &address.port().to_string()])
-        .args(arguments.split(' '))
-        .output()?;
-    let text = String::from_utf8(done.stdout)?;
+    let text = output("redis-benchmark", &format!("--csv -p {} {arguments}", address.port()))?;
     let rate =
         text.lines().nth(1).and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
-    Ok(rate.ok_or_else(|| {
-        format!("redis-benchmark has failed: {}", String::from_utf8_lossy(&done.stderr))
-    })?)
+    Ok(rate.ok_or("redis-benchmark has printed no rate")?)
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run(args: &DiskArgs) -> BenchResult<()> {
-    let (primary, _processes) = redis::start(2)?;
+    let (primary, _processes) = redis::start()?;
     let folder = on_disk(&args.data)?;
     let flags = format!("--servers 3 --transport tcp --data {}/data", as_word(folder.path())?);
-    let cluster = BenchCluster::start_unchanged(None, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     let (_first, default) = cluster.start_beside("resp --transport tcp")?;
     let (_second, fast) = cluster.start_beside("resp --transport tcp --fast-commits")?;
     let stores = [default.address.parse()?, fast.address.parse()?, primary];
-    print_head(&["op/s", "Ramkeep", "with fast commits", "redis", "ratio"]);
+    print_head("load | front, op/s | with fast commits, op/s | redis, op/s | front, ratio");
     for (name, load, command) in LOADS {
         // Both fronts serve the same keys, so one of them fills these.
         for address in &stores[1..] {

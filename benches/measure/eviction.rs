@@ -7,7 +7,7 @@ use fastrand::Rng;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::Connection;
-use ramkeep_benches::{BenchResult, print_head, redis};
+use ramkeep_benches::{BenchResult, print_head, redis, short};
 
 const SERVERS: usize = 3;
 const MEMORY: usize = 64 << 20;
@@ -82,11 +82,11 @@ fn zipf_load() -> Vec<usize> {
 pub(crate) async fn run() -> BenchResult<()> {
     let load = zipf_load();
     let flags = format!("--resp --servers {SERVERS} --memory {MEMORY}");
-    let cluster = BenchCluster::start_unchanged(None, &flags)?;
+    let cluster = BenchCluster::start(&flags)?;
     let mut ours = CacheClient::open(cluster.front()?).await?;
     ours.fill(SERVERS * MEMORY / VALUE_BYTES).await?;
 
-    let (address, _process) = redis::start(2)?;
+    let (address, _process) = redis::start()?;
     let mut theirs = CacheClient::open(address).await?;
     theirs.fill(ours.keys().await?).await?;
     let info = theirs.0.ask("INFO memory").await?;
@@ -94,9 +94,8 @@ pub(crate) async fn run() -> BenchResult<()> {
     let limit = format!("CONFIG SET maxmemory {}", used.ok_or("INFO has no used_memory")?);
     theirs.0.ask(&limit).await?;
 
-    print_head(&["a full cache", "Ramkeep", "redis"]);
+    print_head("keys in the cache | front, % hits | redis, % hits");
     let hits = [ours.hits(&load).await?, theirs.hits(&load).await?];
-    println!("| hits, % | {:.1} | {:.1} |", hits[0], hits[1]);
-    println!("| keys kept | {} | {} |", ours.keys().await?, theirs.keys().await?);
+    println!("| {} | {:.1} | {:.1} |", short(ours.keys().await? as f64), hits[0], hits[1]);
     Ok(())
 }

@@ -2,7 +2,6 @@
 //! in redis with two replicas. Both are counted empty, after loading, and after overwrites. The
 //! cluster is also counted during the overwrites, at its peak.
 
-use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -12,9 +11,8 @@ use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::connect;
+use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
-use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
-use ramkeep_resp::protocol::write_request;
 
 /// Copies beside the server's own. It is the default of `ramkeep up`.
 const REPLICAS: usize = 2;
@@ -40,29 +38,21 @@ pub(crate) struct FootprintArgs {
 }
 
 pub(crate) fn run(args: &FootprintArgs) -> BenchResult<()> {
-    print_head(&[
-        "objects",
-        "ramkeep, MiB",
-        "of it frames",
-        "bytes each",
-        "redis, MiB",
-        "bytes each",
-        "ratio",
-    ]);
+    print_head("objects | ramkeep, MiB | its frames, MiB | redis, MiB | ratio");
     let flags = format!("--replicas {REPLICAS} {}", args.flags.join(" "));
     let mut overhead = 0.0;
     for (number, &objects) in args.objects.iter().enumerate() {
-        let cluster = BenchCluster::start(flags.trim_end())?;
-        let (primary, redis) = redis::start(REPLICAS)?;
+        let cluster = BenchCluster::start(&flags)?.without_balancing()?;
+        let (primary, redis) = redis::start()?;
         let ours = cluster.all_pids();
-        let theirs: Vec<u32> = redis.iter().map(Supervised::pid).collect();
+        let theirs: Vec<u32> = redis.iter().map(|node| node.process.pid()).collect();
         if number == 0 {
-            print_row("none", 0, &ours, &theirs)?;
+            print_row("none", &ours, &theirs)?;
         }
         let count = short(objects as f64);
         cluster.fill(objects, VALUE_BYTES as u64)?;
         write_all_keys(primary, objects)?;
-        print_row(&format!("{count}, loaded"), objects, &ours, &theirs)?;
+        print_row(&format!("{count}, loaded"), &ours, &theirs)?;
         [overhead] = cluster.memory(["overhead_per_object"])?;
 
         let load =
@@ -70,8 +60,8 @@ pub(crate) fn run(args: &FootprintArgs) -> BenchResult<()> {
         let peak = peak_during(&ours, || cluster.age(&load, LAPS))?;
         write_all_keys(primary, objects)?;
         let name = format!("{count}, during overwrites");
-        print_counts(&name, objects, peak, Footprint::settled(&theirs)?);
-        print_row(&format!("{count}, overwritten"), objects, &ours, &theirs)?;
+        print_counts(&name, peak, Footprint::settled(&theirs)?);
+        print_row(&format!("{count}, overwritten"), &ours, &theirs)?;
     }
     println!(
         "\nA master needs {overhead:.1} bytes per object above key and value, its index included."
@@ -79,22 +69,15 @@ pub(crate) fn run(args: &FootprintArgs) -> BenchResult<()> {
     Ok(())
 }
 
-fn print_row(name: &str, objects: u64, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {
-    print_counts(name, objects, Footprint::settled(ours)?, Footprint::settled(theirs)?);
+fn print_row(name: &str, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {
+    print_counts(name, Footprint::settled(ours)?, Footprint::settled(theirs)?);
     Ok(())
 }
 
-fn print_counts(name: &str, objects: u64, ours: Footprint, theirs: Footprint) {
-    let each = |all: Footprint| all.total().checked_div(objects).map(|bytes| bytes.to_string());
-    println!(
-        "| {name} | {} | {} | {} | {} | {} | {:.2} |",
-        ours.total() >> 20,
-        ours.files >> 20,
-        each(ours).unwrap_or_default(),
-        theirs.total() >> 20,
-        each(theirs).unwrap_or_default(),
-        ours.total() as f64 / theirs.total() as f64,
-    );
+fn print_counts(name: &str, ours: Footprint, theirs: Footprint) {
+    let [total, frames, redis] = [ours.total(), ours.files, theirs.total()].map(|sum| sum >> 20);
+    let ratio = ours.total() as f64 / theirs.total() as f64;
+    println!("| {name} | {total} | {frames} | {redis} | {ratio:.2} |");
 }
 
 /// The highest count of these processes while `work` runs.
@@ -118,25 +101,14 @@ fn peak_during(pids: &[u32], work: impl FnOnce() -> BenchResult<()>) -> BenchRes
 
 /// Writes the keys of `ramkeep bench` to redis. Each batch waits for the replicas, so that no buffer
 /// of the primary grows.
-fn write_all_keys(primary: SocketAddr, objects: u64) -> BenchResult<()> {
-    let mut stream = connect(primary)?;
-    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+#[tokio::main(flavor = "current_thread")]
+async fn write_all_keys(primary: SocketAddr, objects: u64) -> BenchResult<()> {
+    let mut redis = Connection::over(connect(primary)?)?;
     let value = ".".repeat(VALUE_BYTES);
     for first in (0..objects).step_by(BATCH as usize) {
-        let mut out = Vec::new();
-        let mut expected = Vec::new();
-        for number in first..objects.min(first + BATCH) {
-            write_request(&["SET", &format!("user{number:016}"), &value], &mut out);
-            write!(expected, "+OK\r\n")?;
-        }
-        write!(out, "WAIT {REPLICAS} 0\r\n")?;
-        write!(expected, ":{REPLICAS}\r\n")?;
-        stream.write_all(&out)?;
-        let mut answers = vec![0; expected.len()];
-        stream.read_exact(&mut answers)?;
-        if answers != expected {
-            return Err(format!("redis refused a write of the batch from key {first}").into());
-        }
+        let numbers = first..objects.min(first + BATCH);
+        let writes = numbers.map(|number| format!("SET user{number:016} {value}"));
+        redis.pipeline(writes.chain([format!("WAIT {REPLICAS} 0")])).await?;
     }
     Ok(())
 }

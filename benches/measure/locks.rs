@@ -51,13 +51,13 @@ async fn measure(
 /// Prints the commits a second of both kinds.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run() -> BenchResult<()> {
-    let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
+    let cluster = BenchCluster::start("--servers 3 --transport tcp")?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let client = builder.transport("tcp".parse()?).connect().await?;
     let table = client.create_spread_table("accounts").await?;
     let guard =
         Arc::new(client.create_spread_table("locks").await?.lock("leader", LOCK_TTL).await?);
-    print_head(&["tasks", "keys", "without the lock", "with it", "ratio", "conflicts"]);
+    print_head("tasks | keys | without the lock, op/s | with it, op/s | ratio | conflicts");
     for (tasks, keys) in [(1_000, 1), (2_000, 1), (1_000, 2), (2_000, 2)] {
         let before = client.counters().conflicts;
         let all = in_turns(ROUNDS, &[None, Some(&guard)], async |guard| {

@@ -99,7 +99,7 @@ async fn await_lists(
 }
 
 async fn measure() -> BenchResult<()> {
-    let cluster = BenchCluster::start_unchanged(None, "--servers 3 --transport tcp")?;
+    let cluster = BenchCluster::start("--servers 3 --transport tcp")?;
     // On one master, the table would lie on server 1 already, and nothing would move there.
     Client::connect(&cluster.up.coordinators).await?.create_spread_table("services").await?;
     let mut watchers = Vec::new();
@@ -111,18 +111,13 @@ async fn measure() -> BenchResult<()> {
         ));
         watchers.push(watcher);
     }
-    let began = Instant::now();
     let mut processes = Vec::new();
     for number in 0..PROCESSES {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("members").env("RAMKEEP_COORDINATORS", cluster.up.coordinators.join(","));
         processes.push(Supervised::start(command.arg(format!("--process={number}")))?);
     }
-    print_head(&["event", "until all watchers know, s"]);
-    println!(
-        "| all members join | {:.2} |",
-        (await_lists(&mut watchers, PROCESSES).await? - began).as_secs_f64()
-    );
+    await_lists(&mut watchers, PROCESSES).await?;
     let server =
         cluster.pid_of_server(1).and_then(|pid| Pid::from_raw(pid as i32)).ok_or("no server 1")?;
     let faults: [(&str, &dyn Fn() -> BenchResult<()>); 3] = [
@@ -130,6 +125,7 @@ async fn measure() -> BenchResult<()> {
         ("and their table moves", &|| cluster.run("move services --range 0-f --to 1").map(drop)),
         ("and their server is killed", &|| Ok(kill_process(server, Signal::KILL)?)),
     ];
+    let mut longest = Duration::ZERO;
     for (name, fault) in faults {
         let died = Instant::now();
         processes.pop().ok_or("no process is left")?.end(Signal::KILL)?;
@@ -137,12 +133,14 @@ async fn measure() -> BenchResult<()> {
         tokio::time::sleep(TTL * 4 / 5).await;
         fault()?;
         let time = await_lists(&mut watchers, processes.len() as u8).await? - died;
-        println!("| {MEMBERS_EACH} die {name} | {:.2} |", time.as_secs_f64());
+        longest = longest.max(time);
         if time > TTL + TOLERANCE {
-            return Err("dead members were listed for too long".into());
+            return Err(format!("members that die {name} are listed for {time:.1?}").into());
         }
         tokio::time::sleep(TTL).await;
         await_lists(&mut watchers, processes.len() as u8).await?;
     }
+    print_head("time to live, s | until all watchers know, s");
+    println!("| {} | {:.1} |", TTL.as_secs(), longest.as_secs_f64());
     Ok(())
 }

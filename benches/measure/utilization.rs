@@ -73,14 +73,15 @@ pub(crate) fn run(args: &UtilizationArgs) -> BenchResult<()> {
         }
     }
     let all = in_turns_blocking(args.rounds, &clusters, |subject| subject.measure(args.seconds))?;
-    let head = ["full", "op/s", "ratio", "p99, us", "bytes copied per byte", "writers waited"];
-    print_head(&head);
+    print_head(
+        "full, % | op/s | ratio | p99, us | bytes copied per byte | writers waited, % of time",
+    );
     for (at, subject) in clusters.iter().enumerate() {
         let first = at - at % args.full.len();
         let rounds = all[at].0.iter().zip(&all[first].0);
         let other = args.also.as_ref().filter(|_| first > 0);
         println!(
-            "| {}{:.0}% | {} | {:.2} | {:.0} | {:.2} | {:.1}% |",
+            "| {}{:.0} | {} | {:.2} | {:.0} | {:.2} | {:.1} |",
             other.map(|path| format!("{path}, ")).unwrap_or_default(),
             100.0 * utilization(&subject.cluster)?,
             short(all[at].median(|run| run.per_second)),
@@ -97,7 +98,7 @@ impl AgedCluster {
     fn start(args: &UtilizationArgs, program: Option<&str>, percent: u8) -> BenchResult<Self> {
         let value = args.value_size;
         let flags = format!("--servers {SERVERS} --transport tcp");
-        let cluster = BenchCluster::start_from(program, &flags)?;
+        let cluster = BenchCluster::start_from(program, &flags)?.without_balancing()?;
         let wanted = f64::from(percent) / 100.0;
         sleep(HEARTBEATS);
         let [limit] = cluster.memory(["limit"])?;

@@ -1,7 +1,7 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ramkeep_cluster::blocking::Supervised;
@@ -9,10 +9,12 @@ use ramkeep_cluster::{Announcement, Binary, ProcessRole, Up};
 use serde_json::Value;
 
 use crate::BenchResult;
-use crate::process::{find, spawn};
+use crate::process::spawn;
 
 /// After this time the status has the servers' newest figures.
 pub const HEARTBEATS: Duration = Duration::from_millis(300);
+/// With these flags, `ramkeep bench` writes each key once, and idles for longer than [`HEARTBEATS`].
+pub const FILL_ONLY: &str = "--rate 0 --warm-up 0s --seconds 1";
 
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
@@ -21,31 +23,19 @@ pub struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// Starts `ramkeep up` with these flags, and waits until the cluster is ready. Turns balancing
-    /// off, so that no move disturbs a measurement, and each table is spread from its first key.
-    ///
-    /// # Errors
-    /// If there is no such program, or it ends before that.
+    /// Starts `ramkeep up` with these flags, and waits until the cluster is ready.
     pub fn start(flags: &str) -> BenchResult<Self> {
         Self::start_from(None, flags)
     }
 
-    /// Starts a cluster without balancing. `command` is the path of another `ramkeep`, followed by
-    /// further flags of `up`.
-    ///
-    /// # Errors
-    /// If there is no such program, or it ends before the cluster is ready.
-    pub fn start_from(command: Option<&str>, flags: &str) -> BenchResult<Self> {
-        let cluster = Self::start_unchanged(command, flags)?;
-        cluster.run("balance off")?;
-        Ok(cluster)
+    /// Turns balancing off, so that no move disturbs a measurement, and each table is spread from
+    /// its first key.
+    pub fn without_balancing(self) -> BenchResult<Self> {
+        self.run("balance off").map(|_| self)
     }
 
-    /// Starts a cluster as [`Self::start_from`] does, but leaves balancing on.
-    ///
-    /// # Errors
-    /// If there is no such program, or it ends before the cluster is ready.
-    pub fn start_unchanged(command: Option<&str>, flags: &str) -> BenchResult<Self> {
+    /// Starts a cluster. `command` is the path of another `ramkeep`, followed by further flags of `up`.
+    pub fn start_from(command: Option<&str>, flags: &str) -> BenchResult<Self> {
         let mut words = command.unwrap_or_default().split_whitespace();
         let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
         let arguments = Vec::from_iter(Up::ARGUMENTS.into_iter().chain([flags]).chain(words));
@@ -88,8 +78,7 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let coordinators = self.up.coordinators.join(",");
-        run(self.up.binary.path(), &format!("{command} --coordinators {coordinators}"))
+        run_binary(&self.up.binary, command, &[])
     }
 
     /// Figures of all masters together, by their paths below `memory` in the status.
@@ -106,10 +95,7 @@ impl BenchCluster {
 
     /// Writes each of the first keys of `ramkeep bench` once. The status shows them afterwards.
     pub fn fill(&self, keys: u64, value_bytes: u64) -> BenchResult<()> {
-        // The idle second is longer than `HEARTBEATS`.
-        let idle = "--rate 0 --warm-up 0s --seconds 1";
-        self.run(&format!("bench --keys {keys} --value-size {value_bytes} {idle}"))?;
-        Ok(())
+        self.run(&format!("bench --keys {keys} --value-size {value_bytes} {FILL_ONLY}")).map(drop)
     }
 
     /// Overwrites with these flags of `ramkeep bench` until all writes since the start have filled
@@ -130,22 +116,38 @@ impl BenchCluster {
 ///
 /// # Errors
 /// If the command fails; it has said why on standard error.
-pub fn run(program: &Path, command: &str) -> BenchResult<Value> {
-    let arguments = Vec::from_iter(command.split_whitespace().chain(["--json"]));
-    let done = Binary::new(program).run(&arguments, b"")?;
-    eprint!("{}", String::from_utf8_lossy(&done.stderr));
-    match serde_json::from_slice::<Value>(&done.stdout) {
-        Ok(report) if report["overloaded"] == true && report["errors"] == 0 => Ok(report),
-        printed if done.status.success() => Ok(printed?),
-        _ => Err(format!("`ramkeep {command}` failed").into()),
-    }
+pub fn run(command: &str) -> BenchResult<Value> {
+    run_with(command, &[])
 }
 
-/// The `ramkeep` that was built beside this program, or else the one on `PATH`.
+/// Does what [`run`] does, with these paths as the last arguments.
+pub fn run_with(command: &str, paths: &[PathBuf]) -> BenchResult<Value> {
+    run_binary(&Binary::new(program()?), command, paths)
+}
+
+fn run_binary(binary: &Binary, command: &str, paths: &[PathBuf]) -> BenchResult<Value> {
+    let done =
+        binary.command().args(command.split_whitespace()).args(paths).arg("--json").output()?;
+    eprint!("{}", String::from_utf8_lossy(&done.stderr));
+    let report: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
+    let last = report["sweep"].as_array().and_then(|steps| steps.last()).unwrap_or(&report);
+    if done.status.success() || last["overloaded"] == true && last["errors"] == 0 {
+        return Ok(report);
+    }
+    Err(format!("`ramkeep {command}` failed").into())
+}
+
+/// The `ramkeep` that is measured.
 pub fn program() -> BenchResult<PathBuf> {
-    let own = std::env::current_exe()?.with_file_name("ramkeep");
-    let own = Some(own).filter(|file| file.is_file());
-    own.or_else(|| find("ramkeep")).ok_or_else(|| {
-        "there is no ramkeep beside this program: `cargo build --release` first".into()
-    })
+    built("ramkeep")
+}
+
+/// A program in the folder that `BINARIES` names, or else beside this program.
+pub fn built(name: &str) -> BenchResult<PathBuf> {
+    let file = match std::env::var_os("BINARIES").filter(|folder| !folder.is_empty()) {
+        Some(folder) => PathBuf::from(folder).join(name),
+        None => std::env::current_exe()?.with_file_name(name),
+    };
+    let advice = "run `cargo build --release --workspace`";
+    Ok(file.canonicalize().map_err(|error| format!("{}: {error}; {advice}", file.display()))?)
 }

@@ -33,7 +33,7 @@ pub fn on_disk(parent: &Path) -> BenchResult<TempDir> {
 pub fn as_word(path: &Path) -> BenchResult<&str> {
     let word = path.to_str();
     let word = word.filter(|word| !word.contains(char::is_whitespace));
-    word.ok_or_else(|| format!("{}: name a path without spaces with --data", path.display()).into())
+    word.ok_or_else(|| format!("{}: name a path without spaces", path.display()).into())
 }
 
 #[cfg(test)]

@@ -14,7 +14,9 @@ mod report;
 pub mod resp;
 pub mod rounds;
 
-pub use report::{median, print_head, quantile, short};
+pub use report::{
+    cell, figure, median, median_run, print_head, print_table, quantile, range, short,
+};
 
 /// An error that ends a benchmark.
 pub type BenchError = Box<dyn std::error::Error + Send + Sync>;

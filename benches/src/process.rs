@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
-use ramkeep_cluster::{RedisPlan, without_settings};
+use ramkeep_cluster::without_settings;
 
 use crate::BenchResult;
 
@@ -30,21 +30,24 @@ pub fn connect(address: SocketAddr) -> BenchResult<TcpStream> {
     Ok(eventually("a server to listen", attempt)?)
 }
 
-/// Starts a program with a piped standard output. A space ends an
-/// argument; one at the end of `arguments` makes an empty one.
+/// Starts a program with a piped standard output. Spaces separate the arguments.
 pub fn spawn(program: &Path, arguments: &str) -> BenchResult<Supervised> {
-    let spawned = Supervised::start(tethered(program).args(arguments.split(' ')));
+    let spawned = Supervised::start(tethered(program).args(arguments.split_whitespace()));
     Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
 }
 
-/// Starts `redis-server` or `valkey-server`, and waits until it listens.
-pub fn spawn_redis(program: &str, plan: RedisPlan) -> BenchResult<Supervised> {
-    let command = tethered(&installed(program)?);
-    Ok(plan.start(command)?)
+/// What a program on `PATH` prints. It must succeed.
+pub fn output(program: &str, arguments: &str) -> BenchResult<String> {
+    let done = Command::new(installed(program)?).args(arguments.split_whitespace()).output()?;
+    let [out, errors] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    if !done.status.success() {
+        return Err(format!("{program} has failed: {out}{errors}").into());
+    }
+    Ok(out.trim().to_owned())
 }
 
 /// A command whose process leads a group, and ends with this process.
-fn tethered(program: &Path) -> Command {
+pub(crate) fn tethered(program: &Path) -> Command {
     let mut command = match find("setpriv") {
         Some(setpriv) => {
             let mut command = without_settings(setpriv);

@@ -83,7 +83,7 @@ pub(crate) async fn run() -> BenchResult<()> {
         caller.create(SET, &keys).await?;
         callers.push(caller);
     }
-    print_head(&["call", "round trips", "repeated on one key"]);
+    print_head("call | once, round trips | repeated on one key, round trips");
     let caller = &mut callers[0];
     for (row, (name, creation, call)) in ROWS.into_iter().enumerate() {
         let keys = Vec::from_iter((0..SINGLE_CALLS).map(|number| format!("key{row}.{number}")));

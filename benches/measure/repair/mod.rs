@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
+use ramkeep_benches::redis::Rival;
 use ramkeep_benches::region::EmulatedRegion;
-use ramkeep_benches::{BenchResult, median, print_head, short};
+use ramkeep_benches::{BenchResult, cell, median, print_head, print_table, range};
 use ramkeep_command_runtime::network::LinkShape;
 use ramkeep_command_runtime::{Size, units};
 
@@ -20,9 +21,9 @@ const VALUE_BYTES: usize = 100;
 /// object is lost, or a healthy server is declared crashed.
 #[derive(Debug, Parser)]
 pub(crate) struct RepairArgs {
-    /// Numbers of objects with values of 100 bytes; each gets new clusters
-    #[arg(long, value_delimiter = ',', default_value = "6000000", value_parser = value_parser!(u64).range(1..))]
-    objects: Vec<u64>,
+    /// Objects with values of 100 bytes
+    #[arg(long, default_value_t = 6_000_000, value_parser = value_parser!(u64).range(1..))]
+    objects: u64,
     /// What to measure
     #[arg(
         long,
@@ -81,12 +82,21 @@ enum Goal {
 const ROWS: [(Goal, &str); 8] = [
     (Goal::Restarted, "whole, after a server restarts"),
     (Goal::Replaced, "whole, after an empty server replaces a lost one"),
-    (Goal::HasShare, "that server then has its share"),
+    (Goal::HasShare, "that server has its share of the data"),
     (Goal::Copied, "the standby has copied a lost server's data"),
-    (Goal::ReplacedLate, "whole, after an empty server starts only then"),
-    (Goal::HasShareLate, "that late server then has its share"),
+    (Goal::ReplacedLate, "whole, after an empty server joins after that copying"),
+    (Goal::HasShareLate, "that late server has its share"),
     (Goal::ServedCold, "served, after a cold start"),
     (Goal::Snapshot, "a snapshot is taken"),
+];
+
+/// The delayed link comes last, because the program stays in its network namespace.
+const EDGES: [(&str, &str); 5] = [
+    ("1.5 million", "--objects 1500000"),
+    ("15 million", "--objects 15000000"),
+    ("1.5 million, in masters of 160 MiB", "--objects 1500000 --memory 160MiB"),
+    ("1.5 million, beside 64 tasks at full speed", "--objects 1500000 --tasks 64"),
+    ("450,000, with a round trip of 10 ms", "--objects 450000 --round-trip 10ms"),
 ];
 
 /// One measurement of Ramkeep.
@@ -100,6 +110,47 @@ struct Measured {
 }
 
 pub(crate) fn run(args: &RepairArgs) -> BenchResult<()> {
+    let redis = (!args.no_redis).then(Rival::redis).transpose()?;
+    let ours = measure_ours(args)?;
+    let theirs = redis.map_or(Ok(Vec::new()), |redis| theirs::measure(args, &redis))?;
+    let lines = ROWS.map(|(goal, name)| {
+        let runs = || ours.iter().filter(|run| run.goal == goal);
+        let times = Vec::from_iter(runs().map(|run| run.took.as_secs_f64()));
+        let cells = [
+            cell(median(times.clone()), 1),
+            range(&times, 1),
+            cell(seconds(runs().map(|run| run.predicted)), 1),
+            cell(seconds(runs().filter_map(|run| run.p99)) * 1e3, 1),
+            cell(seconds(theirs.iter().filter(|(of, _)| *of == goal).map(|(_, took)| *took)), 1),
+        ];
+        (name, cells.join(" | "))
+    });
+    print_table("until | ramkeep, s | range, s | predicted, s | p99, ms | redis, s", lines);
+    Ok(())
+}
+
+pub(crate) fn edges(data: &str) -> BenchResult<()> {
+    let goals = [Goal::Restarted, Goal::Replaced, Goal::ServedCold, Goal::Snapshot];
+    print_head(
+        "objects | restart, s | replacement, s | cold start, s | snapshot, s | worst p99, ms",
+    );
+    for (name, flags) in EDGES {
+        let common = ["repair", "--no-redis", "--rounds=1", "--data", data].into_iter();
+        let all = measure_ours(&RepairArgs::parse_from(common.chain(flags.split(' '))))?;
+        let runs = || goals.iter().filter_map(|goal| all.iter().find(|run| run.goal == *goal));
+        let times = Vec::from_iter(runs().map(|run| cell(run.took.as_secs_f64(), 1)));
+        let p99 = seconds(runs().filter_map(|run| run.p99).max());
+        println!("| {name} | {} | {} |", times.join(" | "), cell(p99 * 1e3, 0));
+    }
+    Ok(())
+}
+
+/// The median of some times. NaN if there is none.
+fn seconds(times: impl IntoIterator<Item = Duration>) -> f64 {
+    median(times.into_iter().map(|time| time.as_secs_f64()))
+}
+
+fn measure_ours(args: &RepairArgs) -> BenchResult<Vec<Measured>> {
     // This comes first, because only later threads enter the clients' namespace.
     let mut region = None;
     if let Some(round_trip) = args.round_trip {
@@ -110,31 +161,5 @@ pub(crate) fn run(args: &RepairArgs) -> BenchResult<()> {
     }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    print_head(&["objects", "until", "s", "range", "predicted, s", "p99, ms", "redis, s"]);
-    for &objects in &args.objects {
-        let ours = runtime.block_on(ours::measure(args, objects, region.as_ref()))?;
-        let theirs = if args.no_redis { Vec::new() } else { theirs::measure(args, objects)? };
-        for (goal, name) in ROWS {
-            let runs = || ours.iter().filter(|run| run.goal == goal);
-            let times = || runs().map(|run| run.took);
-            let Some((least, most)) = times().min().zip(times().max()) else { continue };
-            println!(
-                "| {} | {name} | {} | {:.1} to {:.1} | {} | {} | {} |",
-                short(objects as f64),
-                cell(times(), 1.0),
-                least.as_secs_f64(),
-                most.as_secs_f64(),
-                cell(runs().map(|run| run.predicted), 1.0),
-                cell(runs().filter_map(|run| run.p99), 1e3),
-                cell(theirs.iter().filter(|(of, _)| *of == goal).map(|(_, took)| *took), 1.0),
-            );
-        }
-    }
-    Ok(())
-}
-
-/// The median of some times, in a unit of which a second has `per_second`. Empty if there is none.
-fn cell(times: impl Iterator<Item = Duration>, per_second: f64) -> String {
-    let middle = median(times.map(|time| time.as_secs_f64() * per_second));
-    if middle.is_nan() { String::new() } else { format!("{middle:.1}") }
+    runtime.block_on(ours::measure(args, region.as_ref()))
 }

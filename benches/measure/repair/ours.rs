@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use ramkeep_benches::BenchResult;
-use ramkeep_benches::cluster::{program, run};
+use ramkeep_benches::cluster::{FILL_ONLY, program, run};
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::region::EmulatedRegion;
 use ramkeep_client::{Client, PollMode, Table, Transport};
@@ -58,9 +58,9 @@ struct RepairBench<'a> {
 /// Fills a new cluster, and measures all rounds on it.
 pub(super) async fn measure(
     args: &RepairArgs,
-    objects: u64,
     region: Option<&EmulatedRegion>,
 ) -> BenchResult<Vec<Measured>> {
+    let objects = args.objects;
     let directory = on_disk(&args.data)?;
     let data = Some(directory.path().join("cluster"));
     let mut up =
@@ -82,9 +82,7 @@ pub(super) async fn measure(
     let client = builder.transport(Transport::Tcp).poll_mode(PollMode::Never).connect().await?;
     let table = client.create_spread_table("bench").await?;
     let mut bench = RepairBench { args, objects, cluster, connect, table };
-    bench.run(&format!(
-        "bench --keys {objects} --value-size {VALUE_BYTES} --rate 0 --warm-up 0s --seconds 1"
-    ))?;
+    bench.run(&format!("bench --keys {objects} --value-size {VALUE_BYTES} {FILL_ONLY}"))?;
     let mut all = Vec::new();
     for round in 0..args.rounds as usize {
         for &event in &args.events {
@@ -248,7 +246,7 @@ impl RepairBench<'_> {
 
     /// Runs a command. That blocks only this thread, and the load has another.
     fn run(&self, command: &str) -> BenchResult<Value> {
-        run(&program()?, &format!("{command} {}", self.connect))
+        run(&format!("{command} {}", self.connect))
     }
 }
 

@@ -1,0 +1,84 @@
+//! Runs `ramkeep bench` over TCP on Ramkeep and its rivals, each with three copies.
+//!
+//! # Invariants
+//! 1. Only one store runs at a time, so the background work of one is not in the tail of another.
+
+mod loads;
+mod stores;
+pub(crate) mod tables;
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum, value_parser};
+use ramkeep_benches::BenchResult;
+use ramkeep_benches::rounds::in_turns_blocking;
+
+use self::stores::Contender::{self, *};
+use self::stores::StoreTurn;
+
+/// Compares Ramkeep with Redis and Valkey. `benches/compare` calls this.
+#[derive(Debug, Args)]
+pub(crate) struct CompareArgs {
+    /// Where the runs are saved, in one file for each row
+    folder: PathBuf,
+    part: ComparePart,
+    /// How often each store gets a turn
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Only these stores of the part
+    #[arg(long, value_delimiter = ' ')]
+    stores: Option<Vec<Contender>>,
+    /// A folder for the stores' files
+    #[arg(long)]
+    scratch: PathBuf,
+    /// Keep frames and append-only files in that folder
+    #[arg(long)]
+    disk: bool,
+    /// Further flags of `ramkeep bench`
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum ComparePart {
+    Throughput,
+    FrontThroughput,
+    Transactions,
+    Rates,
+    Curve,
+    Bulk,
+}
+
+pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
+    use ComparePart::*;
+    let (all, load): (&[_], fn(&mut StoreTurn) -> _) = match args.part {
+        Throughput => (&[Valkey, Ramkeep, Redis, Spread, RedisCluster], loads::throughput),
+        FrontThroughput => (&[Valkey, Front, Redis, SpreadFront, Echo], loads::front_throughput),
+        Transactions => (&[Valkey, Ramkeep, Redis, Spread, Front], loads::transactions),
+        Rates => (&[Redis, Ramkeep, Valkey, Echo], loads::rates),
+        Curve => (&[Redis, Ramkeep, Valkey], loads::curve),
+        Bulk => (&[Spread], loads::bulk),
+    };
+    let stores = args.stores.as_deref().unwrap_or(all);
+    if !stores.iter().all(|store| all.contains(store)) {
+        let names = Vec::from_iter(all.iter().map(|store| store.name()));
+        return Err(format!("this part has only the stores {}", names.join(", ")).into());
+    }
+    // A missing or old rival ends the run before anything is measured.
+    stores.iter().try_for_each(|store| store.rival().map(drop))?;
+    std::fs::create_dir_all(&args.folder)?;
+    let mut rows = Vec::new();
+    in_turns_blocking(args.rounds, stores, |&store| {
+        load(&mut StoreTurn::new(args, store, &mut rows))
+    })?;
+    match args.part {
+        Throughput => tables::throughput(&rows),
+        FrontThroughput => tables::closed_loops(&rows, &[Front, SpreadFront]),
+        Transactions => tables::closed_loops(&rows, &[Ramkeep, Spread, Front]),
+        Rates => tables::rates(&rows),
+        Curve => tables::curve(&rows[0], stores, &args.folder)?,
+        Bulk => tables::latencies("beside", &rows, stores),
+    }
+    Ok(())
+}

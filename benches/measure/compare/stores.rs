@@ -1,0 +1,188 @@
+//! Starts a store, fills it, and runs `ramkeep bench` on it.
+
+use std::any::Any;
+
+use clap::ValueEnum;
+use ramkeep_benches::cluster::{BenchCluster, FILL_ONLY, built, run};
+use ramkeep_benches::directory::as_word;
+use ramkeep_benches::process::spawn;
+use ramkeep_benches::redis::Rival;
+use ramkeep_benches::{BenchResult, figure};
+use ramkeep_cluster::ProcessRole;
+use serde_json::Value;
+
+use self::Contender::*;
+use super::CompareArgs;
+use super::tables::RowRuns;
+
+/// About the bytes of a log entry beside its value.
+const ENTRY_BYTES: f64 = 50.0;
+/// A master may keep 3/2 of its live bytes as dead space, but at least 112 MiB. These limits are
+/// well above that.
+const TURNOVER_WRITES_PER_KEY: f64 = 2.0;
+const TURNOVER_BYTES_PER_MASTER: f64 = (192 << 20) as f64;
+
+/// `Ramkeep` and `Front` have their table on one master. `Echo` stores nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Contender {
+    Ramkeep,
+    Spread,
+    Front,
+    SpreadFront,
+    Redis,
+    Valkey,
+    RedisCluster,
+    Echo,
+}
+
+impl Contender {
+    /// Its name in `STORES`, in saved runs and in tables.
+    pub(super) fn name(self) -> String {
+        self.to_possible_value().expect("no store is skipped").get_name().to_owned()
+    }
+
+    pub(super) fn rival(self) -> BenchResult<Option<Rival>> {
+        match self {
+            Redis | RedisCluster => Rival::redis().map(Some),
+            Valkey => Rival::valkey().map(Some),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// The turn of one store in one round.
+pub(super) struct StoreTurn<'a> {
+    pub(super) args: &'a CompareArgs,
+    pub(super) store: Contender,
+    rows: &'a mut Vec<RowRuns>,
+    pub(super) keys: u32,
+    pub(super) value_bytes: u32,
+    pub(super) running: RunningStore,
+}
+
+#[derive(Default)]
+pub(super) struct RunningStore {
+    /// The flags that reach the keys without a front.
+    pub(super) direct: String,
+    front: Option<String>,
+    server_pids: Vec<u32>,
+    /// The processes, and then their files. Dropping them stops the store.
+    owned: Vec<Box<dyn Any>>,
+}
+
+impl<'a> StoreTurn<'a> {
+    pub(super) fn new(args: &'a CompareArgs, store: Contender, rows: &'a mut Vec<RowRuns>) -> Self {
+        Self { args, store, rows, keys: 300_000, value_bytes: 100, running: Default::default() }
+    }
+
+    /// Replaces the running store with a fresh and filled one. A rival's replicas get these flags.
+    pub(super) fn start(&mut self, replica_flags: &str) -> BenchResult<()> {
+        self.running = RunningStore::default();
+        match self.store.rival()? {
+            Some(rival) => self.start_rival(&rival, replica_flags)?,
+            None if self.store == Echo => return self.start_echo(),
+            None => self.start_ramkeep()?,
+        }
+        self.fill(match self.store {
+            Spread | SpreadFront => "--spread",
+            // A front keeps a new database together.
+            Front => "--together",
+            _ => "",
+        })
+    }
+
+    fn start_echo(&mut self) -> BenchResult<()> {
+        let echo = spawn(&built("bare_echo")?, "")?;
+        self.running.direct = format!("--redis {}", echo.line()?);
+        self.running.server_pids = vec![echo.pid()];
+        self.running.owned = vec![Box::new(echo)];
+        Ok(())
+    }
+
+    fn start_rival(&mut self, rival: &Rival, replica_flags: &str) -> BenchResult<()> {
+        let appends = if self.args.disk { "yes" } else { "no" };
+        let flags = format!("--auto-aof-rewrite-percentage 0 --appendonly {appends}");
+        let replica = format!("{flags} {replica_flags}");
+        let nodes = match self.store {
+            RedisCluster => rival.start_cluster(&self.args.scratch, &flags)?,
+            _ => rival.start(&self.args.scratch, [&flags, &replica, &replica])?,
+        };
+        self.running.direct = format!("--redis redis://{} --wait 2", nodes[0].address);
+        self.running.server_pids = nodes.iter().map(|node| node.process.pid()).collect();
+        self.running.owned = vec![Box::new(nodes)];
+        Ok(())
+    }
+
+    /// The servers replicate over TCP, as separate machines do.
+    fn start_ramkeep(&mut self) -> BenchResult<()> {
+        let files = tempfile::tempdir_in(&self.args.scratch)?;
+        let resp = if matches!(self.store, Front | SpreadFront) { "--resp" } else { "" };
+        let mut flags = format!("--servers 3 --memory 1GiB --transport tcp {resp}");
+        if self.args.disk {
+            flags += &format!(" --data {}/data", as_word(files.path())?);
+        }
+        let cluster = BenchCluster::start(&flags)?;
+        let up = &cluster.up;
+        let running = &mut self.running;
+        running.direct = format!("--transport tcp --coordinators {}", up.coordinators.join(","));
+        if let Ok(front) = cluster.front() {
+            // Strings are plain objects, and the client crate loads them faster.
+            running.direct += " --table db0";
+            running.front = Some(format!("--redis redis://{front}"));
+        }
+        let servers = up.of_role(ProcessRole::Server).chain(up.of_role(ProcessRole::Resp));
+        running.server_pids = servers.map(|server| server.pid).collect();
+        running.owned = vec![Box::new(cluster), Box::new(files)];
+        Ok(())
+    }
+
+    pub(super) fn fill(&self, flags: &str) -> BenchResult<()> {
+        self.bench(&format!("{} {FILL_ONLY} {flags}", self.running.direct)).map(drop)
+    }
+
+    /// Overwrites until each log is well past its limit of dead space, so that the next writes pay
+    /// for cleaning. A rival gets as many writes as one master. The cleaner's counters cannot tell
+    /// when to stop, because they also rise below that limit.
+    pub(super) fn turn_over(&self, tasks: u32) -> BenchResult<()> {
+        let load = format!("--workload write --depth {tasks} --warm-up 0s --seconds 1");
+        let entry_bytes = f64::from(self.value_bytes) + ENTRY_BYTES;
+        let mut writes = 0.0;
+        let mut masters = 1.0;
+        while writes < f64::from(self.keys) * TURNOVER_WRITES_PER_KEY
+            || writes * entry_bytes < masters * TURNOVER_BYTES_PER_MASTER
+        {
+            let run = self.load(&self.running.direct, &load)?;
+            writes += figure(&run, "/operations");
+            masters = figure(&run, "/store/masters").max(1.0);
+        }
+        Ok(())
+    }
+
+    /// Adds a run with these flags to a row.
+    pub(super) fn measure(&mut self, row: &str, flags: &str) -> BenchResult<()> {
+        let target = self.running.front.as_ref().unwrap_or(&self.running.direct);
+        self.record(row, self.load(target, &format!("--warm-up 200ms {flags}"))?)
+    }
+
+    /// Saves a run at once, so that a later failure does not lose it.
+    pub(super) fn record(&mut self, name: &str, mut run: Value) -> BenchResult<()> {
+        run["name"] = self.store.name().into();
+        let row = match self.rows.iter().position(|row| row.name == name) {
+            Some(at) => &mut self.rows[at],
+            None => self.rows.push_mut(RowRuns { name: name.to_owned(), runs: Vec::new() }),
+        };
+        row.runs.push(run);
+        row.save(&self.args.folder)
+    }
+
+    /// With one seed for all, every run would choose the same keys.
+    pub(super) fn load(&self, target: &str, flags: &str) -> BenchResult<Value> {
+        self.bench(&format!("{target} --no-fill --seed {} {flags}", fastrand::u16(..)))
+    }
+
+    fn bench(&self, flags: &str) -> BenchResult<Value> {
+        let pids = Vec::from_iter(self.running.server_pids.iter().map(u32::to_string)).join(",");
+        let data = format!("--keys {} --value-size {}", self.keys, self.value_bytes);
+        run(&format!("bench {data} --server-pids {pids} {} {flags}", self.args.flags.join(" ")))
+    }
+}

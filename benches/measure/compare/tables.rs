@@ -1,0 +1,174 @@
+//! Sums the rounds up in the tables of `docs/performance.md`.
+
+use std::fs;
+use std::path::Path;
+
+use ramkeep_benches::cluster::run_with;
+use ramkeep_benches::{BenchResult, cell, figure, median, median_run, print_table, range, short};
+use serde_json::Value;
+
+use super::stores::Contender::{self, *};
+
+const THROUGHPUT: &str = "/throughput_per_s";
+const P99: [&str; 2] = ["/latency_us/read/p99", "/latency_us/write/p99"];
+
+/// The runs of one load, of all stores and rounds.
+pub(crate) struct RowRuns {
+    pub(crate) name: String,
+    pub(crate) runs: Vec<Value>,
+}
+
+impl RowRuns {
+    pub(crate) fn save(&self, folder: &Path) -> BenchResult<()> {
+        let lines = String::from_iter(self.runs.iter().map(|run| format!("{run}\n")));
+        Ok(fs::write(folder.join(format!("{}.json", self.name)), lines)?)
+    }
+
+    fn read(folder: &Path, name: &str) -> BenchResult<Self> {
+        let text = fs::read_to_string(folder.join(format!("{name}.json")));
+        let text = text.map_err(|error| format!("{name}.json: {error}; run its part first"))?;
+        let runs = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        Ok(Self { name: name.to_owned(), runs })
+    }
+
+    fn of(&self, store: Contender) -> impl Iterator<Item = &Value> {
+        self.runs.iter().filter(move |run| run["name"] == store.name())
+    }
+
+    fn median(&self, store: Contender, path: &str) -> f64 {
+        median(self.of(store).map(|run| figure(run, path)))
+    }
+
+    /// The median and the range of the rounds' ratios to the rival with the best median.
+    fn ratio(&self, store: Contender, rivals: &[Contender], path: &str) -> String {
+        let sign = if path == THROUGHPUT { 1.0 } else { -1.0 };
+        let scores = rivals.iter().map(|rival| (sign * self.median(*rival, path), *rival));
+        let best = scores.filter(|(score, _)| !score.is_nan()).max_by(|a, b| a.0.total_cmp(&b.0));
+        let rounds = self.of(store).zip(best.iter().flat_map(|(_, rival)| self.of(*rival)));
+        let ratios = Vec::from_iter(rounds.map(|(a, b)| figure(a, path) / figure(b, path)));
+        format!("{} | {}", cell(median(ratios.clone()), 2), range(&ratios, 2))
+    }
+
+    /// These quantiles of reads, and then of writes.
+    fn latencies(&self, store: Contender, quantiles: &[&str]) -> String {
+        let at = |kind, quantile| self.median(store, &format!("/latency_us/{kind}/{quantile}"));
+        each(&["read", "write"], |kind| each(quantiles, |quantile| cell(at(kind, quantile), 0)))
+    }
+}
+
+/// Joins a cell for each item.
+fn each<T: Copy>(items: &[T], cell: impl Fn(T) -> String) -> String {
+    Vec::from_iter(items.iter().copied().map(cell)).join(" | ")
+}
+
+fn by_row(head: &str, rows: &[RowRuns], cells: impl Fn(&RowRuns) -> String) {
+    print_table(head, rows.iter().map(|row| (row.name.clone(), cells(row))));
+}
+
+/// Prints a line for each row and store.
+fn by_store<'a>(
+    head: &str,
+    rows: impl Iterator<Item = &'a RowRuns>,
+    stores: &[Contender],
+    cells: impl Fn(&RowRuns, Contender) -> String,
+) {
+    let pairs = rows.flat_map(|row| stores.iter().map(move |store| (row, *store)));
+    let label = |row: &RowRuns, store: Contender| format!("{} | {}", row.name, store.name());
+    print_table(head, pairs.map(|(row, store)| (label(row, store), cells(row, store))));
+}
+
+pub(super) fn closed_loops(rows: &[RowRuns], ours: &[Contender]) {
+    let stores = [ours, &[Redis, Valkey, Echo]].concat();
+    let rates = each(&stores, |store| format!("{}, op/s", store.name()));
+    let ratios = each(ours, |store| format!("{}, ratio | range", store.name()));
+    by_row(&format!("load | {rates} | {ratios}"), rows, |row| {
+        let rates = each(&stores, |store| short(row.median(store, THROUGHPUT)));
+        format!("{rates} | {}", each(ours, |store| row.ratio(store, &[Redis, Valkey], THROUGHPUT)))
+    });
+}
+
+pub(super) fn throughput(rows: &[RowRuns]) {
+    closed_loops(rows, &[Ramkeep, Spread]);
+    by_row("load | redis-cluster, op/s | spread, ratio | range", rows, |row| {
+        let rate = short(row.median(RedisCluster, THROUGHPUT));
+        format!("{rate} | {}", row.ratio(Spread, &[RedisCluster], THROUGHPUT))
+    });
+    let head = "load | store | CPU, us/op | TCP segments/op | read p99, us | write p99, us";
+    let mixed = rows.iter().filter(|row| ["A, 1 x 16", "A, 50 x 16"].contains(&&*row.name));
+    by_store(head, mixed, &[Ramkeep, Spread, Redis], |row, store| {
+        let cpu = cell(row.median(store, "/cpu/busiest_server/us_per_operation"), 1);
+        let per_operation = |run| figure(run, "/tcp_segments") / figure(run, "/operations");
+        let segments = cell(median(row.of(store).map(per_operation)), 2);
+        format!("{cpu} | {segments} | {}", row.latencies(store, &["p99"]))
+    });
+    by_row("load | ramkeep, bytes | redis, bytes", rows, |row| {
+        each(&[Ramkeep, Redis], |store| cell(row.median(store, "/disk_bytes_per_byte"), 1))
+    });
+    for row in rows.iter().filter(|row| row.of(Ramkeep).any(|run| run["store"]["masters"] != 1)) {
+        eprintln!("note: the default table had spread before a run of {}", row.name);
+    }
+}
+
+pub(super) fn latencies(label: &str, rows: &[RowRuns], stores: &[Contender]) {
+    let columns = |kind| format!("{kind} p50, us | {kind} p99, us | {kind} p99.9, us");
+    let head = format!("{label} | store | {}", each(&["read", "write"], columns));
+    let cells = |row: &RowRuns, store| row.latencies(store, &["p50", "p99", "p999"]);
+    by_store(&head, rows.iter(), stores, cells);
+}
+
+pub(super) fn rates(rows: &[RowRuns]) {
+    latencies("op/s", rows, &[Ramkeep, Redis, Valkey, Echo]);
+    by_row("op/s | read p99, ratio | range | write p99, ratio | range", rows, |row| {
+        each(&P99, |path| row.ratio(Ramkeep, &[Redis, Valkey], path))
+    });
+}
+
+pub(super) fn curve(sweeps: &RowRuns, stores: &[Contender], folder: &Path) -> BenchResult<()> {
+    let mut files = vec![folder.join("curve.svg")];
+    for &store in stores {
+        let file = files.push_mut(folder.join(store.name() + ".json"));
+        fs::write(file, median_sweep(&Vec::from_iter(sweeps.of(store))).to_string())?;
+    }
+    // The order of the files decides the colours.
+    files[1..].sort();
+    let report = run_with("bench report --svg", &files)?;
+    let lines = report["runs"].as_array().into_iter().flatten().map(|run| {
+        let rate = |field: &str| run[field].as_f64().map_or("none".to_owned(), short);
+        let name = run["name"].as_str().unwrap_or_default();
+        (name, each(&["highest_rate", "highest_rate_p99_under_1ms"], rate))
+    });
+    print_table("store | highest rate kept, op/s | with a p99 under 1 ms, op/s", lines);
+    Ok(())
+}
+
+/// One sweep from the rounds of a store, as long as the median one. At each rate, reads and writes
+/// each come from the round with their median p99. So a disturbance of one round is in no point.
+fn median_sweep(rounds: &[&Value]) -> Value {
+    let mut rounds = rounds.to_vec();
+    rounds.sort_by_key(|round| round["sweep"].as_array().map(Vec::len));
+    let mut sweep = rounds[rounds.len() / 2].clone();
+    for (at, point) in sweep["sweep"].as_array_mut().into_iter().flatten().enumerate() {
+        let steps = || rounds.iter().filter_map(|round| round["sweep"].get(at));
+        *point = median_run(steps(), THROUGHPUT).clone();
+        for (kind, p99) in P99.into_iter().enumerate() {
+            let histograms = &median_run(steps(), p99)["raw"]["measured"]["latencies"];
+            point["raw"]["measured"]["latencies"][kind] = histograms[kind].clone();
+        }
+    }
+    sweep
+}
+
+/// Prints the opening table from the runs that `benches/figures` has saved in this folder.
+pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
+    let paced = RowRuns::read(folder, "rates/10,000")?;
+    let full = RowRuns::read(folder, "throughput/A, 50 x 16")?;
+    let crash = RowRuns::read(folder, "crash")?;
+    let lines = [Ramkeep, Redis, Valkey].map(|store| {
+        let rate = short(full.median(store, THROUGHPUT));
+        let outage = cell(crash.median(store, "/unavailable_ms") / 1e3, 2);
+        (store.name(), format!("{} | {rate} | {outage}", paced.latencies(store, &["p50", "p99"])))
+    });
+    let head = "store | read p50, us | read p99, us | write p50, us | write p99, us";
+    print_table(&format!("{head} | throughput, op/s | outage after a crash, s"), lines);
+    Ok(())
+}
