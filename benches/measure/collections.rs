@@ -1,14 +1,13 @@
 //! The rates that `redis-benchmark` reaches on one key, for the types that `ramkeep bench` lacks.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 
-use clap::Args;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::process::output;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, print_head, redis, short};
+use ramkeep_benches::{BenchResult, median, print_head, redis, short};
 
 /// For each row: its name, the size of its load, and its command.
 const LOADS: [(&str, &str, &str); 4] = [
@@ -19,14 +18,6 @@ const LOADS: [(&str, &str, &str); 4] = [
 ];
 const ROUNDS: u32 = 3;
 
-/// Flags of `collections`.
-#[derive(Debug, Args)]
-pub(crate) struct DiskArgs {
-    /// A folder on a disk, in which a temporary one is made
-    #[arg(long, default_value = "target")]
-    data: PathBuf,
-}
-
 /// The rate that `redis-benchmark` reports with these arguments.
 fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
     let text = output("redis-benchmark", &format!("--csv -p {} {arguments}", address.port()))?;
@@ -35,10 +26,9 @@ fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
     Ok(rate.ok_or("redis-benchmark has printed no rate")?)
 }
 
-#[tokio::main(flavor = "current_thread")]
-pub(crate) async fn run(args: &DiskArgs) -> BenchResult<()> {
+pub(crate) fn run(data: &Path) -> BenchResult<()> {
     let (primary, _processes) = redis::start()?;
-    let folder = on_disk(&args.data)?;
+    let folder = on_disk(data)?;
     let flags = format!("--servers 3 --transport tcp --data {}/data", as_word(folder.path())?);
     let cluster = BenchCluster::start(&flags)?;
     let (_first, default) = cluster.start_beside("resp --transport tcp")?;
@@ -51,9 +41,8 @@ pub(crate) async fn run(args: &DiskArgs) -> BenchResult<()> {
             benchmark(*address, &format!("-P 16 -n 60000 {command}"))?;
         }
         let arguments = format!("{load} {command}");
-        let rounds =
-            in_turns(ROUNDS, &stores, async |address| benchmark(*address, &arguments)).await?;
-        let rates = [0, 1, 2].map(|store| rounds[store].median(|rate| *rate));
+        let rounds = in_turns(ROUNDS, &stores, |address| benchmark(*address, &arguments))?;
+        let rates = [0, 1, 2].map(|store| median(rounds[store].clone()));
         println!("| {name} | {} | {:.2} |", rates.map(short).join(" | "), rates[0] / rates[2]);
     }
     Ok(())

@@ -7,15 +7,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
 
-/// Copies beside the server's own. It is the default of `ramkeep up`.
-const REPLICAS: usize = 2;
+const OBJECTS: u64 = 2_500_000;
 const VALUE_BYTES: usize = 100;
 /// Writes that redis gets at once.
 const BATCH: u64 = 1_000;
@@ -25,44 +23,25 @@ const LAPS: f64 = 1.5;
 /// The pause between two counts during the overwrites.
 const PEAK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Compares the RAM of Ramkeep and redis, each with three copies of 20-byte keys and 100-byte values.
-#[derive(Debug, Parser)]
-pub(crate) struct FootprintArgs {
-    /// Numbers of objects; both systems restart for each
-    #[arg(long, value_delimiter = ',', default_values_t = [2_500_000, 5_000_000],
-        value_parser = value_parser!(u64).range(1..))]
-    objects: Vec<u64>,
-    /// Further flags of `ramkeep up`
-    #[arg(last = true)]
-    flags: Vec<String>,
-}
-
-pub(crate) fn run(args: &FootprintArgs) -> BenchResult<()> {
+pub(crate) fn run() -> BenchResult<()> {
     print_head("objects | ramkeep, MiB | its frames, MiB | redis, MiB | ratio");
-    let flags = format!("--replicas {REPLICAS} {}", args.flags.join(" "));
-    let mut overhead = 0.0;
-    for (number, &objects) in args.objects.iter().enumerate() {
-        let cluster = BenchCluster::start(&flags)?.without_balancing()?;
-        let (primary, redis) = redis::start()?;
-        let ours = cluster.all_pids();
-        let theirs: Vec<u32> = redis.iter().map(|node| node.process.pid()).collect();
-        if number == 0 {
-            print_row("none", &ours, &theirs)?;
-        }
-        let count = short(objects as f64);
-        cluster.fill(objects, VALUE_BYTES as u64)?;
-        write_all_keys(primary, objects)?;
-        print_row(&format!("{count}, loaded"), &ours, &theirs)?;
-        [overhead] = cluster.memory(["overhead_per_object"])?;
+    let cluster = BenchCluster::start("--replicas 2")?.without_balancing()?;
+    let (primary, redis) = redis::start()?;
+    let ours = cluster.all_pids();
+    let theirs: Vec<u32> = redis.iter().map(|node| node.process.pid()).collect();
+    print_row("none", &ours, &theirs)?;
+    let count = short(OBJECTS as f64);
+    cluster.fill(OBJECTS, VALUE_BYTES as u64)?;
+    write_all_keys(primary)?;
+    print_row(&format!("{count}, loaded"), &ours, &theirs)?;
+    let [overhead] = cluster.memory(["overhead_per_object"])?;
 
-        let load =
-            format!("--workload write --keys {objects} --value-size {VALUE_BYTES} --depth 512");
-        let peak = peak_during(&ours, || cluster.age(&load, LAPS))?;
-        write_all_keys(primary, objects)?;
-        let name = format!("{count}, during overwrites");
-        print_counts(&name, peak, Footprint::settled(&theirs)?);
-        print_row(&format!("{count}, overwritten"), &ours, &theirs)?;
-    }
+    let load = format!("--workload write --keys {OBJECTS} --value-size {VALUE_BYTES} --depth 512");
+    let peak = peak_during(&ours, || cluster.age(&load, LAPS))?;
+    write_all_keys(primary)?;
+    let name = format!("{count}, during overwrites");
+    print_counts(&name, peak, Footprint::settled(&theirs)?);
+    print_row(&format!("{count}, overwritten"), &ours, &theirs)?;
     println!(
         "\nA master needs {overhead:.1} bytes per object above key and value, its index included."
     );
@@ -102,13 +81,13 @@ fn peak_during(pids: &[u32], work: impl FnOnce() -> BenchResult<()>) -> BenchRes
 /// Writes the keys of `ramkeep bench` to redis. Each batch waits for the replicas, so that no buffer
 /// of the primary grows.
 #[tokio::main(flavor = "current_thread")]
-async fn write_all_keys(primary: SocketAddr, objects: u64) -> BenchResult<()> {
+async fn write_all_keys(primary: SocketAddr) -> BenchResult<()> {
     let mut redis = Connection::over(connect(primary)?)?;
     let value = ".".repeat(VALUE_BYTES);
-    for first in (0..objects).step_by(BATCH as usize) {
-        let numbers = first..objects.min(first + BATCH);
+    for first in (0..OBJECTS).step_by(BATCH as usize) {
+        let numbers = first..OBJECTS.min(first + BATCH);
         let writes = numbers.map(|number| format!("SET user{number:016} {value}"));
-        redis.pipeline(writes.chain([format!("WAIT {REPLICAS} 0")])).await?;
+        redis.pipeline(writes.chain(["WAIT 2 0".to_owned()])).await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, print_head, short};
+use ramkeep_benches::{BenchResult, median, print_head, short};
 use ramkeep_client::{Client, Error, LockGuard, Table};
 use tokio::task::JoinSet;
 
@@ -49,28 +49,25 @@ async fn measure(
 }
 
 /// Prints the commits a second of both kinds.
-#[tokio::main(flavor = "current_thread")]
-pub(crate) async fn run() -> BenchResult<()> {
+pub(crate) fn run() -> BenchResult<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let cluster = BenchCluster::start("--servers 3 --transport tcp")?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
-    let client = builder.transport("tcp".parse()?).connect().await?;
-    let table = client.create_spread_table("accounts").await?;
-    let guard =
-        Arc::new(client.create_spread_table("locks").await?.lock("leader", LOCK_TTL).await?);
+    let client = runtime.block_on(builder.transport("tcp".parse()?).connect())?;
+    let table = runtime.block_on(client.create_spread_table("accounts"))?;
+    let locks = runtime.block_on(client.create_spread_table("locks"))?;
+    let guard = Arc::new(runtime.block_on(locks.lock("leader", LOCK_TTL))?);
     print_head("tasks | keys | without the lock, op/s | with it, op/s | ratio | conflicts");
     for (tasks, keys) in [(1_000, 1), (2_000, 1), (1_000, 2), (2_000, 2)] {
         let before = client.counters().conflicts;
-        let all = in_turns(ROUNDS, &[None, Some(&guard)], async |guard| {
-            measure(&client, &table, *guard, tasks, keys).await
-        })
-        .await?;
-        let rates = [0, 1].map(|kind| all[kind].median(|rate| *rate));
+        let all = in_turns(ROUNDS, &[None, Some(&guard)], |guard| {
+            runtime.block_on(measure(&client, &table, *guard, tasks, keys))
+        })?;
+        let rates = [0, 1].map(|kind| median(all[kind].clone()));
         let conflicts = client.counters().conflicts - before;
-        println!(
-            "| {tasks} | {keys} | {} | {:.2} | {conflicts} |",
-            rates.map(short).join(" | "),
-            rates[1] / rates[0]
-        );
+        let ratio = rates[1] / rates[0];
+        let rates = rates.map(short).join(" | ");
+        println!("| {tasks} | {keys} | {rates} | {ratio:.2} | {conflicts} |");
     }
     Ok(())
 }

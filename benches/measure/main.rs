@@ -22,35 +22,34 @@ use clap::Parser;
 /// Measures Ramkeep, alone and beside other stores.
 #[derive(Debug, Parser)]
 enum Benchmark {
+    /// Ramkeep beside Redis and Valkey. `benches/compare` calls this
     Compare(compare::CompareArgs),
     /// The opening table, from the runs that `benches/figures` has saved in FOLDER
-    Summary {
-        folder: PathBuf,
-    },
+    Summary { folder: PathBuf },
     /// Three crash drills. The median one is drawn as FOLDER/crash.svg
-    Recovery {
-        folder: PathBuf,
-    },
+    Recovery { folder: PathBuf },
     /// The outage after each way in which a machine fails
     Machines,
     /// Commits with and without a lock
     Locks,
-    Members(members::MembersArgs),
-    /// Rates on one counter, hash or sorted set. Needs redis-benchmark
-    Collections(collections::DiskArgs),
+    /// How soon a group drops dead members. It starts itself with the number of each PROCESS
+    Members { process: Option<u8> },
+    /// Rates on one counter, hash or sorted set, with frames in DATA on a disk. Needs redis-benchmark
+    Collections { data: PathBuf },
     /// The hits of a cache that evicts
     Eviction,
     /// Jobs a second of BullMQ. Needs what `.ci/run redis` installs
     Bullmq,
     /// The round trips of commands. Needs root, iproute2 and /dev/net/tun
     Network,
+    /// The time of each repair
     Repair(repair::RepairArgs),
     /// Repairs with other sizes and loads, in a folder on a disk. Needs root and iproute2
-    RepairEdges {
-        data: String,
-    },
-    Footprint(footprint::FootprintArgs),
-    Utilization(utilization::UtilizationArgs),
+    RepairEdges { data: String },
+    /// The RAM of three copies
+    Footprint,
+    /// Overwrites in more and less full masters
+    Utilization,
 }
 
 fn main() -> ExitCode {
@@ -60,15 +59,15 @@ fn main() -> ExitCode {
         Benchmark::Recovery { folder } => drills::recovery(&folder),
         Benchmark::Machines => drills::machines(),
         Benchmark::Locks => locks::run(),
-        Benchmark::Members(args) => members::run(&args),
-        Benchmark::Collections(args) => collections::run(&args),
+        Benchmark::Members { process } => members::run(process),
+        Benchmark::Collections { data } => collections::run(&data),
         Benchmark::Eviction => eviction::run(),
         Benchmark::Bullmq => bullmq::run(),
         Benchmark::Network => network::run(),
         Benchmark::Repair(args) => repair::run(&args),
         Benchmark::RepairEdges { data } => repair::edges(&data),
-        Benchmark::Footprint(args) => footprint::run(&args),
-        Benchmark::Utilization(args) => utilization::run(&args),
+        Benchmark::Footprint => footprint::run(),
+        Benchmark::Utilization => utilization::run(),
     };
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
     eprintln!("measure: {failure}");

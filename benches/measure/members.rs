@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::{BenchResult, print_head};
 use ramkeep_client::{Client, Group};
+use ramkeep_cluster::ProcessRole;
 use ramkeep_cluster::blocking::Supervised;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
@@ -21,14 +21,6 @@ const TTL: Duration = Duration::from_secs(5);
 const TOLERANCE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Measures how soon the watchers of a group notice that members have died.
-#[derive(Debug, Parser)]
-pub(crate) struct MembersArgs {
-    /// Be the process of this number, whose members have it as their value
-    #[arg(long, hide = true)]
-    process: Option<u8>,
-}
-
 /// What one watcher has seen.
 #[derive(Clone, Debug, Default)]
 struct GroupSighting {
@@ -40,8 +32,8 @@ struct GroupSighting {
 }
 
 #[tokio::main(worker_threads = 1)]
-pub(crate) async fn run(args: &MembersArgs) -> BenchResult<()> {
-    match args.process {
+pub(crate) async fn run(process: Option<u8>) -> BenchResult<()> {
+    match process {
         Some(number) => be_members(number).await,
         None => measure().await,
     }
@@ -105,21 +97,19 @@ async fn measure() -> BenchResult<()> {
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         let (seen, watcher) = watch::channel(GroupSighting::default());
-        tokio::spawn(follow(
-            group_of(Client::connect(&cluster.up.coordinators).await?).await?,
-            seen,
-        ));
+        let client = Client::connect(&cluster.up.coordinators).await?;
+        tokio::spawn(follow(group_of(client).await?, seen));
         watchers.push(watcher);
     }
     let mut processes = Vec::new();
     for number in 0..PROCESSES {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("members").env("RAMKEEP_COORDINATORS", cluster.up.coordinators.join(","));
-        processes.push(Supervised::start(command.arg(format!("--process={number}")))?);
+        processes.push(Supervised::start(command.arg(number.to_string()))?);
     }
     await_lists(&mut watchers, PROCESSES).await?;
-    let server =
-        cluster.pid_of_server(1).and_then(|pid| Pid::from_raw(pid as i32)).ok_or("no server 1")?;
+    let server = cluster.up.of_role(ProcessRole::Server).find(|server| server.id == 1);
+    let server = server.and_then(|it| Pid::from_raw(it.pid as i32)).ok_or("no server 1")?;
     let faults: [(&str, &dyn Fn() -> BenchResult<()>); 3] = [
         ("in a quiet cluster", &|| Ok(())),
         ("and their table moves", &|| cluster.run("move services --range 0-f --to 1").map(drop)),

@@ -25,22 +25,15 @@ pub struct BenchCluster {
 impl BenchCluster {
     /// Starts `ramkeep up` with these flags, and waits until the cluster is ready.
     pub fn start(flags: &str) -> BenchResult<Self> {
-        Self::start_from(None, flags)
+        let program = program()?;
+        let process = spawn(&program, &format!("{} {flags}", Up::ARGUMENTS.join(" ")))?;
+        Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
     }
 
     /// Turns balancing off, so that no move disturbs a measurement, and each table is spread from
     /// its first key.
     pub fn without_balancing(self) -> BenchResult<Self> {
         self.run("balance off").map(|_| self)
-    }
-
-    /// Starts a cluster. `command` is the path of another `ramkeep`, followed by further flags of `up`.
-    pub fn start_from(command: Option<&str>, flags: &str) -> BenchResult<Self> {
-        let mut words = command.unwrap_or_default().split_whitespace();
-        let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
-        let arguments = Vec::from_iter(Up::ARGUMENTS.into_iter().chain([flags]).chain(words));
-        let process = spawn(&program, &arguments.join(" "))?;
-        Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
     }
 
     /// Starts one more process for this cluster, on a free port.
@@ -59,13 +52,6 @@ impl BenchCluster {
         Ok(found.ok_or("the cluster has no front")?.address.parse()?)
     }
 
-    /// The process id of the server with this id.
-    #[must_use]
-    pub fn pid_of_server(&self, id: u64) -> Option<u32> {
-        let found = self.up.of_role(ProcessRole::Server).find(|server| server.id == id);
-        found.map(|server| server.pid)
-    }
-
     /// The process ids of the whole cluster, with that of `ramkeep up`.
     #[must_use]
     pub fn all_pids(&self) -> Vec<u32> {
@@ -74,11 +60,8 @@ impl BenchCluster {
     }
 
     /// What a `ramkeep` command prints as JSON when it is run on this cluster.
-    ///
-    /// # Errors
-    /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        run_binary(&self.up.binary, command, &[])
+        run(&format!("{command} --coordinators {}", self.up.coordinators.join(",")))
     }
 
     /// Figures of all masters together, by their paths below `memory` in the status.
@@ -122,12 +105,8 @@ pub fn run(command: &str) -> BenchResult<Value> {
 
 /// Does what [`run`] does, with these paths as the last arguments.
 pub fn run_with(command: &str, paths: &[PathBuf]) -> BenchResult<Value> {
-    run_binary(&Binary::new(program()?), command, paths)
-}
-
-fn run_binary(binary: &Binary, command: &str, paths: &[PathBuf]) -> BenchResult<Value> {
-    let done =
-        binary.command().args(command.split_whitespace()).args(paths).arg("--json").output()?;
+    let mut ramkeep = Binary::new(program()?).command();
+    let done = ramkeep.args(command.split_whitespace()).args(paths).arg("--json").output()?;
     eprint!("{}", String::from_utf8_lossy(&done.stderr));
     let report: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
     let last = report["sweep"].as_array().and_then(|steps| steps.last()).unwrap_or(&report);

@@ -19,11 +19,8 @@ pub fn is_in_memory(path: &Path) -> BenchResult<bool> {
 /// A directory of its own in `parent`, which must lie on a disk.
 pub fn on_disk(parent: &Path) -> BenchResult<TempDir> {
     if is_in_memory(parent)? {
-        return Err(format!(
-            "{} lies in memory, where a sync costs nothing: name a directory on a disk with --data",
-            parent.display()
-        )
-        .into());
+        let why = "lies in memory, where a sync costs nothing: name a directory on a disk";
+        return Err(format!("{} {why}", parent.display()).into());
     }
     let mut builder = tempfile::Builder::new();
     Ok(builder.prefix("ramkeep-bench-").tempdir_in(parent)?)

@@ -6,13 +6,11 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use crate::BenchResult;
 use crate::directory::is_in_memory;
-use crate::process::installed;
 
 /// The pause between two counts. A server that still packs its log gives memory back in this time.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -61,7 +59,7 @@ impl Footprint {
             let status = read("status")?;
             let page_tables = status.lines().find_map(|line| bytes(line, "VmPTE:"));
             sum.processes += mapped(&read("smaps")?, data) + page_tables.unwrap_or(0);
-            sum.files += data.map_or(Ok(0), |data| resident(Path::new(data)))?;
+            sum.files += data.map_or(Ok(0), |data| allocated(Path::new(data)))?;
         }
         Ok(sum)
     }
@@ -88,24 +86,11 @@ fn bytes(line: &str, name: &str) -> Option<u64> {
     Some(kib.trim().parse::<u64>().ok()? << 10)
 }
 
-/// Bytes of all files in a directory that are in RAM. On a disk, those are in the page cache.
-fn resident(directory: &Path) -> BenchResult<u64> {
-    if is_in_memory(directory)? {
-        return Ok(allocated(directory)?);
+/// Bytes of the blocks of all files in a directory in tmpfs.
+fn allocated(directory: &Path) -> BenchResult<u64> {
+    if !is_in_memory(directory)? {
+        return Err(format!("{} must lie in tmpfs", directory.display()).into());
     }
-    let files = fs::read_dir(directory)?.map(|file| Ok(file?.path()));
-    let mut fincore = Command::new(installed("fincore")?);
-    fincore.args(["--bytes", "--noheadings", "--output", "RES", "--"]);
-    let done = fincore.args(files.collect::<BenchResult<Vec<_>>>()?).output()?;
-    if !done.status.success() {
-        return Err(String::from_utf8_lossy(&done.stderr).trim().into());
-    }
-    let sizes = str::from_utf8(&done.stdout)?.split_whitespace();
-    sizes.map(|size| Ok(size.parse::<u64>()?)).sum()
-}
-
-/// Bytes of the blocks of all files in a directory.
-fn allocated(directory: &Path) -> std::io::Result<u64> {
     let files = fs::read_dir(directory)?;
     files.map(|file| Ok(file?.metadata()?.blocks() * 512)).sum()
 }

@@ -11,12 +11,11 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, value_parser};
 use ramkeep_benches::BenchResult;
-use ramkeep_benches::rounds::in_turns_blocking;
+use ramkeep_benches::rounds::in_turns;
 
 use self::stores::Contender::{self, *};
 use self::stores::StoreTurn;
 
-/// Compares Ramkeep with Redis and Valkey. `benches/compare` calls this.
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
     /// Where the runs are saved, in one file for each row
@@ -69,9 +68,7 @@ pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
     stores.iter().try_for_each(|store| store.rival().map(drop))?;
     std::fs::create_dir_all(&args.folder)?;
     let mut rows = Vec::new();
-    in_turns_blocking(args.rounds, stores, |&store| {
-        load(&mut StoreTurn::new(args, store, &mut rows))
-    })?;
+    in_turns(args.rounds, stores, |&store| load(&mut StoreTurn::new(args, store, &mut rows)))?;
     match args.part {
         Throughput => tables::throughput(&rows),
         FrontThroughput => tables::closed_loops(&rows, &[Front, SpreadFront]),

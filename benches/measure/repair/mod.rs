@@ -8,7 +8,7 @@ mod theirs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum, value_parser};
+use clap::{Parser, value_parser};
 use ramkeep_benches::redis::Rival;
 use ramkeep_benches::region::EmulatedRegion;
 use ramkeep_benches::{BenchResult, cell, median, print_head, print_table, range};
@@ -24,14 +24,6 @@ pub(crate) struct RepairArgs {
     /// Objects with values of 100 bytes
     #[arg(long, default_value_t = 6_000_000, value_parser = value_parser!(u64).range(1..))]
     objects: u64,
-    /// What to measure
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        default_value = "snapshot,restart,replace,late,cold"
-    )]
-    events: Vec<Event>,
     /// How often each event happens
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
@@ -52,7 +44,7 @@ pub(crate) struct RepairArgs {
     data: PathBuf,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     /// A snapshot is taken
     Snapshot,
@@ -65,6 +57,9 @@ enum Event {
     /// All processes are killed, and restart
     Cold,
 }
+
+const EVENTS: [Event; 5] =
+    [Event::Snapshot, Event::Restart, Event::Replace, Event::Late, Event::Cold];
 
 /// A state that the cluster reaches after an event. Each is a row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,10 +149,8 @@ fn measure_ours(args: &RepairArgs) -> BenchResult<Vec<Measured>> {
     // This comes first, because only later threads enter the clients' namespace.
     let mut region = None;
     if let Some(round_trip) = args.round_trip {
-        region
-            .insert(EmulatedRegion::make()?)
-            .network
-            .shape(LinkShape { round_trip, mbit: None })?;
+        let shape = LinkShape { round_trip, mbit: None };
+        region.insert(EmulatedRegion::make()?).network.shape(shape)?;
     }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::load::{RepairLoad, key};
-use super::{Event, Goal, Measured, RepairArgs, VALUE_BYTES};
+use super::{EVENTS, Event, Goal, Measured, RepairArgs, VALUE_BYTES};
 
 /// The first port. It lies below the ephemeral ones, so no connection takes that of a killed process.
 const PORT: u16 = 16_400;
@@ -85,7 +85,7 @@ pub(super) async fn measure(
     bench.run(&format!("bench --keys {objects} --value-size {VALUE_BYTES} {FILL_ONLY}"))?;
     let mut all = Vec::new();
     for round in 0..args.rounds as usize {
-        for &event in &args.events {
+        for event in EVENTS {
             all.extend(bench.measure(event, round % 3).await?);
         }
     }

@@ -10,7 +10,7 @@ use ramkeep_benches::redis::{RedisNode, Rival, until_at_rest};
 use rustix::process::Signal;
 
 use super::load::RATE;
-use super::{Event, Goal, RepairArgs, VALUE_BYTES};
+use super::{EVENTS, Event, Goal, RepairArgs, VALUE_BYTES};
 
 const FLAGS: &str = "--appendonly yes";
 
@@ -27,7 +27,7 @@ pub(super) fn measure(args: &RepairArgs, redis: &Rival) -> BenchResult<Vec<(Goal
     let load =
         format!("{bench} --wait 1 --no-fill --workload mixed --rate {RATE} --seconds 3600 --json");
     let mut all = Vec::new();
-    for event in args.events.repeat(args.rounds as usize) {
+    for event in EVENTS.repeat(args.rounds as usize) {
         until_at_rest(&nodes, 1)?;
         let mut load = spawn(&program()?, &load)?;
         let mut began = Instant::now();
