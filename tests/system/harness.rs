@@ -2,7 +2,9 @@
 
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use ramkeep_client::blocking::BlockingClient;
 pub(crate) use ramkeep_cluster::blocking::is_gone;
 use ramkeep_cluster::blocking::{self, Supervised, WAIT_TIMEOUT, eventually, relay_log};
@@ -139,6 +141,8 @@ pub(crate) struct Cluster {
     pub(crate) coordinators: String,
     /// The coordinators, one by one.
     pub(crate) addresses: Vec<String>,
+    /// Whether neither its files nor its log outlive it, so that no test can see how it ends.
+    is_disposable: bool,
 }
 
 impl Cluster {
@@ -154,7 +158,9 @@ impl Cluster {
 
     /// Starts a cluster with this many bytes for each master.
     pub(crate) fn start_with(memory: u64, flags: &[&str]) -> Self {
-        Self::launch(memory, flags, Stdio::piped())
+        let mut cluster = Self::launch(memory, flags, Stdio::piped());
+        cluster.is_disposable = !flags.iter().any(|flag| flag.starts_with("--data"));
+        cluster
     }
 
     /// Starts a cluster with this many bytes for each master, whose processes log to `log`.
@@ -167,6 +173,7 @@ impl Cluster {
             coordinators: up.coordinators.join(","),
             addresses: up.coordinators.clone(),
             up,
+            is_disposable: false,
         }
     }
 
@@ -221,6 +228,39 @@ impl Cluster {
     /// Sends a signal to `up` itself and waits for its end.
     pub(crate) fn end(&mut self, signal: Signal) {
         self.up.process.end(signal).unwrap();
+    }
+}
+
+/// An orderly stop takes a second, which is longer than many tests.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if self.is_disposable && matches!(self.up.process.child.try_wait(), Ok(None)) {
+            // The pid of a member that has ended may belong to another process.
+            let parent = format!("\nPPid:\t{}\n", self.up.process.pid());
+            for Member { pid, .. } in &self.members {
+                let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+                if status.is_ok_and(|status| status.contains(&parent)) {
+                    let _ = kill_process(Pid::from_raw(*pid).unwrap(), Signal::KILL);
+                }
+            }
+        }
+    }
+}
+
+/// A cluster for tests that harm no process, and keep to their own tables or keys. It runs while any
+/// of them does, and tests begin in the order of their names, so those of one file mostly get the same.
+pub(crate) struct SharedCluster(Mutex<Weak<Cluster>>);
+
+impl SharedCluster {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Weak::new()))
+    }
+
+    pub(crate) fn get_or_start(&self, start: fn() -> Cluster) -> Arc<Cluster> {
+        let mut running = self.0.lock();
+        let cluster = running.upgrade().unwrap_or_else(|| Arc::new(start()));
+        *running = Arc::downgrade(&cluster);
+        cluster
     }
 }
 

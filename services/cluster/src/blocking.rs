@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::error::ClusterError;
@@ -80,7 +81,8 @@ pub fn relay_log(child: &mut Child) {
 /// A child process whose standard output is read line by line.
 pub struct Supervised {
     pub child: Child,
-    lines: Receiver<String>,
+    /// The lock lets threads share a process.
+    lines: Mutex<Receiver<String>>,
 }
 
 impl Supervised {
@@ -99,7 +101,7 @@ impl Supervised {
         // A read of a pipe has no timeout, but a channel has (invariant 2).
         let (sender, lines) = channel();
         std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
-        Ok(Self { child, lines })
+        Ok(Self { child, lines: Mutex::new(lines) })
     }
 
     pub fn pid(&self) -> u32 {
@@ -108,7 +110,7 @@ impl Supervised {
 
     /// Waits for the next line of standard output.
     pub fn line(&self) -> Result<String, ClusterError> {
-        let line = self.lines.recv_timeout(WAIT_TIMEOUT);
+        let line = self.lines.lock().recv_timeout(WAIT_TIMEOUT);
         line.map_err(|_| {
             std::thread::sleep(LOG_FLUSH_DELAY);
             ClusterError::new("a process has ended or hangs; see its output above")

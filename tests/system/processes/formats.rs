@@ -4,44 +4,52 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde_json::{Value, json};
+use ramkeep_client::Error;
+use ramkeep_client::blocking::BlockingClient;
+use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, CommandOutput, await_that, ramkeep, spawn};
+use crate::harness::{Cluster, CommandOutput, SharedCluster, await_that, ramkeep, spawn};
 use crate::support::single_server;
 
 /// Loads each file into a table of its own.
 struct Loader {
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
+    client: BlockingClient,
     directory: TempDir,
-    tables: Cell<u32>,
+    last_table: Cell<u32>,
 }
 
 impl Loader {
     fn start() -> Self {
-        Self {
-            cluster: single_server(),
-            directory: tempfile::tempdir().unwrap(),
-            tables: Cell::new(0),
-        }
+        static CLUSTER: SharedCluster = SharedCluster::new();
+        let cluster = CLUSTER.get_or_start(single_server);
+        let client = BlockingClient::connect(&cluster.addresses).unwrap();
+        Self { cluster, client, directory: tempfile::tempdir().unwrap(), last_table: Cell::new(0) }
     }
 
     /// `line` is the file's name and the flags. Returns the command's end and what it has stored.
     fn load(&self, line: &str, file: &[u8]) -> (CommandOutput, BTreeMap<String, String>) {
-        let table = self.tables.replace(self.tables.get() + 1).to_string();
+        static TABLES: AtomicU32 = AtomicU32::new(0);
+        self.last_table.set(TABLES.fetch_add(1, Relaxed));
+        let table = self.last_table.get().to_string();
         let mut words = line.split(' ');
         let path = self.directory.path().join(words.next().unwrap());
         std::fs::write(&path, file).unwrap();
         let command = ["load", path.to_str().unwrap(), "-t", &table].into_iter();
         let done = self.cluster.run(&command.chain(words).collect::<Vec<_>>());
-        let scan = self.cluster.run(&["scan", &table, "--json"]).stdout();
-        let objects = scan.lines().map(|line| {
-            let object: Value = line.parse().unwrap();
-            ["key", "value"].map(|name| object[name].as_str().unwrap().to_owned()).into()
-        });
+        let scan = match self.client.table(&table) {
+            Err(Error::TableNotFound) => return (done, BTreeMap::new()),
+            table => table.unwrap().scan(),
+        };
+        let text = |bytes: &[u8]| str::from_utf8(bytes).unwrap().to_owned();
+        let objects =
+            scan.map(Result::unwrap).map(|(key, object)| (text(&key), text(&object.value)));
         (done, objects.collect())
     }
 
@@ -347,18 +355,19 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         assert!(said.contains(words), "{said}");
     };
     load.names("a.csv", "id,name\n1,a", &["a"], "");
+    let table = &*load.last_table.get().to_string();
     let filter = "x=y".repeat(20_000);
-    check(load.cluster.run(&["get", "0", "1", "--trace", &filter]), "ignoring");
+    check(load.cluster.run(&["get", table, "1", "--trace", &filter]), "ignoring");
     let wide: Vec<_> = (0..9_000).map(|n| format!("name {n}")).collect();
     check(load.load("a.csv --key x", wide.join(",").as_bytes()).0, "no column");
     for huge in ["x", "\u{1b}", "\\\" ", "a\u{7}\n"].map(|text| text.repeat(20_000)) {
         let name = huge.replace(['"', '\n'], "");
         check(load.load("a.csv", format!("{name},{name}").as_bytes()).0, "its own name");
         for (arguments, words) in [
-            (&["get", "0", &huge][..], "has no key"),
-            (&["get", "0", &huge, "--json"], "not_found"),
-            (&["table", "quota", "0", &huge], "write a size"),
-            (&["load", &huge, "-t", "0"], "cannot read"),
+            (&["get", table, &huge][..], "has no key"),
+            (&["get", table, &huge, "--json"], "not_found"),
+            (&["table", "quota", table, &huge], "write a size"),
+            (&["load", &huge, "-t", table], "cannot read"),
             (&["status", "--config", &huge], "cannot read"),
             (&[&huge], "see --help"),
         ] {
@@ -366,7 +375,7 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         }
         let mut warned = ramkeep();
         warned.env(format!("RAMKEEP_{huge}"), "1");
-        warned.args(["get", "0", "1", "--coordinators", &load.cluster.coordinators]);
+        warned.args(["get", table, "1", "--coordinators", &load.cluster.coordinators]);
         check(CommandOutput(warned.output().unwrap()), "is ignored");
     }
 }
@@ -385,7 +394,7 @@ fn no_number_is_misread_or_rewritten_by_a_load_and_an_export() {
     assert_eq!(stored, rows);
     let array = format!("[\n{}\n]", values.join(",\n"));
     assert_eq!(loader.load("a.json --key id", array.as_bytes()).1, rows);
-    let exported = loader.cluster.run(&["export", "0"]).stdout();
+    let exported = loader.cluster.run(&["export", &loader.last_table.get().to_string()]).stdout();
     assert_eq!(loader.load("export.jsonl", exported.as_bytes()).1, rows);
 
     let cluster = &loader.cluster;

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::support::{cluster, connect, encode, front};
+use super::support::{cluster, connect, encode, front, shared_cluster};
 
 #[test]
 fn a_script_that_overruns_changes_nothing() {
@@ -49,7 +49,7 @@ fn a_script_that_overruns_changes_nothing() {
 
 #[test]
 fn a_script_that_overruns_keeps_the_changes_of_its_neighbours() {
-    let (_cluster, address) = cluster();
+    let (_cluster, address) = shared_cluster();
     let mut redis = connect(&address);
     let changes = "redis.call('INCR','n');redis.call('INCR','n');redis.call('LPOP','list')";
     let overruns = format!("EVAL {changes};redis.call('SET','new',1);string.rep('x',1e9) 0");
@@ -61,7 +61,7 @@ fn a_script_that_overruns_keeps_the_changes_of_its_neighbours() {
 
 #[test]
 fn scripts_with_numbered_keys_see_what_those_keys_hold() {
-    let (_cluster, address) = cluster();
+    let (_cluster, address) = shared_cluster();
     let mut redis = connect(&address);
     redis.ask("MSET job:4 40 job:7 70");
     let add = "EVAL return(redis.call('INCR','job:'..redis.call('INCR',KEYS[1]))) 1 id";
@@ -71,7 +71,7 @@ fn scripts_with_numbered_keys_see_what_those_keys_hold() {
 
 #[test]
 fn a_script_reaches_neither_the_system_nor_later_scripts() {
-    let (_cluster, address) = cluster();
+    let (_cluster, address) = shared_cluster();
     let mut redis = connect(&address);
     for name in "os io require loadfile dofile debug getfenv setfenv print newproxy".split(' ') {
         let reply = redis.eval(&format!("return {name}"));
@@ -143,7 +143,7 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
 
 #[test]
 fn decoders_read_floats_exactly_and_nested_values_whole() {
-    let (_cluster, address) = cluster();
+    let (_cluster, address) = shared_cluster();
     let mut redis = connect(&address);
     let misread = "local wrong = 0 for at = 1, 2000 do \
         local number = math.random() * 10 ^ (at % 40 - 20) \
@@ -178,7 +178,7 @@ fn scripts_on_undeclared_keys_are_atomic_across_fronts() {
 
 #[test]
 fn a_multi_may_load_the_script_that_it_runs() {
-    let (_cluster, address) = cluster();
+    let (_cluster, address) = shared_cluster();
     let mut redis = connect(&address);
     let sha = redis.eval("return redis.sha1hex('return(7)')");
     let replies = redis.ask(&format!("MULTI; SCRIPT LOAD return(7); EVALSHA {sha} 0; EXEC"));

@@ -1,12 +1,13 @@
 //! The servers that the tests talk to.
 
 use std::process::Command;
+use std::sync::Arc;
 
 use ramkeep_cluster::RedisPlan;
 use ramkeep_cluster::blocking::{Supervised, free_address};
 
 pub(crate) use super::client::{Connection, Value, connect, dial, encode};
-use crate::harness::{Apart, Cluster, await_that};
+use crate::harness::{Apart, Cluster, SharedCluster, await_that};
 
 /// The deadline of further fronts. Beside other tests, an unoptimised front can exceed the default one.
 const DEADLINE: &str = "25s";
@@ -16,6 +17,14 @@ pub(crate) const ENDLESS: &str = "EVAL while(true)do\tend 0; ";
 /// A small cluster, and the address of its front.
 pub(crate) fn cluster() -> (Cluster, String) {
     cluster_with_front("--servers 3")
+}
+
+/// The same as [`cluster`], for tests whose keys, scripts and channels no other test uses.
+pub(crate) fn shared_cluster() -> (Arc<Cluster>, String) {
+    static CLUSTER: SharedCluster = SharedCluster::new();
+    let cluster = CLUSTER.get_or_start(|| cluster().0);
+    let address = cluster.of_role("resp")[0].address.clone();
+    (cluster, address)
 }
 
 /// A small cluster that does not replace a stopped server, and the address of its front.
