@@ -568,6 +568,11 @@ fn a_checkpoint_of_a_killed_process_frees_no_older_copy_until_it_is_synced() {
     // Only sectors of the synced copy's frame reach the disk.
     let failure = [PowerFails(0x7000_0000_0000_0000)];
     play(&[&synced_copy[..], &unsynced_checkpoint, &failure].concat());
+    // The same after further appends.
+    let synced_copy = [Append(97), Append(111), Disk, Disk, Disk, Disk, Append(125), PowerFails(0)];
+    let unsynced_checkpoint = [Kill, Append(179), Disk, Disk, Disk, Kill, Disk];
+    let failure = [PowerFails(15_402_310_725_607_096_320)];
+    play(&[&synced_copy[..], &unsynced_checkpoint, &failure].concat());
 }
 
 #[test]

@@ -5,13 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_coordinator_client::shell::{Coordinators, Direct};
-use ramkeep_rpc::{
-    Address, Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool,
-};
-use ramkeep_wire::coordinator::{Answer, Refused, Request, Response};
-use ramkeep_wire::envelope::{self, Kind};
-use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, PeerId, postcards};
+use ramkeep_rpc::{Address, Identity, PollMode, Serving, WorkerPool};
+use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use ramkeep_wire::{Ballot, ClusterId, ListVersion, Party, PeerId};
 
 const REQUEST: Request = Request::Servers { known: ListVersion(0) };
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use ramkeep_client::{Client, PollMode};
 use ramkeep_rpc::{Address, Batch, Identity, Peer, Router, Serving, Session, Wake, WorkerPool};
 use ramkeep_wire::coordinator::{
-    Answer, MappedTable, Refused, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
+    Answer, MappedTable, Refused, Request, Tablet, TabletMap, TabletOwner, TabletState,
 };
 use ramkeep_wire::data::{
     Attributes, Item, Items, Op, ResponseItem, ScanCursor, ScanObject, Status,
@@ -23,7 +23,6 @@ use ramkeep_wire::limits::{MAX_SCAN_PAGE, RESPONSE_SPLIT};
 use ramkeep_wire::{
     Ballot, ClientId, ClientLease, ClusterId, HashSeed, KeyHash, KeyHasher, LeaseSecret,
     LogPosition, MapVersion, Micros, Party, PeerId, RpcId, ServerId, Spot, TableId, Version,
-    postcards,
 };
 
 /// What a server does with the next item instead of carrying it out.

@@ -26,7 +26,6 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{FailingLink, MAX_PROBED, Roles};
 
 use crate::core::checkups::DiskFault;
-use crate::mutants;
 
 /// Minimum number of servers that must report another one as unreachable.
 const MIN_REPORTERS: usize = 2;
@@ -294,6 +293,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::ONE_WITNESS_IS_ENOUGH => one_bad_link_takes_out_nobody_and_a_liar_only_itself,
+        crate::mutants::ONE_WITNESS_IS_ENOUGH => one_bad_link_takes_out_nobody_and_a_liar_only_itself,
     }
 }

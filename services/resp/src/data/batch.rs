@@ -9,7 +9,6 @@
 use bytes::Bytes;
 
 use super::{Collection, CommandResult, KeyType, Keyspace, each};
-use crate::mutants;
 
 /// A batch takes no further command when it has used this much memory, as for a long element.
 const MAX_BATCH_MEMORY: usize = 1 << 20;
@@ -100,6 +99,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::BATCH_DROPS_CHANGES => a_batch_fails_if_a_command_drops_its_collection,
+        crate::mutants::BATCH_DROPS_CHANGES => a_batch_fails_if_a_command_drops_its_collection,
     }
 }

@@ -7,21 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_master::store::MasterLease;
-use ramkeep_rpc::{
-    Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
-};
+use ramkeep_rpc::{Identity, PollMode, Serving, WorkerPool, clock};
 use ramkeep_server::core::SCRUB_INTERVAL;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
-    Answer, Request, Response, Roles, ServerEntry, ServerList, ServerState, Settings, Symptom,
+    Answer, Request, Roles, ServerEntry, ServerList, ServerState, Settings, Symptom,
 };
-use ramkeep_wire::envelope::{self, Kind};
-use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{
-    Ballot, ClusterId, EndedClients, ListVersion, Micros, Party, PeerId, Secrets, ServerId,
-    postcards,
+    Ballot, ClusterId, EndedClients, ListVersion, Party, PeerId, Secrets, ServerId,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
