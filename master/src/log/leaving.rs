@@ -199,6 +199,7 @@ impl Log {
         let header = self.header(id, SegmentKind::Survivor);
         survivor.append(&[header], header.encoded_len());
         self.leaving.last = id;
+        debug_assert!(self.leaving.filling.is_none(), "one survivor is filled at a time");
         self.leaving.filling = Some(id);
         Some(survivor)
     }
@@ -207,6 +208,8 @@ impl Log {
     pub(crate) fn add_survivor(&mut self, survivor: OpenSegment) {
         let (id, closed) = survivor.close();
         self.leaving.steps.sealed += 1;
+        debug_assert_eq!(self.leaving.filling, Some(id), "only the open survivor is sealed");
+        debug_assert!(!self.closed.contains_key(&id), "no two segments share an id");
         self.leaving.filling = None;
         self.closed.insert(id, closed);
         if self.is_replicated() {
@@ -368,6 +371,8 @@ impl Log {
         }
         let earlier = self.leaving.source_numbers.insert(id, self.leaving.steps.begun);
         debug_assert!(earlier.is_none(), "a segment is cleaned once");
+        let last = self.leaving.sources.back();
+        debug_assert!(last.is_none_or(|source| source.is_empty), "one source is cleaned at a time");
         self.leaving.steps.begun += 1;
         self.leaving.sources.push_back(SourceSegment { id, within: None, is_empty: false });
         true
@@ -471,7 +476,8 @@ impl Log {
             debug_assert!(source.is_empty, "only an emptied source is freed");
             let closed = self.closed.remove(&source.id);
             let closed = closed.expect("a source is in the log until it has left");
-            self.leaving.source_numbers.remove(&source.id);
+            let number = self.leaving.source_numbers.remove(&source.id);
+            debug_assert_eq!(number, Some(self.leaving.steps.gone), "sources leave in order");
             self.slots.remove(&source.id);
             self.usage.left(closed.slot.slot());
             // Readers may still be inside the segment. Its slot is reused only after their guards

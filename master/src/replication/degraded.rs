@@ -136,6 +136,7 @@ impl BackupTarget {
             || mutants::DEGRADE_AT_ONCE.is_planted()
         {
             tracing::warn!(backups = wanted, "servers are missing: writes get fewer copies");
+            debug_assert!(wanted >= self.minimum, "no write gets fewer copies than the minimum");
             self.target = wanted;
         }
         false

@@ -207,7 +207,7 @@ impl Leader {
             if full && !commands.is_empty() {
                 break;
             }
-            let (command, token) = self.waiting.pop_front()?;
+            let (command, token) = self.waiting.pop_front().expect("found above");
             self.waiting_bytes -= command.len();
             commands.push(command);
             tokens.push(token);
@@ -323,7 +323,7 @@ impl Leader {
                 && quorum(group(cx), |id| proposal.votes.contains(&id))
         })?;
         self.barrier.take_if(|barrier| *barrier == slot);
-        Some((slot, self.in_flight.remove(&slot)?.tokens))
+        Some((slot, self.in_flight.remove(&slot).expect("found above").tokens))
     }
 
     /// Starts to lead if `slot` is the opening slot: all earlier decisions are then known.

@@ -125,7 +125,6 @@ impl Recoveries {
         self.reports.retain(|master, _| counts.contains_key(master));
         for (master, (down, lost)) in counts {
             let progress = self.active.entry(master).or_insert_with(|| RecoveryProgress::new(now));
-            debug_assert!(down <= lost, "only lost tablets are down");
             progress.count(down, lost);
             if let Some(Obstacle::Stuck(_)) = progress.obstacle {
                 // A backup or a master may have joined.

@@ -48,7 +48,8 @@ impl RecoveryRound<'_> {
         }
         self.queries.tokens += 1;
         let token = self.queries.tokens;
-        self.queries.asked.insert(token, (master, server));
+        let earlier = self.queries.asked.insert(token, (master, server));
+        debug_assert!(earlier.is_none(), "no two queries share a token");
         self.effects.push(LeaderEffect::Ask { server, token, request });
         Some(token)
     }

@@ -286,9 +286,7 @@ impl Gather {
         self.last_request += 1;
         let id = BackupRequestId(self.last_request);
         self.requests.insert(id, SentBackupRequest { to, target, at: now });
-        if let Some(backup) = self.inventory.backups.get_mut(&to) {
-            backup.in_flight += 1;
-        }
+        self.inventory.backups.get_mut(&to).expect("requests go to listed backups").in_flight += 1;
         (to, id, request.with_adopted(self.adopted))
     }
 
@@ -328,9 +326,8 @@ impl Gather {
         let Some(SentBackupRequest { to: from, target, at }) = self.requests.remove(&id) else {
             return;
         };
-        let Some(backup) = self.inventory.backups.get_mut(&from) else {
-            return;
-        };
+        let backup =
+            self.inventory.backups.get_mut(&from).expect("requests leave with their backup");
         backup.in_flight = backup.in_flight.checked_sub(1).expect("each open request is counted");
         if let FetchTarget::Inventory = target {
             backup.is_requested = false;

@@ -203,7 +203,8 @@ impl Cleaner {
         match choice {
             // Nothing is copied from it, so it needs no verification.
             CleanerChoice::Clean(source) if is_dead(&writer, &source) => {
-                writer.log_mut().begin_source(source.id);
+                let is_begun = writer.log_mut().begin_source(source.id);
+                debug_assert!(is_begun, "a segment that was chosen under this lock is not corrupt");
                 writer.emptied(&source);
                 Cleaned::Worked
             }

@@ -246,7 +246,6 @@ impl Writer {
         old: &CurrentObject,
     ) -> Result<Visibility, RefusedOp> {
         planted::hook!(LOSE_TOMBSTONE => return Ok(self.remove_unlogged(owned, old)));
-        planted::hook!(EVICT_UNLOGGED if call.is_none() => return Ok(self.remove_unlogged(owned, old)));
         let end = self.tombstone_and_unlink(call, owned, old)?;
         self.removals.record(owned, old.version);
         self.transactions.absences.removed(owned.hash(), end);
@@ -260,7 +259,7 @@ impl Writer {
         old: &CurrentObject,
     ) -> Result<(), RefusedOp> {
         self.departures.admit(owned.table())?;
-
+        planted::hook!(EVICT_UNLOGGED => { _ = self.remove_unlogged(owned, old); return Ok(()) });
         _ = self.remove_object(None, owned, old)?;
         self.quotas.update(owned.table(), |counts| counts.evicted += 1);
         self.departures.record(owned, DepartureCause::Evicted, self.log.appended_position());

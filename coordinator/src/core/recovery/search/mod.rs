@@ -413,7 +413,7 @@ impl Listing {
             let after = std::mem::replace(&mut last, replica.segment) < replica.segment;
             after && replica.master == master
         });
-        let allowed = MAX_LISTED.saturating_sub(self.replicas.len());
+        let allowed = MAX_LISTED - self.replicas.len();
         ordered && page.len() <= MAX_INVENTORY.min(allowed)
     }
 }
@@ -440,7 +440,7 @@ impl ReplicaRead {
 
     fn ask(&mut self, now: Micros, ask: &mut QueryBackup<'_>) {
         let replica = &self.held.replica;
-        let left = (replica.length as usize).saturating_sub(self.bytes.len());
+        let left = replica.length as usize - self.bytes.len();
         let request = BackupRequest::Fetch {
             master: replica.master,
             segment: replica.segment,
@@ -463,7 +463,7 @@ impl ReplicaRead {
 
     fn answered(&mut self, now: Micros, answer: Option<(BackupResponse, Vec<u8>)>) -> ReadProgress {
         let wanted = self.held.replica.length as usize;
-        let left = wanted.saturating_sub(self.bytes.len());
+        let left = wanted - self.bytes.len();
         match answer {
             None => self.retry(now, SHORT_RETRY_DELAY),
             Some((BackupResponse::NotYet { wait_us }, _)) => self.retry(now, retry_delay(wait_us)),
