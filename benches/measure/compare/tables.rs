@@ -95,7 +95,7 @@ pub(super) fn throughput(rows: &[RowRuns]) {
     });
     let head = "load | store | CPU, us/op | TCP segments/op | read p99, us | write p99, us";
     let mixed = rows.iter().filter(|row| ["A, 1 x 16", "A, 50 x 16"].contains(&&*row.name));
-    by_store(head, mixed, &[Ramkeep, Spread, Redis], |row, store| {
+    by_store(head, mixed, &[Ramkeep, Spread, Redis, Valkey], |row, store| {
         let cpu = cell(row.median(store, "/cpu/busiest_server/us_per_operation"), 1);
         let per_operation = |run| figure(run, "/tcp_segments") / figure(run, "/operations");
         let segments = cell(median(row.of(store).map(per_operation)), 2);
@@ -149,7 +149,6 @@ fn median_sweep(rounds: &[&Value]) -> Value {
     let mut sweep = rounds[rounds.len() / 2].clone();
     for (at, point) in sweep["sweep"].as_array_mut().into_iter().flatten().enumerate() {
         let steps = || rounds.iter().filter_map(|round| round["sweep"].get(at));
-        *point = median_run(steps(), THROUGHPUT).clone();
         for (kind, p99) in P99.into_iter().enumerate() {
             let histograms = &median_run(steps(), p99)["raw"]["measured"]["latencies"];
             point["raw"]["measured"]["latencies"][kind] = histograms[kind].clone();
@@ -171,4 +170,23 @@ pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
     let head = "store | read p50, us | read p99, us | write p50, us | write p99, us";
     print_table(&format!("{head} | throughput, op/s | outage after a crash, s"), lines);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// A sweep ends with its first overloaded step.
+    fn sweep(steps: usize) -> Value {
+        let raw = json!({ "measured": { "latencies": [0, 0] } });
+        let step = |at| json!({ "overloaded": at == steps, "raw": raw });
+        json!({ "sweep": Vec::from_iter((1..=steps).map(step)) })
+    }
+
+    #[test]
+    fn a_rate_that_only_one_round_has_kept_does_not_count() {
+        assert_eq!(median_sweep(&[&sweep(10), &sweep(8), &sweep(9)]), sweep(9));
+    }
 }

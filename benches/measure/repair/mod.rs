@@ -132,9 +132,9 @@ pub(crate) fn edges(data: &str) -> BenchResult<()> {
     for (name, flags) in EDGES {
         let common = ["repair", "--no-redis", "--rounds=1", "--data", data].into_iter();
         let all = measure_ours(&RepairArgs::parse_from(common.chain(flags.split(' '))))?;
-        let runs = || goals.iter().filter_map(|goal| all.iter().find(|run| run.goal == *goal));
-        let times = Vec::from_iter(runs().map(|run| cell(run.took.as_secs_f64(), 1)));
-        let p99 = seconds(runs().filter_map(|run| run.p99).max());
+        let runs = goals.iter().filter_map(|goal| all.iter().find(|run| run.goal == *goal));
+        let times = Vec::from_iter(runs.map(|run| cell(run.took.as_secs_f64(), 1)));
+        let p99 = seconds(all.iter().filter_map(|run| run.p99).max());
         println!("| {name} | {} | {} |", times.join(" | "), cell(p99 * 1e3, 0));
     }
     Ok(())
