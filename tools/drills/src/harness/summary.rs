@@ -19,6 +19,7 @@ const COUNTS: [(&str, &[&str]); 3] = [
             "wrong_totals",
             "wrong_accounts",
             "wrong_fields",
+            "miscounted_transfers",
             "revived_objects",
         ],
     ),

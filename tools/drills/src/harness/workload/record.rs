@@ -130,7 +130,8 @@ impl TrackedObject {
         if let Some(last) = self.history.as_mut().and_then(|history| history.writes.last_mut()) {
             *last = PastWrite { acknowledged: Some(at), version, ..*last };
         }
-        (!is_right).then_some(if version.is_some() { Finding::Wrong } else { Finding::Lost })
+        let is_lost = version.is_none() && self.history.is_some();
+        (!is_right).then_some(if is_lost { Finding::Lost } else { Finding::Wrong })
     }
 
     /// The lowest sequence number that a read which begins now may return.

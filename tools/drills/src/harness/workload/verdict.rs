@@ -99,7 +99,8 @@ impl LossVerdict {
             let age = at.map(|at| may.cut.duration_since(at).unwrap_or_default());
             let is_excused = at.is_some_and(|at| may.excuses(at));
             let is_before_named = may.named(group.owner) > at.as_ref();
-            if !is_excused {
+            // Without a history, a key counts once.
+            if !is_excused && (at.is_some() || lost == record.acknowledged) {
                 group.counts.find(Finding::Lost, format_args!("{name}: {found}, not write {lost}"));
             }
             self.lost.entry(group.owner).or_default().extend(at);
