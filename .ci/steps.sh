@@ -42,9 +42,14 @@ simulator_tests() {
         ramkeep-paxos-fuzz/mutants,ramkeep-sim/mutants --test sim --test mutants --test crash_points "$@"
 }
 
-# Prints the name of each test that is marked as slow. Cargo cannot select ignored tests by their reason.
-slow_tests() {
-    git grep --untracked -h -A1 '#\[ignore = "slow' -- '*.rs' | sed -n 's/.*fn \([a-z0-9_]*\)(.*/\1/p'
+# marked_tests PATTERN: prints the name of each test that is ignored for such a reason. Cargo cannot select them.
+marked_tests() {
+    git grep --untracked -hE -A1 "#\[ignore = \"($1)" -- '*.rs' | sed -n 's/.*fn \([a-z0-9_]*\)(.*/\1/p'
+}
+
+# skip_marked PATTERN COMMAND...: runs a command of tests without those.
+skip_marked() {
+    marked_tests "$1" | sed 's/^/--skip=/' | xargs "${@:2}"
 }
 
 # Builds tests as this user, and runs them as root.

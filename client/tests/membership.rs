@@ -52,6 +52,7 @@ async fn a_watch_sees_joins_values_and_leaves_through_a_crash() -> Result<(), Er
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_member_that_nobody_renews_disappears_without_any_write() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let (_, table) = open(&cluster).await;
@@ -123,6 +124,7 @@ async fn a_group_that_always_has_a_member_is_never_shown_empty() -> Result<(), E
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_member_restores_a_roster_that_was_removed_within_its_time_to_live() -> Result<(), Error>
 {
     let cluster = Cluster::start().await?;

@@ -22,6 +22,7 @@ async fn add(
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn transactions_on_separate_keys_have_no_conflict_through_a_renewal() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let (client, table) = open(&cluster).await;
@@ -100,6 +101,7 @@ async fn increments_of_shared_keys_count_once_through_a_crash_and_the_loss_of_a_
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "long"]
 async fn a_large_commit_and_the_renewals_of_its_lock_do_not_starve_each_other() -> Result<(), Error>
 {
     let cluster = Cluster::builder().memory(256 << 20).start().await?;

@@ -39,6 +39,7 @@ async fn fill(table: &Table) -> Vec<[u8; 4]> {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "long"]
 async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Result<(), Error> {
     let cluster = Cluster::builder().memory(16 << 20).start().await?;
     let (client, table) = open(&cluster).await;

@@ -260,6 +260,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
+    #[ignore = "long"]
     fn a_cut_at_any_step_of_the_cleaner_reads_as_the_store_was(
         before in happenings(),
         during in happenings(),

@@ -81,6 +81,7 @@ fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long"]
 fn scripts_that_reach_the_limits_make_the_states_of_every_release() {
     let run = |(name, write): &(&str, _)| line(name, &Script::written_by(*write).state.to_bytes());
     let today: Vec<_> = SCRIPTS.iter().map(run).collect();

@@ -87,6 +87,7 @@ fn assert_opens_whole(boot: BootId, coordinator_flags: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn degraded_writes_outlive_a_kill_of_all_processes() {
     assert_opens_whole(boot_id().unwrap(), "");
 }

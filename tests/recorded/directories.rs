@@ -172,6 +172,7 @@ fn assert_goes_on(testbed: &Testbed, expected: &Value) {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_directories_of_every_release_open_whole() {
     for release in releases() {
         let expected = serde_json::from_slice(&fs::read(release.join(EXPECTED)).unwrap()).unwrap();

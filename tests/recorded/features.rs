@@ -188,6 +188,7 @@ fn new_cluster_beside(archive: &Path) -> Testbed {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_that_was_shut_down_opens_whole_after_a_reboot_and_is_upgraded() {
     for (release, expected) in releases() {
         let mut testbed = reboot(&release.join(SEALED), "");
@@ -204,6 +205,7 @@ fn a_cluster_that_was_shut_down_opens_whole_after_a_reboot_and_is_upgraded() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_was_synced_outlives_a_power_failure_and_an_undecided_transaction_commits() {
     for (release, expected) in releases() {
         let mut testbed = reboot(&release.join(KILLED), "--accept-power-loss");
@@ -217,6 +219,7 @@ fn what_was_synced_outlives_a_power_failure_and_an_undecided_transaction_commits
 }
 
 #[test]
+#[ignore = "long"]
 fn the_snapshots_of_every_release_are_restored_whole() {
     for (release, expected) in releases() {
         let mut testbed = new_cluster_beside(&release.join(SAVED));
@@ -230,6 +233,7 @@ fn the_snapshots_of_every_release_are_restored_whole() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_exports_of_every_release_load_whole() {
     for (release, expected) in releases() {
         let mut testbed = new_cluster_beside(&release.join(SAVED));

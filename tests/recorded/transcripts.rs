@@ -307,6 +307,7 @@ fn in_gist(bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn processes_answer_an_old_client_as_the_old_processes_did() {
     for release in releases() {
         let archive = Archive::read(&release.join(CLIENT));

@@ -185,6 +185,7 @@ fn rescues(testbed: &Testbed) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rescue_finds_the_tables_in_the_mirrors_of_a_release() {
     for release in releases_from(FIRST_RELEASE) {
         let (mut testbed, expected) = unpack(&release);

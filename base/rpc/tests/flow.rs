@@ -291,6 +291,7 @@ fn a_peer_that_ended_its_side_gets_what_was_held() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_peer_that_ended_its_side_is_not_waited_for_for_ever() {
     let (server, _released, requests) = holding_server(PollMode::Adaptive);
     let mut raw = Raw::open(&server.address);

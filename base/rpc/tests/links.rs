@@ -42,6 +42,7 @@ async fn many_tasks_share_a_link(way: Way) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn tasks_of_one_thread_share_a_link() {
     for way in ways() {
         many_tasks_share_a_link(way).await;
@@ -49,6 +50,7 @@ async fn tasks_of_one_thread_share_a_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[ignore = "long"]
 async fn tasks_of_several_threads_share_a_link() {
     for way in ways() {
         many_tasks_share_a_link(way).await;
@@ -56,6 +58,7 @@ async fn tasks_of_several_threads_share_a_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn many_links_of_one_worker_are_all_served() {
     for way in ways() {
         let server = Server::start(way);
@@ -94,6 +97,7 @@ fn selective_echo(way: Way) -> Server {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn waits_given_up_leave_the_others_waiting_well() {
     for way in ways() {
         let server = selective_echo(way);

@@ -164,6 +164,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn changes_give_the_whole_list_however_many_a_server_has_missed() {
         let mut state = cluster();
         let mut history = ListHistory::default();

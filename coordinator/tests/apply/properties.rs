@@ -150,6 +150,7 @@ fn a_gap_in_the_map_breaks_an_invariant() {
 
 proptest! {
     #[test]
+    #[ignore = "long"]
     fn the_same_commands_give_the_same_bytes(
         commands in prop::collection::vec(any_command(), 0..120)
     ) {
@@ -166,6 +167,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn what_must_hold_holds_after_any_commands(
         commands in prop::collection::vec(any_command(), 0..200)
     ) {

@@ -274,6 +274,7 @@ fn decide(world: &mut World, bytes: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_that_was_away_for_long_catches_up_by_a_snapshot() {
     let mut world = World::group();
     world.up(1);
@@ -324,6 +325,7 @@ fn a_whole_group_that_was_killed_goes_on() {
 const SLACK: usize = 2 << 20;
 
 #[test]
+#[ignore = "long"]
 fn one_whose_disk_hangs_keeps_a_bounded_part_and_catches_up() {
     let mut world = World::group();
     let slow = world.others()[0];
@@ -339,6 +341,7 @@ fn one_whose_disk_hangs_keeps_a_bounded_part_and_catches_up() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_whose_disk_hangs_refuses_before_it_has_too_much() {
     let mut world = World::group();
     let leader = world.leader();

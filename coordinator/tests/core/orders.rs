@@ -61,6 +61,7 @@ fn more_than_fits_one_order_comes_in_several_without_waiting() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_rest_is_ordered_before_the_first_is_decided() {
     let mut world = World::alone();
     world.up(1);

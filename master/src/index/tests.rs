@@ -147,6 +147,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "long"]
 fn growing_to_two_million_entries_takes_at_most_16_bytes_per_entry_at_any_stage() {
     let (index, mut writer) = empty(1 << 24);
     let mut worst = 0.0;
@@ -206,6 +207,7 @@ fn churn_at_a_steady_size_does_not_pile_up_overflow_buckets() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_index_that_lost_most_of_its_entries_gives_their_memory_back_and_grows_again() {
     let (index, mut writer) = empty(1 << 20);
     let insert = |writer: &mut IndexWriter, n| {
@@ -337,6 +339,7 @@ impl EntryHashes for Corrupt {
 }
 
 #[test]
+#[ignore = "long"]
 fn nothing_is_lost_while_the_log_can_not_say_where_an_entry_belongs() {
     let (index, mut writer) = empty(1 << 14);
     let log = Corrupt(true.into());

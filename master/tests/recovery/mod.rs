@@ -82,6 +82,7 @@ fn a_missing_segment_is_named_and_another_try_finds_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_log_that_was_cleaned_is_recovered_at_any_moment() {
     let mut recovered = 0;
     for times in 10..40 {

@@ -31,6 +31,7 @@ fn a_small_set_of_keys_is_overwritten_for_ever() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_head_closes_for_a_drain_while_a_survivor_is_open() {
     let store = store(true, SEGMENT, 60);
     let mut random = SplitMix64(1);
@@ -125,6 +126,7 @@ fn write_with_retries(
 }
 
 #[test]
+#[ignore = "long"]
 fn what_fits_can_be_overwritten_whatever_stands_beside_it() {
     let mut random = SplitMix64(1);
     for few in [0, 1, 3] {
@@ -165,6 +167,7 @@ fn writers_that_outrun_the_cleaner_leave_it_room_to_work() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tombstones_alone_never_fill_a_log() {
     // A dead object without a value takes no more than the tombstone that it is as well.
     // The last size fills 99 % of the room that clients have.
@@ -192,6 +195,7 @@ fn tombstones_alone_never_fill_a_log() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_a_replay_remembers_stops_no_writer() {
     // Removals of objects that stand in older segments, which are replayed last.
     let source = store(true, SEGMENT, 100);

@@ -50,6 +50,7 @@ fn keys_of_one_hash(count: usize) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_of_one_hash_are_refused_and_nobody_else_is() {
     const CHOSEN: usize = 100_000;
     let store = store(false, 64 << 10, 40);

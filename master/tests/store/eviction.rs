@@ -71,6 +71,7 @@ fn a_table_without_a_quota_takes_many_times_the_memory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_cache_keeps_the_room_for_a_takeover_and_little_more() {
     for masters in [2, 4, 10] {
         let store = cache(EvictionPolicy::All, None, 40);

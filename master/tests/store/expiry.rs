@@ -206,6 +206,7 @@ fn the_work_of_expiry_does_not_grow_with_lasting_objects() {
 
 /// The cleaner moves the objects again and again, and slots are reused.
 #[test]
+#[ignore = "long"]
 fn each_object_is_removed_at_its_last_deadline() {
     let store = store(false, 64 << 10, 8);
     let mut client = Connection::default();

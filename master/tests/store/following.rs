@@ -66,6 +66,7 @@ fn pack(store: &Store) {
 }
 
 #[test]
+#[ignore = "long"]
 fn under_overwrites_a_log_stays_a_third_above_its_live_data() {
     let store = filled(true);
     let longest = overwrite(&store, 4 * KEYS, |debt| {
@@ -99,6 +100,7 @@ fn overwrite_heavily(store: &Store, room_in_segments: usize) -> (usize, u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn heavy_overwrites_let_a_log_grow_and_copy_little_until_they_end() {
     let store = filled(true);
     let live = live_segments(&store);
@@ -116,6 +118,7 @@ fn heavy_overwrites_let_a_log_grow_and_copy_little_until_they_end() {
 }
 
 #[test]
+#[ignore = "long"]
 fn heavy_overwrites_keep_a_log_within_the_room_of_its_backups() {
     let store = filled(true);
     let room = live_segments(&store) * 7 / 4;

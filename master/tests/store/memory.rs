@@ -80,6 +80,7 @@ fn a_large_object_takes_room_once_and_gives_it_back() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_index_of_a_dropped_table_gives_its_memory_back() {
     let store = store(false, 64 << 10, 60);
     let index = store.stats().index;

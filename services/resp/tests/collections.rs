@@ -148,6 +148,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_list_holds_what_a_queue_holds(
         steps in prop::collection::vec((0..6_u8, 1..150_usize, 0..1_000_usize), 1..50),
         // With these nodes, the longer elements have pieces.

@@ -50,6 +50,7 @@ fn member(number: usize, bytes: usize) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sorted_set_of_long_members_stays_whole_and_small_in_every_order() {
     for (bytes, count) in [(800, 100), (1_100, 400), (64 << 10, 60)] {
         let assert_small = |objects: &Objects, members: usize| {
@@ -76,6 +77,7 @@ fn a_sorted_set_of_long_members_stays_whole_and_small_in_every_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_type_keeps_its_invariants_while_it_grows_and_shrinks() {
     let types = [
         ["ZADD k % #", "ZREM k #"],

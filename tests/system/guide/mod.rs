@@ -143,6 +143,7 @@ fn drill_commands(page: &str) -> Vec<Vec<&str>> {
 
 /// `config show` parses a command and does not run it.
 #[test]
+#[ignore = "long"]
 fn the_parser_accepts_every_drill_command_of_the_pages() {
     let show = |command: &[&str]| run(&[&["config", "show"], command].concat());
     for command in [README, GUARANTEES, TESTING].into_iter().flat_map(drill_commands) {

@@ -104,6 +104,7 @@ fn lies_about_entries(ballot: Ballot, group: Group, entries: &[Entry]) -> Vec<Bo
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lying_coordinator_is_refused_or_not_heard() {
     let target = Target::start();
     for member in target.cluster.of_role("coordinator") {

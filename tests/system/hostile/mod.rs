@@ -264,6 +264,7 @@ fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_peer_that_sends_nonsense_after_its_hello_is_refused() {
     let target = Target::start();
     let random = &mut fastrand::Rng::with_seed(0xbad);

@@ -64,16 +64,19 @@ fn run_examples(name: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_examples_of_the_commands_run() {
     run_examples("cli");
 }
 
 #[test]
+#[ignore = "long"]
 fn the_examples_of_monitoring_run() {
     run_examples("monitoring");
 }
 
 #[test]
+#[ignore = "long"]
 fn the_examples_of_operating_run() {
     run_examples("operating");
 }

@@ -28,6 +28,7 @@ async fn write_under(
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_bystander_works_beside_callers_that_are_refused_conflict_cancel_or_wait_for_a_dead_master()
  {
     let flags = "--servers 3 --coordinators 1 --replicas 0 --suspect-after 60s --poll never";

@@ -237,6 +237,7 @@ fn a_failed_try_leaves_nothing_behind_and_changes_no_key() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_log_and_status_warn_before_a_certificate_expires_and_after_it() {
     let office = Office::new(&format!(
         "{CLUSTER}; ramkeep cert server s1 --days 29; ramkeep cert operator eve --days 2"
@@ -261,6 +262,7 @@ fn the_log_and_status_warn_before_a_certificate_expires_and_after_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_wrong_name_is_not_blamed_on_the_authority() {
     let office = Office::new(&format!("{CLUSTER}; ramkeep cert client odd"));
     let coordinator_names = names(Role::Coordinator, "c1");

@@ -69,6 +69,7 @@ fn a_condition_that_does_not_hold_is_a_failure_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn status_shows_every_process_table_and_tablet() {
     let cluster = Cluster::start(&["--servers", "2", "--backups", "1"]);
     cluster.create_spread_table("t");
@@ -126,6 +127,7 @@ fn a_server_says_itself_how_it_is_also_without_a_coordinator() {
 }
 
 #[test]
+#[ignore = "long"]
 fn processes_and_clients_with_the_same_key_file_understand_each_other_and_others_do_not() {
     let directory = tempfile::tempdir().unwrap();
     let [ours, theirs] = ["ours", "theirs"].map(|name| {

@@ -24,6 +24,7 @@ fn wrong_usage_is_exit_code_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_a_cluster_a_command_says_so_in_one_line() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
@@ -86,6 +87,7 @@ fn without_a_key_a_process_refuses_to_be_reached_from_other_machines() {
 }
 
 #[test]
+#[ignore = "long"]
 fn with_json_a_failure_is_an_object_on_standard_error() {
     for (arguments, code, error) in [
         (&["status", "--json", "--coordinators", "127.0.0.1:1"][..], 4, "no_cluster"),

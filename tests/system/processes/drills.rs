@@ -74,6 +74,7 @@ fn five_coordinators_outlive_their_leader_too() {
 }
 
 #[test]
+#[ignore = "long"]
 fn everything_killed_at_once_comes_back_with_nothing_lost() {
     let report = drill_of(&["cold", "--size", "8MiB"]);
     assert_eq!(report["drill"], "cold");
@@ -132,6 +133,7 @@ fn under_load_only_the_killed_server_is_declared_crashed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn data_spread_over_many_tables_is_served_again_in_each_of_them() {
     let flags = ["crash", "--tables", "12", "--size", "1MiB"];
     let report = drill_of(&[&flags[..], &["--steady", "100ms"]].concat());

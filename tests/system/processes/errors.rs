@@ -121,6 +121,7 @@ fn every_section_has_a_test() {
 }
 
 #[test]
+#[ignore = "long"]
 fn errors_without_a_cluster_are_as_documented() {
     let mut shell = ExampleShell::new();
     let [silent, busy] = ["127.0.0.1:0"; 2].map(|any| TcpListener::bind(any).unwrap());
@@ -136,6 +137,7 @@ fn errors_without_a_cluster_are_as_documented() {
 }
 
 #[test]
+#[ignore = "long"]
 fn refusals_of_a_healthy_cluster_are_as_documented() {
     let mut shell = ExampleShell::new();
     shell.prepare(
@@ -163,6 +165,7 @@ fn refusals_of_a_healthy_cluster_are_as_documented() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_missing_master_a_full_one_and_a_dead_majority_are_as_documented() {
     let mut shell = ExampleShell::new();
     let cluster = shell.up("--servers 0 --backups 1 --replicas 0");
@@ -209,6 +212,7 @@ fn a_full_disk_is_as_documented() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dead_backup_is_as_documented() {
     let without_backup = |wait| {
         let mut shell = ExampleShell::new();

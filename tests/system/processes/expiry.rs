@@ -62,6 +62,7 @@ fn servers_remove_expired_objects_that_nobody_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_expired_object_is_seen_and_no_living_one_lost_when_a_server_is_killed() {
     let report = run(&["drill", "expiry", "--for", "1s", "--size", "2MiB", "--json"]).json();
     assert_eq!(report["passed"], true);

@@ -207,6 +207,7 @@ fn broken_json_names_its_line() {
 }
 
 #[test]
+#[ignore = "long"]
 fn rows_are_stored_while_a_packed_array_still_arrives() {
     let load = Loader::start();
     let mut command = ramkeep();

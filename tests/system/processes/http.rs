@@ -193,6 +193,7 @@ fn assert_names_agree(text: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn readiness_waits_until_the_cluster_is_whole_again() {
     let [coordinator, one, two] = cluster();
     drop(two);
@@ -207,6 +208,7 @@ fn readiness_waits_until_the_cluster_is_whole_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn pages_only_read_and_answer_no_foreign_host() {
     let shown = Shown::start("coordinator --new-cluster --http-host=db1.example");
     assert!(shown.get("/").1.contains("<title>Ramkeep</title>"));

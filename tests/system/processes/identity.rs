@@ -59,6 +59,7 @@ impl Drop for Log {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("d");
@@ -108,6 +109,7 @@ fn a_copy_of_a_servers_directory_is_refused_while_the_original_runs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_their_directories_the_coordinators_make_no_new_cluster_and_servers_say_whose_they_met() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");
@@ -188,6 +190,7 @@ fn the_last_coordinators_directory_is_gone_on_from_once_it_is_confirmed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rescue_makes_a_whole_group_again() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");
@@ -256,6 +259,7 @@ pub(super) fn with(flags: &[String], values: &[(&str, String)]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");
@@ -305,6 +309,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_process_of_one_role_is_refused_with_a_directory_of_the_other_and_leaves_it_as_it_is() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");

@@ -181,6 +181,7 @@ fn an_export_of_many_pages_has_the_last_row_of_each_key_once() {
 
 /// If each survey of the quota waited for that server, these writes would take minutes.
 #[test]
+#[ignore = "long"]
 fn a_cache_at_its_quota_does_not_wait_for_a_server_that_joins_out_of_reach() {
     let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
     for line in ["table create c", "table quota c 2MiB", "table evict c all"] {

@@ -18,6 +18,7 @@ fn connect(cluster: &Cluster) -> BlockingClient {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn hundreds_get_a_lock_one_at_a_time_and_leave_nothing() {
     let (cluster, _) = with_table("3");
     let mut tables = Vec::new();

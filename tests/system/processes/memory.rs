@@ -68,6 +68,7 @@ async fn full_memory_has_room_again_for_as_much_as_is_removed_or_dropped() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_quiet_cluster_gives_the_memory_of_a_dropped_table_back_and_takes_it_again() {
     let cluster = Cluster::start(&["--servers", "2", "--replicas", "1", "--coordinators", "1"]);
     let resident = |kind| -> u64 {

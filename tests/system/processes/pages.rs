@@ -65,6 +65,7 @@ fn keys_outlast_a_much_larger_table() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_are_recovered_from_frames() {
     const KEYS: u32 = 5_000;
     let flags = ["--servers", "3", "--replicas", "1"];

@@ -135,6 +135,7 @@ fn new_tables_lie_on_one_master_each_and_use_all_masters() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_table_is_spread_and_gathered_on_request() {
     let (cluster, client) = start(3, SMALL_MEMORY);
     client.create_spread_table("wide").unwrap();
@@ -170,6 +171,7 @@ fn balancing_does_not_undo_the_move_of_an_operator() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_table_spreads_by_size_through_a_kill_and_no_operation_fails() {
     let (cluster, client) = start(4, MEMORY);
     let table = client.create_table("t").unwrap();
@@ -189,6 +191,7 @@ fn a_table_spreads_by_load_through_a_kill_and_no_operation_fails() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_that_is_filled_at_once_evicts_nothing_while_other_masters_have_room() {
     /// Half as many again as one master can hold.
     const KEYS: usize = 1_900;
@@ -216,6 +219,7 @@ fn a_table_on_one_master_spreads_by_size_although_balancing_is_off() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_that_are_filled_side_by_side_use_most_of_the_cluster() {
     /// One master begins with three of the tables, and cannot hold them.
     const TABLES: usize = 7;

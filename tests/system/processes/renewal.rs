@@ -25,6 +25,7 @@ fn next(old: Option<&Object>) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_command_line_sets_keeps_and_renews_a_time_to_live() {
     let cluster = Cluster::start(&["--coordinators", "1"]);
     let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
@@ -93,6 +94,7 @@ fn the_blocking_client_renews_updates_and_restores() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn contended_updates_increments_and_touches_count_once_when_their_server_is_killed() {
     const CALLERS: u64 = 16;
     let cluster = Cluster::start(&["--servers", "4", "--replicas", "2", "--coordinators", "1"]);

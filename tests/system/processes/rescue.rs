@@ -188,6 +188,7 @@ impl StaleCluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rescue_keeps_every_kind_of_decision_although_all_servers_have_restarted() {
     let mut stale = StaleCluster::start();
     stale.servers[2].stop();

@@ -117,6 +117,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_an_operator_sees_other_clients_and_their_keys() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());
@@ -127,6 +128,7 @@ fn only_an_operator_sees_other_clients_and_their_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_blocked_user_can_do_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());
@@ -183,6 +185,7 @@ fn the_audit_log_says_who_changed_what() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_with_certificates_starts_again_from_its_files() {
     let directory = tempfile::tempdir().unwrap();
     let users = [("client", "alice"), ("client", "bob"), ("operator", "olga")];
@@ -208,6 +211,7 @@ fn a_cluster_with_certificates_starts_again_from_its_files() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nobody_gets_in_without_a_certificate_where_all_is_encrypted() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());
@@ -287,6 +291,7 @@ async fn nobody_does_with_its_certificate_what_its_role_may_not() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nobody_is_let_in_by_everybody_unless_all_say_so() {
     let cluster = Cluster::start(&["--servers", "1", "--replicas", "0", "--insecure"]);
     let shown = cluster.json(&["status", "--insecure"]);
@@ -320,6 +325,7 @@ fn only_an_operator_stops_a_cluster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_watch_needs_the_right_to_read_and_ends_when_that_is_revoked() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());

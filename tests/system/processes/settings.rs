@@ -102,6 +102,7 @@ fn a_table_in_the_file_does_not_narrow_a_revocation_on_all_tables() {
 }
 
 #[test]
+#[ignore = "long"]
 fn config_show_refuses_what_the_command_would_refuse() {
     for (file, command, words) in [
         ("[server]\nworkers = 'two'", "server", "f (server.workers)"),

@@ -151,6 +151,7 @@ async fn a_standby_takes_over_from_a_killed_master_with_all_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_server_that_gets_sigterm_leaves_its_data_to_its_standby() {
     let log = assert_standby_takes_over_after(Signal::TERM).await;
     assert!(log.contains("a server leaves"));

@@ -127,6 +127,7 @@ fn under_nohup_no_process_of_a_cluster_takes_a_hangup() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_keeps_its_settings_and_frames_and_says_so() {
     let shop = Workshop::new();
     let up = format!("$R {UP} --port 0 --servers 2 --replicas 1 --data d");
@@ -144,6 +145,7 @@ fn a_cluster_keeps_its_settings_and_frames_and_says_so() {
 }
 
 #[test]
+#[ignore = "long"]
 fn frames_grow_when_a_coordinator_of_their_cluster_has_answered() {
     let shop = Workshop::new();
     let up = format!("$R {UP} --port 0 --servers 2 --replicas 1 --data d --memory");
@@ -180,6 +182,7 @@ fn others_get_the_advertised_address() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_looks_for_a_leader_until_its_deadline() {
     let shop = Workshop::new();
     // Without --new-cluster this coordinator answers, but never leads.

@@ -107,6 +107,7 @@ fn objects(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data() {
     let place = Place::on_disk();
     let mut cluster = place.up(&[]);
@@ -130,6 +131,7 @@ fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data()
 }
 
 #[test]
+#[ignore = "long"]
 fn shutdown_warns_of_tmpfs_and_names_a_server_that_does_not_answer() {
     let place = Place::in_memory();
     let mut cluster = place.up(&["--coordinators", "1", "--suspect-after", "30s"]);
@@ -174,6 +176,7 @@ fn two_shutdowns_at_once_stop_the_cluster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_that_gets_sigpwr_seals_and_counts_as_crashed_only_when_the_hold_ends() {
     let place = Place::on_disk();
     let mut cluster = place.up(&["--backups", "1"]);
@@ -221,6 +224,7 @@ fn a_server_seals_at_any_moment_of_its_start() {
 }
 
 #[test]
+#[ignore = "long"]
 fn status_shows_each_disk_with_the_settings_that_up_passed_on() {
     let place = Place::on_disk();
     let flags = "--sync-every 0 --battery 30s --replica-memory 16MiB --accept-power-loss";
@@ -312,6 +316,7 @@ fn lose_backups(cluster: &Cluster, lost: &[&Member], signal: Signal) {
 }
 
 #[test]
+#[ignore = "long"]
 fn shutdown_saves_the_log_of_a_server_without_backups() {
     for signal in [Signal::KILL, Signal::TERM] {
         let place = Place::on_disk();
@@ -329,6 +334,7 @@ fn shutdown_saves_the_log_of_a_server_without_backups() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
     let cluster = Cluster::start(&SMALL);
     let place = Place::in_memory();
@@ -348,6 +354,7 @@ fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_whose_backups_have_just_fallen_silent_saves_its_log_and_the_recovery_names_it() {
     let cluster = Cluster::start(&SMALL);
     let place = Place::in_memory();

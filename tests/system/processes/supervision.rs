@@ -61,6 +61,7 @@ fn a_process_that_is_told_to_stop_ends_well() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_second_cluster_on_the_same_port_says_that_it_is_taken() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
@@ -68,6 +69,7 @@ fn a_second_cluster_on_the_same_port_says_that_it_is_taken() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_directory_in_use_is_not_shared_by_a_second_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();

@@ -26,6 +26,7 @@ fn full_disk() -> Stdio {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_serves_and_stops_whatever_becomes_of_its_log() {
     let (_unread, full) = full_pipe();
     let (_, closed) = io::pipe().unwrap();
@@ -97,6 +98,7 @@ fn a_command_keeps_its_exit_code_when_standard_error_fails() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");

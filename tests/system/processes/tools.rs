@@ -15,6 +15,7 @@ fn bench(cluster: &Cluster, flags: &str) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
     let flags = ["--workload", "a", "--keys", "500", "--seconds", "1", "--memory", "64MiB"];
     let done = run(&[&["bench", "--json", "--insecure"][..], &flags].concat());
@@ -40,6 +41,7 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
     let cluster = Cluster::start(&[]);
     let bench = |flags: &str| bench(&cluster, &format!("--seconds 1 --depth 2 {flags}"));
@@ -71,6 +73,7 @@ fn a_benchmark_spreads_its_table_over_all_masters() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
     let (cluster, _) = cluster_without_failover();
     cluster.create_spread_table("bench");
@@ -94,6 +97,7 @@ fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sweep_outlasts_a_stall_and_keeps_its_steps_when_it_is_interrupted() {
     let (cluster, _) = cluster_without_failover();
     cluster.create_spread_table("bench");
@@ -114,6 +118,7 @@ fn a_sweep_outlasts_a_stall_and_keeps_its_steps_when_it_is_interrupted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
     let (cluster, front) = cluster_without_failover();
     let directory = tempfile::tempdir().unwrap();

@@ -178,6 +178,7 @@ async fn a_drop_beside_transactions_ends_and_tears_none_in_other_tables() -> Res
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drop_ends_although_a_transaction_waits_for_a_crashed_server() {
     let cluster =
         harness::Cluster::start(&["--coordinators", "1", "--replicas", "1", "--poll", "never"]);

@@ -21,6 +21,7 @@ fn add_coordinator(id: u64, member: &Member, directory: &Path) -> Apart {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drained_and_stopped_server_is_forgotten() {
     let cluster = Cluster::start(&["--coordinators=1", "--servers=3", "--replicas=1"]);
     cluster.json(&["table", "create", "t"]);
@@ -36,6 +37,7 @@ fn a_drained_and_stopped_server_is_forgotten() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_that_a_crash_made_too_small_is_whole_once_that_server_is_drained() {
     let cluster = Cluster::start(&["--coordinators=1", "--servers=3", "--replicas=1"]);
     let lost = cluster.of_role("server")[0];
@@ -58,6 +60,7 @@ fn a_further_coordinator_is_told_why_it_has_no_vote() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restarted_server_finds_coordinators_that_were_all_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&["--servers=1", "--replicas=0"]);

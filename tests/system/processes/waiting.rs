@@ -36,6 +36,7 @@ pub(super) fn await_waiters(table: &BlockingTable, count: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_watch_sees_writes_removal_expiry_eviction_and_the_end_of_its_table() {
     let (cluster, table) = with_table("3");
     let printing = start(&cluster, &["watch", "t", "k"]);
@@ -64,6 +65,7 @@ fn a_watch_sees_writes_removal_expiry_eviction_and_the_end_of_its_table() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watches_go_on_through_a_kill_a_hang_and_a_drain() {
     let (cluster, table) = with_table("6");
     let servers = cluster.of_role("server");
@@ -114,6 +116,7 @@ fn leaders_follow_each_other_in_the_order_in_which_they_came_and_leave_nothing()
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_keeps_its_lock_while_it_runs_and_is_stopped_when_that_is_lost() {
     let (cluster, table) = with_table("3");
     let script = "echo $RAMKEEP_FENCING_TOKEN; sleep 100 & echo $!; wait";
@@ -136,6 +139,7 @@ fn a_command_keeps_its_lock_while_it_runs_and_is_stopped_when_that_is_lost() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_waiter_outlasts_an_outage_and_a_stopped_holder_waits_for_its_children() {
     let (cluster, table) = with_table("3");
     let directory = tempfile::tempdir().unwrap();
@@ -165,6 +169,7 @@ fn a_waiter_outlasts_an_outage_and_a_stopped_holder_waits_for_its_children() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_watch_reports_an_outage_before_its_wait_would_end_and_then_the_unchanged_state() {
     let (cluster, table) = with_table("3");
     table.write("k", "same").unwrap();
@@ -188,6 +193,7 @@ fn a_watch_reports_an_outage_before_its_wait_would_end_and_then_the_unchanged_st
 }
 
 #[test]
+#[ignore = "long"]
 fn a_new_value_during_an_outage_is_uncertain_and_the_group_is_listed_again_after_it() {
     let (cluster, table) = with_table("3");
     let group = table.with_deadline(Duration::from_secs(5)).group("g");

@@ -30,6 +30,7 @@ fn fields(object: &Value) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_busy_client_and_its_key_are_found() {
     let cluster = Cluster::start(&SMALL);
     assert_eq!(cluster.json(&["clients"])["connections"], 0);

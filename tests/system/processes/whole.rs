@@ -30,6 +30,7 @@ fn a_wait_for_one_server_too_many_gives_up_and_says_why() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_is_whole_again_when_a_killed_server_is_replaced() {
     let cluster = cluster();
     cluster.create_spread_table("t");
@@ -50,6 +51,7 @@ fn a_cluster_is_whole_again_when_a_killed_server_is_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_on_three_machines_is_not_whole_with_its_coordinators_on_one() {
     let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
     cluster.up.until_whole(SERVERS).unwrap();

@@ -70,6 +70,7 @@ fn an_element_goes_back_if_its_client_leaves_during_the_commit() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_front_that_stops_loses_no_element() {
     let (cluster, address) = cluster();
     let stopping = front(&cluster, &[]);
@@ -92,6 +93,7 @@ fn a_front_that_stops_loses_no_element() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_pop_outlasts_its_deadline() {
     let (cluster, address) = cluster_without_failover();
     let hurried = front(&cluster, &["--deadline", "1s"]);

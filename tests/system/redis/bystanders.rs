@@ -14,6 +14,7 @@ fn pipeline(commands: impl Iterator<Item = String>) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_producers_of_a_full_queue_are_refused_and_its_consumer_is_served() {
     let (cluster, address) = cluster();
     let mut consumer = connect(&address);
@@ -68,6 +69,7 @@ async fn keys_on(cluster: &Cluster, server: u64, prefix: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bystander_works_beside_pipelines_that_are_refused_conflict_close_or_wait_for_a_dead_master() {
     let (cluster, _) = cluster_with_front("--servers 3 --replicas 0 --suspect-after 60s");
     cluster.create_spread_table("db0");

@@ -27,6 +27,7 @@ fn element(at: usize) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_parts_of_a_collection_go_however_its_key_goes() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

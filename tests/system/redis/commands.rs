@@ -79,6 +79,7 @@ fn watch_notices_every_change_through_another_front() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_client_sees_half_a_command_or_a_pipeline_out_of_order() {
     let (cluster, address) = cluster();
     let other = front(&cluster, &[]);

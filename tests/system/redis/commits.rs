@@ -12,6 +12,7 @@ fn masters_in_use(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn new_databases_share_a_master_and_an_operator_gathers_an_old_one() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -31,6 +32,7 @@ fn new_databases_share_a_master_and_an_operator_gathers_an_old_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_without_a_quota_is_not_kept_together() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

@@ -107,6 +107,7 @@ fn page(address: &str, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops() {
     let (cluster, _) = cluster();
     let http = free_address().unwrap().to_string();
@@ -140,6 +141,7 @@ fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_front_that_cannot_start_says_why() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
@@ -162,6 +164,7 @@ fn a_front_that_cannot_start_says_why() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_finished_reply_waits_for_no_later_command() {
     let (cluster, _) = cluster();
     let front = front(&cluster, &["--script-time", "10m", "--deadline", "10m"]);

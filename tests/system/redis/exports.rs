@@ -50,6 +50,7 @@ fn load(cluster: &Cluster, flags: &[&str], lines: &str) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "long"]
 fn collections_come_back_whole_after_a_flush_and_over_keys_that_exist() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -223,6 +224,7 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_comes_back_whole_beside_the_collector_of_a_flush() {
     let (cluster, address) = cluster();
     let directory = tempfile::tempdir().unwrap();

@@ -63,6 +63,7 @@ fn the_times_survive_a_rename_a_copy_an_export_and_a_check() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_hash_whose_deadline_passes_between_export_and_load_is_gone() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -76,6 +77,7 @@ fn a_hash_whose_deadline_passes_between_export_and_load_is_gone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_volatile_policy_spares_a_hash_of_which_only_the_fields_expire() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -90,6 +92,7 @@ fn a_volatile_policy_spares_a_hash_of_which_only_the_fields_expire() {
 }
 
 #[test]
+#[ignore = "long"]
 fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
     let (cluster, _) = cluster();
     let small = front(&cluster, &["--work-memory", "128MiB"]);
@@ -112,6 +115,7 @@ fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -153,6 +157,7 @@ fn a_slow_script_does_not_bring_back_a_field_that_another_client_has_missed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_room_of_expired_fields_returns_to_a_full_quota_after_a_crash_too() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

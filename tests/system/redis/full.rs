@@ -95,6 +95,7 @@ fn removals_work_with_full_memory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn removals_work_above_a_quota() {
     let (cluster, mut redis) = start();
     cluster.json(&["table", "quota", "db0", "30KiB"]);

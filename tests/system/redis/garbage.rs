@@ -40,6 +40,7 @@ fn garbage_goes_before_a_write_is_refused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn garbage_goes_before_a_front_evicts() {
     reuse_the_room("all", 250, 8);
 }

@@ -8,6 +8,7 @@ use crate::harness::{Cluster, await_that};
 use crate::support::StopOnDrop;
 
 #[test]
+#[ignore = "long"]
 fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die() {
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", "5", "--poll", "never"]);
     let fronts = [(); 2].map(|()| front(&cluster, &["--deadline", "25s"]));

@@ -83,6 +83,7 @@ fn all_connections_together_stay_within_the_memory_and_small_commands_go_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
     let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
     let cluster = Cluster::start_with(256 << 20, &flags);

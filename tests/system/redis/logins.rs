@@ -122,6 +122,7 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_front_refuses_tls_1_2() {
     let guarded = Guarded::start();
     #[expect(deprecated, reason = "the tests have one provider")]
@@ -135,6 +136,7 @@ fn a_front_refuses_tls_1_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_password_is_stored_hashed_and_ends_without_a_restart() {
     let guarded = Guarded::start();
     let file = at(guarded.directory.path(), "passwords");
@@ -294,6 +296,7 @@ fn passwords_and_certificates_may_be_saved_on_windows_and_comments_stay() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_knows_only_p256_gets_in_with_its_certificate() {
     let guarded = Guarded::start();
     // It offers nothing else for signatures and for the exchange of keys.
@@ -317,6 +320,7 @@ fn a_client_that_knows_only_p256_gets_in_with_its_certificate() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_front_with_an_ed25519_key_is_renewed_with_a_warning_and_serves() {
     let guarded = Guarded::start();
     let [authority, own] = ["authority", "front"].map(|name| at(guarded.directory.path(), name));
@@ -378,6 +382,7 @@ fn commands_over_tls_run_although_their_client_closes_at_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn with_plaintext_allowed_a_password_is_still_needed() {
     let guarded = Guarded::start();
     let [own, passwords] = ["front", "passwords"].map(|name| at(guarded.directory.path(), name));

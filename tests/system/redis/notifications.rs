@@ -11,6 +11,7 @@ use super::support::{
 use crate::harness::{send, suspend};
 
 #[test]
+#[ignore = "long"]
 fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
     let (cluster, address) = cluster();
     let other = front(&cluster, &[]);
@@ -58,6 +59,7 @@ fn the_first_key_of_a_new_database_is_announced_however_soon_it_expires() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_expiry_is_lost_or_repeated_while_its_database_moves() {
     const KEYS: usize = 2_000;
     let (cluster, address) = cluster_without_failover();
@@ -79,6 +81,7 @@ fn no_expiry_is_lost_or_repeated_while_its_database_moves() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_expiry_is_lost_when_its_master_stops_or_was_killed_before() {
     const KEYS: usize = 1_000;
     for (signal, standby_from) in [(Signal::TERM, "0"), (Signal::KILL, "0"), (Signal::KILL, "1GiB")]

@@ -5,6 +5,7 @@ use std::thread;
 use super::support::{cluster, cluster_with_front, connect, encode, front};
 
 #[test]
+#[ignore = "long"]
 fn pipelined_transactions_answer_as_they_would_one_by_one() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -28,6 +29,7 @@ fn pipelined_transactions_answer_as_they_would_one_by_one() {
 /// Each pipeline raises the counters from first to last, and reads them from last to first. So no counter
 /// may be seen above an earlier one.
 #[test]
+#[ignore = "long"]
 fn mixed_pipelines_on_hot_keys_keep_their_order() {
     const ROUNDS: usize = 20;
     let (cluster, address) = cluster_with_front("--servers 3");

@@ -35,6 +35,7 @@ fn fill(redis: &mut Connection, prefix: &str, len: usize) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_list_on_one_master_is_neither_refused_nor_evicted_below_a_later_quota() {
     for policy in ["none", "all"] {
         let (cluster, mut redis) = spread("--servers 4");
@@ -52,6 +53,7 @@ fn a_list_on_one_master_is_neither_refused_nor_evicted_below_a_later_quota() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_few_large_values_fill_a_quota_through_a_move_and_a_takeover() {
     let (cluster, mut redis) = spread("--servers 4 --standby-from 0");
     cluster.json(&["table", "quota", "db0", "1MiB"]);
@@ -101,6 +103,7 @@ fn a_cache_of_a_few_large_values_takes_every_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_spread_cache_keeps_the_key_that_was_just_written() {
     let (cluster, mut redis) = spread("--servers 4 --replicas 0");
     cluster.json(&["table", "quota", "db0", "400KiB"]);
@@ -114,6 +117,7 @@ fn a_spread_cache_keeps_the_key_that_was_just_written() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_does_not_evict_the_roster_of_a_group() {
     let (cluster, mut redis) = spread("--servers 3");
     cluster.json(&["table", "quota", "db0", "100KiB"]);

@@ -5,6 +5,7 @@ use std::thread;
 use super::support::{cluster, connect, encode, front, shared_cluster};
 
 #[test]
+#[ignore = "long"]
 fn a_script_that_overruns_changes_nothing() {
     let (cluster, _) = cluster();
     let strict = front(&cluster, &["--script-time", "300ms", "--deadline", "30s"]);
@@ -160,6 +161,7 @@ fn decoders_read_floats_exactly_and_nested_values_whole() {
 }
 
 #[test]
+#[ignore = "long"]
 fn scripts_on_undeclared_keys_are_atomic_across_fronts() {
     const SCRIPT: &str = "local seen = tonumber(redis.call('GET', 'count') or 0) + 1 \
         redis.call('SET', 'count', seen) return redis.call('RPUSH', 'log', seen) - seen";

@@ -18,6 +18,7 @@ fn contents(redis: &mut Connection) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn streams_come_back_from_an_export_and_a_snapshot_and_wake_their_readers() {
     let (cluster, _) = cluster();
     let lenient_front = front(&cluster, &[]);

@@ -129,6 +129,7 @@ fn two_creates_at_once_both_make_a_snapshot() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_killed_create_is_no_snapshot_and_can_be_repeated() {
     let source = cluster(1, 0);
     fill(&source, "t", 400);

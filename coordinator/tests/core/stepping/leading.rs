@@ -84,6 +84,7 @@ fn a_client_lease_lasts_while_it_is_renewed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_and_what_came_after_make_the_same_state() {
     let mut world = World::alone();
     world.up(1);

@@ -148,6 +148,7 @@ fn the_timeout_grows_with_a_queue_that_others_fill_and_shrinks_after_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn healing_fills_a_long_link_and_keeps_its_queue_short() {
     for (rate, round_trip_us) in [(NARROW, 2_000), (NARROW, 20_000), (WIDE, 2_000)] {
         let mut link = Uplink::new(rate, round_trip_us);

@@ -302,6 +302,7 @@ fn play(seed: u64) -> Option<bool> {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_takeover_or_second_crash_changes_a_key() {
     let adopted = Vec::from_iter((0..SEEDS).filter_map(play));
     let indexed = adopted.iter().filter(|has_index| **has_index).count();

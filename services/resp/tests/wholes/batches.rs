@@ -58,6 +58,7 @@ fn run_together(front: &FrontCore<MapHost>, lines: &[String], beside: impl FnMut
 }
 
 #[test]
+#[ignore = "long"]
 fn batched_commands_do_what_single_ones_do() {
     let mut random = Rng::with_seed(1);
     for patterns in TYPES {

@@ -239,6 +239,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn every_kind_of_block_may_outgrow_a_short_jump() {
         for block in BLOCKS {
             for words in [7_990, 32_000, 40_000] {
