@@ -233,8 +233,12 @@ pub(super) mod tests {
         assert_eq!([4, 3].map(|version| answer(3, Some(version))), [None, Some(Wrong)]);
         assert_eq!(
             [Some(7), Some(6), None].map(|it| answer(7, it)),
-            [None, Some(Wrong), Some(Lost)]
+            [None, Some(Wrong), Some(Wrong)]
         );
+        let mut with_history =
+            TrackedObject { history: TrackedObject::with_history(0).history, ..written(7) };
+        with_history.begin(UNIX_EPOCH);
+        assert_eq!(with_history.acknowledge(None, UNIX_EPOCH), Some(Lost));
     }
 
     #[test]
