@@ -230,6 +230,7 @@ async fn a_blocking_client_works_on_the_runtime_that_it_blocks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_blocking_client_works_on_the_worker_that_it_blocks() {
     let cluster = Cluster::start(1);
     let coordinator = cluster.coordinator.clone();

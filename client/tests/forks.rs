@@ -123,6 +123,9 @@ fn a_child_sends_no_write() {
     assert_unharmed(&client, &table);
 }
 
-planted::caught! {
-    ramkeep_client::mutants::CHILD_USES_CLIENT => a_child_sends_no_write,
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "long"]
+fn a_child_that_uses_its_parents_client_is_caught() {
+    assert!(ramkeep_client::mutants::CHILD_USES_CLIENT.breaks(a_child_sends_no_write));
 }

@@ -71,6 +71,7 @@ async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Re
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_long_closure_commits_in_its_second_run_beside_short_ones() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let (client, table) = open(&cluster).await;

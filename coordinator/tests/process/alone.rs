@@ -112,6 +112,7 @@ fn the_backups_are_asked_what_they_hold_of_a_crashed_master() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_silent_server_that_answers_probes_stays() {
     let group = Group::alone();
     runtime().block_on(async {

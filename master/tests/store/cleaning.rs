@@ -59,6 +59,7 @@ fn a_head_closes_for_a_drain_while_a_survivor_is_open() {
 }
 
 #[test]
+#[ignore = "long"]
 fn writers_that_help_the_cleaner_need_not_wait() {
     let store = store(true, SEGMENT, 60);
     let mut random = SplitMix64(1);

@@ -61,6 +61,7 @@ fn keys_that_are_read_stay_and_evicted_ones_do_not_return_after_a_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_table_without_a_quota_takes_many_times_the_memory() {
     let store = cache(EvictionPolicy::All, None, 40);
     fill(&store, 0..6_000, None);

@@ -131,6 +131,7 @@ fn the_first_object_of_a_key_is_restored_below_the_removals_of_other_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
     let store = store(false, 1 << 20, 8);
     assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));

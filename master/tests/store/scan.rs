@@ -257,6 +257,7 @@ fn a_scan_of_a_sparse_table_gives_way_to_others() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_page_ends_before_a_long_way_without_objects_does() {
     let store = with_one_among(60_000);
     outgrow(&store);

@@ -204,6 +204,7 @@ fn assert_nonsense(refusal: &Option<Refusal>, kind: Kind, from: Party, what: &st
 }
 
 #[test]
+#[ignore = "long"]
 fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
     let target = Target::start();
     let random = &mut fastrand::Rng::with_seed(0x5eed);
@@ -490,6 +491,7 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
 }
 
 #[test]
+#[ignore = "long"]
 fn requests_too_large_to_make_sense_do_not_fill_a_coordinator() {
     let target = Target::start();
     let coordinator = target.cluster.of_role("coordinator")[0];

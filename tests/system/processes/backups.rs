@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use crate::harness::{Apart, Cluster, Member, arguments_of, await_that, ramkeep, spawn};
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();

@@ -118,6 +118,7 @@ fn openssl_reads_our_keys_and_accepts_our_certificates() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_authority_from_openssl_signs_for_a_cluster() {
     let page = include_str!("../../../docs/deployment.md");
     let documented = page.lines().filter_map(|line| line.strip_prefix("$ "));

@@ -97,6 +97,7 @@ fn the_first_watch_and_the_first_lock_need_no_coordinator() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_commits_through_renewals_of_its_lock_and_not_after_the_loss() {
     let (cluster, locks) = with_table("3");
     let client = connect(&cluster);

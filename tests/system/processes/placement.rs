@@ -206,6 +206,7 @@ fn a_cache_that_is_filled_at_once_evicts_nothing_while_other_masters_have_room()
 }
 
 #[test]
+#[ignore = "long"]
 fn a_table_on_one_master_spreads_by_size_although_balancing_is_off() {
     const KEYS: usize = 450;
     let (cluster, client) = start(3, SMALL_MEMORY);

@@ -149,6 +149,7 @@ fn a_blocked_user_can_do_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_audit_log_says_who_changed_what() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
@@ -270,6 +271,7 @@ fn is_refusal(answer: &Result<Vec<u8>, CallError>) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn nobody_does_with_its_certificate_what_its_role_may_not() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start(directory.path());

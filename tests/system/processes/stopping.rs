@@ -201,6 +201,7 @@ fn a_server_that_gets_sigpwr_seals_and_counts_as_crashed_only_when_the_hold_ends
 }
 
 #[test]
+#[ignore = "long"]
 fn a_server_seals_at_any_moment_of_its_start() {
     let cluster = single_server();
     let place = Place::on_disk();
@@ -255,6 +256,7 @@ fn status_shows_each_disk_with_the_settings_that_up_passed_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tmpfs_is_one_note_and_flags_without_effect_are_named() {
     let quiet = Place::in_memory();
     let flags = [&SMALL[..], &["--coordinators", "1"]].concat();

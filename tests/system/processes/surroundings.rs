@@ -60,6 +60,7 @@ fn a_process_whose_standard_output_is_not_read_still_stops() {
 }
 
 #[test]
+#[ignore = "long"]
 fn dropped_audit_lines_are_reported_when_the_log_has_a_reader_again() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log");

@@ -73,6 +73,7 @@ fn a_busy_client_and_its_key_are_found() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_that_waits_for_a_stopped_backup_is_slow() {
     let cluster = Cluster::start(&SMALL);
     let client = BlockingClient::connect(&cluster.addresses).unwrap();

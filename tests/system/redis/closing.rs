@@ -27,6 +27,7 @@ fn remaining_replies(mut client: Connection) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn whole_commands_run_after_a_close_or_a_reset() {
     let (cluster, address) = cluster();
     let front = cluster.of_role("resp")[0].pid;

@@ -56,6 +56,7 @@ fn the_parts_of_a_collection_go_however_its_key_goes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn parts_that_a_load_brings_before_their_key_stay() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

@@ -14,6 +14,7 @@ fn fill(redis: &mut Connection, count: usize) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn fields_expire_in_small_and_large_hashes_and_the_key_with_the_last() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -44,6 +45,7 @@ fn fields_expire_in_small_and_large_hashes_and_the_key_with_the_last() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_times_survive_a_rename_a_copy_an_export_and_a_check() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

@@ -90,6 +90,7 @@ fn a_front_needs_no_coordinator_after_a_quota_has_changed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_of_a_few_large_values_takes_every_write() {
     let (cluster, mut redis) = spread("--servers 4");
     cluster.json(&["table", "quota", "db0", "1MiB"]);

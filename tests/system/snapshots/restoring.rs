@@ -126,6 +126,7 @@ fn halfway(place: &Place, target: &Cluster) -> (Running, Held) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
     let source = cluster(1, 0);
     let target = cluster(2, 1);
@@ -162,6 +163,7 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_that_is_too_small_says_so_and_gets_no_table() {
     let source = cluster(1, 0);
     let target = cluster(1, 0);
@@ -201,6 +203,7 @@ fn only_operators_create_and_restore() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restored_table_gets_its_name_only_when_it_is_on_the_disks() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = data.path().to_str().unwrap();

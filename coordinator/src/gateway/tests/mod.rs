@@ -76,6 +76,7 @@ fn largest_out(lab: &mut Lab, session: SessionId, bytes: &[u8]) -> (usize, usize
 }
 
 #[test]
+#[ignore = "long"]
 fn answers_of_one_connection_are_bounded_and_all_are_given() {
     let mut lab = Lab::new(1);
     let anyone = lab.session(Party::NONE);

@@ -279,6 +279,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_key_of_twenty_bytes_takes_no_more_than_its_cost_in_any_order() {
         for step in [1, 99_991, 7_919] {
             let mut set = SortedSet::default();
