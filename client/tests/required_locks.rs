@@ -99,9 +99,10 @@ async fn increments_of_shared_keys_count_once_through_a_crash_and_the_loss_of_a_
     Ok(())
 }
 
+/// The commit's last step must end within the lock's time to live, so this test needs the cores for itself.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "slow"]
 async fn a_large_commit_and_the_renewals_of_its_lock_do_not_starve_each_other() -> Result<(), Error>
 {
     let cluster = Cluster::builder().memory(256 << 20).start().await?;

@@ -219,8 +219,9 @@ fn a_table_on_one_master_spreads_by_size_although_balancing_is_off() {
     assert_has(&table, 0..KEYS, large_value, 0);
 }
 
+/// Writers wait at most five seconds for a move, so this test needs the cores for itself.
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn tables_that_are_filled_side_by_side_use_most_of_the_cluster() {
     /// One master begins with three of the tables, and cannot hold them.
     const TABLES: usize = 7;
