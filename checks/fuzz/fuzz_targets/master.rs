@@ -41,7 +41,8 @@ struct FuzzedItem {
     exists: bool,
     absent: bool,
     version: Option<u8>,
-    rpc: u8,
+    /// Whether the master saves the result. No call is repeated, because the map would run it again.
+    is_tracked: bool,
 }
 
 #[derive(Arbitrary, Debug)]
@@ -190,7 +191,7 @@ impl StoreRun {
             let start = data::begin_request(
                 &mut payload,
                 LeaseSecret::default().lease(ClientId(1)),
-                RpcId(1),
+                RpcId(0),
             );
             for ask in asks {
                 self.next_id += 1;
@@ -414,7 +415,7 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
         op,
         id,
         table,
-        rpc: RpcId(ask.rpc.into()),
+        rpc: RpcId(if ask.is_tracked { id.into() } else { 0 }),
         rules: if op.mutates() { rules(ask) } else { RejectRules::default() },
         key: if scan { &[] } else { &key },
         value: &value,
