@@ -1,7 +1,5 @@
 //! The cluster as an application's tests use it.
 
-mod children;
-
 use ramkeep_client::{Client, Error};
 use ramkeep_testkit::Cluster;
 
