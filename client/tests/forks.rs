@@ -123,9 +123,10 @@ fn a_child_sends_no_write() {
     assert_unharmed(&client, &table);
 }
 
-#[cfg(debug_assertions)]
-#[test]
-#[ignore = "long"]
-fn a_child_that_uses_its_parents_client_is_caught() {
-    assert!(ramkeep_client::mutants::CHILD_USES_CLIENT.breaks(a_child_sends_no_write));
+planted::planting_test! {
+    #[allow(unused_attributes, reason = "an optimised build ignores it for a second reason")]
+    #[ignore = "long"]
+    fn a_child_that_uses_its_parents_client_is_caught() {
+        assert!(ramkeep_client::mutants::CHILD_USES_CLIENT.breaks(a_child_sends_no_write));
+    }
 }
