@@ -90,26 +90,17 @@ pub(crate) struct Layers {
     /// The parser. It knows which variable a flag has, but reads none.
     command: Command,
     file: ConfigFile,
-    /// The variables of all flags.
-    variables: BTreeSet<OsString>,
+    unknown_variables: Vec<String>,
 }
 
 impl Layers {
     /// Reads the configuration file for the flags of `command`.
     pub(crate) fn read(command: Command, arguments: Vec<OsString>) -> Result<Self, Failure> {
-        let mut keys = BTreeSet::new();
-        let mut variables = BTreeSet::new();
-        for (path, nested) in commands(&command, &[]) {
-            for (arg, long) in nested.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?)))
-            {
-                keys.insert([&path[..], &[long]].concat().join("."));
-                keys.extend(takes_top_level_key(arg).then(|| long.to_owned()));
-                variables.extend(variable(arg));
-            }
-        }
-        let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys));
+        let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys(&command)));
+        let file = file.transpose()?.unwrap_or_default();
+        let unknown_variables = unknown_variables(&command);
         let command = without_unnamed_flags(command, &arguments);
-        Ok(Self { file: file.transpose()?.unwrap_or_default(), arguments, command, variables })
+        Ok(Self { arguments, command, file, unknown_variables })
     }
 
     /// Parses the command line.
@@ -131,19 +122,9 @@ impl Layers {
 
     /// Warns of each `RAMKEEP_*` variable that no command reads.
     pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
-        for (name, value) in std::env::vars_os() {
-            let is_known = self.variables.contains(&name) || name == TOKEN_VARIABLE;
-            let name = name.to_string_lossy();
-            let value = value.to_string_lossy();
-            // Kubernetes sets these for each service whose name begins with `ramkeep`.
-            let is_of_service = name.contains("_SERVICE_")
-                || name.contains("_PORT_")
-                || value.starts_with("tcp://");
-            if name.starts_with(PREFIX) && !is_known && !is_of_service {
-                let text =
-                    format!("{name} is ignored: no flag has this variable; --help lists them");
-                output.warn("unknown_variable", &text);
-            }
+        for name in &self.unknown_variables {
+            let text = format!("{name} is ignored: no flag has this variable; --help lists them");
+            output.warn("unknown_variable", &text);
         }
     }
 
@@ -257,6 +238,43 @@ fn commands<'a>(command: &'a Command, path: &[&'a str]) -> Vec<(Vec<&'a str>, &'
     let below = command.get_subcommands();
     let below = below.flat_map(|child| commands(child, &[path, &[child.get_name()]].concat()));
     [(path.to_vec(), command)].into_iter().chain(below).collect()
+}
+
+/// The keys that a configuration file may have.
+fn keys(root: &Command) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    for (path, command) in commands(root, &[]) {
+        for (arg, long) in command.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?))) {
+            keys.insert([&path[..], &[long]].concat().join("."));
+            keys.extend(takes_top_level_key(arg).then(|| long.to_owned()));
+        }
+    }
+    keys
+}
+
+/// The `RAMKEEP_*` variables of this process that no command reads.
+fn unknown_variables(root: &Command) -> Vec<String> {
+    let mut unknown = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if !name.starts_with(PREFIX) || name == TOKEN_VARIABLE {
+            continue;
+        }
+        // Kubernetes sets these for each service whose name begins with `ramkeep`.
+        let is_of_service = name.contains("_SERVICE_")
+            || name.contains("_PORT_")
+            || value.to_string_lossy().starts_with("tcp://");
+        if !is_of_service && !reads_variable(root, &name) {
+            unknown.push(name.into_owned());
+        }
+    }
+    unknown
+}
+
+/// Whether `command` or one below it has a flag with this variable.
+fn reads_variable(command: &Command, name: &str) -> bool {
+    command.get_arguments().filter_map(variable).any(|variable| variable == name)
+        || command.get_subcommands().any(|below| reads_variable(below, name))
 }
 
 /// Reduces each command that `line` does not name to its line in the help. A start clones the parser
