@@ -22,6 +22,7 @@ pub struct TellerArgs {
     /// Its number, which no other teller of the drill has
     number: u64,
     /// Accounts
+    #[arg(value_parser = clap::value_parser!(u64).range(2..))]
     accounts: u64,
     #[command(flatten)]
     connect: ConnectArgs,

@@ -14,7 +14,7 @@ use crate::harness::binary::DrillBinary;
 use crate::harness::front::DrillFront;
 use crate::harness::workload::ClusterAccess;
 
-const HASHES: u64 = 16;
+pub(super) const HASHES: u64 = 16;
 /// Fields per hash. A hash of this size is a tree of objects that spans all masters.
 const FIELDS: u64 = 3_000;
 /// The number of accounts and tallies. They are dealt to the hashes in turn.

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use paxos::rng::SplitMix;
 
+use super::hashes::HASHES;
 use crate::harness::workload::AllowedLoss;
 
 /// The initial balance of each account that is not a tally.
@@ -14,7 +15,8 @@ const MAX_AMOUNT: u64 = 50;
 /// The accounts of a bank, and what its tasks do with them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BankPlan {
-    /// The accounts between which amounts move. The tallies have the numbers after them.
+    /// The accounts between which amounts move: at least two. The tallies have the numbers after
+    /// them.
     pub(crate) accounts: u64,
     pub(crate) tallies_per_task: u64,
     /// One entry in this many has a transfer.
@@ -86,7 +88,11 @@ impl BankPlan {
         std::iter::repeat_with(move || {
             let tally = self.first_tally(task) + random.below(self.tallies_per_task);
             let from = random.below(self.accounts);
-            let to = (from + 1 + random.below(self.accounts - 1)) % self.accounts;
+            // A transfer within one hash would test less.
+            let mut to = from;
+            while to % HASHES == from % HASHES {
+                to = random.below(self.accounts);
+            }
             let amount = 1 + random.below(MAX_AMOUNT) as i64;
             let transfers = random.below(self.transfer_one_in) == 0;
             JournalEntry { tally, transfer: transfers.then_some([(from, -amount), (to, amount)]) }
