@@ -318,7 +318,7 @@ impl Master {
         if is_current() {
             control.replication.handle_ack(now, from, ack);
         }
-        planted::hook!(BELIEVE_ONE_BACKUP => if ack.status == ReplicateStatus::Fenced { self.fence(); });
+        planted::hook!(BELIEVE_ONE_BACKUP if ack.status == ReplicateStatus::Fenced => self.fence());
     }
 
     /// The connection to a backup is up. Ignored unless the server list names the backup as alive.

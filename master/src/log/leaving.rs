@@ -425,7 +425,7 @@ impl Log {
     pub(crate) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
         let is_new = || leaving.filling == Some(victim) || leaving.unreplicated.contains(&victim);
-        planted::hook!(FORGET_NEW_SURVIVORS => if is_new() { return false; });
+        planted::hook!(FORGET_NEW_SURVIVORS if is_new() => return false);
         let is_there = self.slots.contains_key(&victim);
         // Sources leave in order, so another source leaves no later than the current one.
         is_there && !leaving.is_source(victim)

@@ -137,7 +137,7 @@ impl Replication {
                 log.set_durable(id, length);
             });
         }
-        planted::hook!(ACTIVE_TOO_EARLY => if info.sealed.is_some() { log.predecessor_closed(id); });
+        planted::hook!(ACTIVE_TOO_EARLY if info.sealed.is_some() => log.predecessor_closed(id));
         if info.sealed.is_some() && segment.closed_on_all(replicas) {
             let first_time = !segment.closed_everywhere;
             segment.closed_everywhere = true;

@@ -158,7 +158,7 @@ impl Leader {
     ) {
         self.merge(page);
         self.reports.insert(from, next.map_or(PromiseProgress::Complete, PromiseProgress::Next));
-        planted::hook!(SKIP_OPENING => if self.prepared(group(cx)) { self.begin_to_lead(cx); });
+        planted::hook!(SKIP_OPENING if self.prepared(group(cx)) => self.begin_to_lead(cx));
         if let Some(next) = next {
             cx.send(from, Body::Prepare { ballot: self.ballot, from: next });
         }

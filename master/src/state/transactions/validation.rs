@@ -64,7 +64,7 @@ impl Absences {
             }
             WatchedKey::Absent(_) => (self.removals[hash.0 as usize % STRIPES].1, None),
         };
-        planted::hook!(DATE_IGNORES_REMOVAL => if is_counter.is_none() { changed = LogPosition::ZERO; });
+        planted::hook!(DATE_IGNORES_REMOVAL if is_counter.is_none() => changed = LogPosition::ZERO);
         let time = |position: LogPosition| position.0 + u64::from(self.takeovers);
         let mut since = time(changed.max(self.taken_at));
         planted::hook!(DATE_IGNORES_TAKEOVER => since = changed.0);

@@ -116,7 +116,7 @@ fn tombstone_for_adopted<'e>(
         }
         // A tombstone may name a survivor that no digest lists, while the original is adopted.
         Entry::Tombstone(dead) => {
-            planted::hook!(TAIL_TRUSTS_VICTIM => if !adoptions.has_segment(dead.segment) { return None; });
+            planted::hook!(TAIL_TRUSTS_VICTIM if !adoptions.has_segment(dead.segment) => return None);
             Some(*dead)
         }
         Entry::Object(object) => {

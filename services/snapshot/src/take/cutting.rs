@@ -151,7 +151,7 @@ impl Cutting {
         use CutPhase::{Listing, Pausing, Preparing, Resuming};
         match (self.phase, &reply) {
             (Preparing | Pausing | Resuming, Ok((SnapshotResponse::Done, _))) => {
-                planted::hook!(CUT_ONE_BY_ONE => if self.resume_alone(now, masters, server) { return Ok(()); });
+                planted::hook!(CUT_ONE_BY_ONE if self.resume_alone(now, masters, server) => return Ok(()));
                 self.awaited.remove(&server);
             }
             (Listing(until), Ok((SnapshotResponse::NotYet, _))) => {

@@ -177,7 +177,7 @@ impl Survey {
     }
 
     fn record(&mut self, position: LogPosition, entry: &Entry<'_>) {
-        planted::hook!(READER_IGNORES_TOMBSTONES => if matches!(entry, Entry::Tombstone(_)) { return; });
+        planted::hook!(READER_IGNORES_TOMBSTONES if matches!(entry, Entry::Tombstone(_)) => return);
         let (table, key, version, object) = match entry {
             Entry::Object(object) => (object.table, object.key, object.version, Some(object)),
             Entry::Tombstone(removal) => (removal.table, removal.key, removal.version, None),

@@ -182,7 +182,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
         let key = self.keys.get(&connection)?.clone();
         let entry = self.entries.get_mut(&key)?;
         let was_up = matches!(entry.state, OutboundState::Up { .. });
-        planted::hook!(KEEP_BROKEN_CONNECTION => if was_up { return Some((key, was_up)); });
+        planted::hook!(KEEP_BROKEN_CONNECTION if was_up => return Some((key, was_up)));
         self.keys.remove(&connection);
         entry.state = OutboundState::Backoff(now + self.rules.backoff);
         Some((key, was_up))
