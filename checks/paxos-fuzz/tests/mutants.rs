@@ -6,7 +6,7 @@
 #[path = "../../../base/paxos/tests/lab/mod.rs"]
 mod lab;
 
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use paxos::mutants;
 use paxos_fuzz::{Check, hunt};
@@ -17,9 +17,10 @@ const SEEDS: u64 = 4_000;
 
 /// The check that catches a fault; none where no seed is likely to, and a scenario does.
 fn caught_by(mutant: Mutant) -> Option<Check> {
-    let list: toml::Table =
-        std::fs::read_to_string("../../tests/faults.toml").unwrap().parse().unwrap();
-    list[mutant.0].get("check").map(|check| check.clone().try_into().unwrap())
+    static FAULTS: LazyLock<toml::Table> = LazyLock::new(|| {
+        std::fs::read_to_string("../../tests/faults.toml").unwrap().parse().unwrap()
+    });
+    FAULTS[mutant.0].get("check").map(|check| check.clone().try_into().unwrap())
 }
 
 #[test]
