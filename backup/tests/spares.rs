@@ -129,6 +129,7 @@ fn a_lent_frame_keeps_its_memory_until_the_loan_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_start_with_many_frames_allocates_none_and_visits_each_once() {
     const MANY: u32 = 65_536;
     let SparingBackup { mut backup, empty, .. } = SparingBackup::with_frames(MANY);

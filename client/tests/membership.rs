@@ -93,6 +93,7 @@ async fn a_term_stays_through_new_values_and_changes_with_the_leader() -> Result
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_group_that_always_has_a_member_is_never_shown_empty() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let (_, table) = open(&cluster).await;

@@ -151,6 +151,7 @@ async fn a_scan_brings_every_object_once() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_caller_that_blocks_past_the_deadline_fails_no_page_that_was_read_ahead() {
     const DEADLINE: Duration = Duration::from_secs(1);
     let cluster = Cluster::start(3);

@@ -339,7 +339,7 @@ impl EntryHashes for Corrupt {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn nothing_is_lost_while_the_log_can_not_say_where_an_entry_belongs() {
     let (index, mut writer) = empty(1 << 14);
     let log = Corrupt(true.into());

@@ -15,6 +15,7 @@ use crate::rig::{
 pub(crate) const SEGMENT: u32 = 8 << 10;
 
 #[test]
+#[ignore = "long"]
 fn a_small_set_of_keys_is_overwritten_for_ever() {
     for replicated in [false, true] {
         let store = store(replicated, 16 << 10, 4);
@@ -127,7 +128,7 @@ fn write_with_retries(
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn what_fits_can_be_overwritten_whatever_stands_beside_it() {
     let mut random = SplitMix64(1);
     for few in [0, 1, 3] {

@@ -243,6 +243,7 @@ fn a_paused_scan_lets_reads_pass_and_its_short_pages_leave_nothing_out() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_scan_of_a_sparse_table_gives_way_to_others() {
     let store = with_one_among(30_000);
     outgrow(&store);

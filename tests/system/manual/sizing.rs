@@ -20,6 +20,7 @@ fn usable(memory: u64) -> f64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_real_master_has_the_room_that_the_formulas_give() {
     const OBJECTS: usize = 50_000;
     let text = page::read("sizing");

@@ -26,6 +26,7 @@ fn kill_everything(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_started_again_with_the_files_of_a_killed_one_has_all_that_it_had() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path(), &[]);

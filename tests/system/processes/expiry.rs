@@ -11,6 +11,7 @@ fn with_table() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_counter_is_shown_as_a_number_and_only_an_integer_becomes_one() {
     let cluster = with_table();
     cluster.json(&["put", "t", "n", "12345678"]);

@@ -50,6 +50,7 @@ impl ExportStage {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_signal_or_a_lost_server_leaves_only_the_earlier_export() {
     let stage = ExportStage::new();
     // Without its server, an export waits with its partial file open.

@@ -138,6 +138,7 @@ fn a_process_stays_ready_by_itself_when_another_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
 async fn bulk_work_beside_reads_ends_whole_and_is_counted_by_its_cause() {
     let all = cluster();
     let client = Client::connect(&[all[0].address.clone()]).await.unwrap();

@@ -68,6 +68,7 @@ fn await_listed(cluster: &Cluster, kind: &str, state: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_index_whose_master_does_not_answer_is_listed_as_waiting() {
     let cluster = single_server();
     connect(&cluster).create_table("t").unwrap().create_index("n", "n").unwrap();

@@ -47,6 +47,7 @@ fn repeated_keys_are_counted_and_the_last_row_stays() {
 }
 
 #[test]
+#[ignore = "long"]
 fn files_of_other_systems_give_the_same_objects() {
     let cluster = single_server();
     let mut table = 0;

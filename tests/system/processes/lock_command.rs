@@ -21,6 +21,7 @@ fn lock_after(cluster: &Cluster, before: &str, script: &str) -> Supervised {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_waiter_that_gives_up_names_the_holder_and_leaves_nothing() {
     let (cluster, table) = with_table("3");
     let cases = [

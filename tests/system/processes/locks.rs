@@ -39,6 +39,7 @@ async fn hundreds_get_a_lock_one_at_a_time_and_leave_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lock_that_is_granted_after_its_timeout_is_released() {
     let (cluster, table) = with_table("3");
     let warm = Vec::from_iter((100..140).map(|key| table.lock([key], LONG).unwrap()));

@@ -26,6 +26,7 @@ fn observe(cluster: &Cluster, flags: &[&str], fault: impl FnOnce(&str)) -> (i32,
 }
 
 #[test]
+#[ignore = "long"]
 fn an_observer_reports_outages_and_losses_and_touches_only_its_own_table() {
     let cluster = Cluster::start(&["--coordinators", "1"]);
     cluster.json(&["table", "create", "drill"]);

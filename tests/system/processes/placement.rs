@@ -171,7 +171,7 @@ fn balancing_does_not_undo_the_move_of_an_operator() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn a_table_spreads_by_size_through_a_kill_and_no_operation_fails() {
     let (cluster, client) = start(4, MEMORY);
     let table = client.create_table("t").unwrap();

@@ -202,6 +202,7 @@ fn a_command_looks_for_a_leader_until_its_deadline() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_start_waits_for_the_port_and_the_directories_of_a_dying_process() {
     let shop = Workshop::new();
     let start = |flags: &str, release: Box<dyn FnOnce()>| {

@@ -26,7 +26,7 @@ fn full_disk() -> Stdio {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn a_cluster_serves_and_stops_whatever_becomes_of_its_log() {
     let (_unread, full) = full_pipe();
     let (_, closed) = io::pipe().unwrap();

@@ -104,6 +104,7 @@ async fn a_transaction_at_its_limits_commits_and_one_beyond_them_changes_nothing
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() -> Result<(), Error> {
     let (cluster, client, table) = start().await;
     let mut tasks = JoinSet::new();

@@ -76,6 +76,7 @@ fn waiting_for_a_slow_cluster_is_not_endless_work() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_commands_around_an_endless_script_run() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);

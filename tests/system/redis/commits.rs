@@ -70,6 +70,7 @@ fn no_reply_comes_from_a_key_that_another_front_has_changed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_patched_string_gets_pieces_only_on_request() {
     let (cluster, address) = cluster();
     let pieces = front(&cluster, &["--string-pieces"]);

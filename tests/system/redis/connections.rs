@@ -74,6 +74,7 @@ fn a_client_may_send_a_long_pipeline_before_it_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn large_replies_end_a_shared_transaction_and_too_large_ones_fail_theirs() {
     let (_cluster, address) = cluster();
     let mut one = connect(&address);

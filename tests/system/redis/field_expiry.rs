@@ -79,7 +79,7 @@ fn a_hash_whose_deadline_passes_between_export_and_load_is_gone() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn a_volatile_policy_spares_a_hash_of_which_only_the_fields_expire() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -94,7 +94,7 @@ fn a_volatile_policy_spares_a_hash_of_which_only_the_fields_expire() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
     let (cluster, _) = cluster();
     let small = front(&cluster, &["--work-memory", "128MiB"]);

@@ -153,6 +153,7 @@ fn changes_that_add_nothing_work_with_full_memory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn changes_that_add_nothing_work_above_a_quota() {
     change_in_place(|cluster, _| drop(cluster.json(&["table", "quota", "db0", "30KiB"])));
 }

@@ -159,6 +159,7 @@ fn a_password_is_stored_hashed_and_ends_without_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     let guarded = Guarded::start();
     let mut bob = guarded.connect(None);

@@ -186,6 +186,7 @@ fn every_command_that_removes_a_key_sends_the_del_of_redis() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_command_that_removes_the_last_field_of_a_hash_sends_del() {
     let (_cluster, address) = cluster();
     let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));

@@ -35,7 +35,7 @@ fn fill(redis: &mut Connection, prefix: &str, len: usize) -> usize {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn a_list_on_one_master_is_neither_refused_nor_evicted_below_a_later_quota() {
     for policy in ["none", "all"] {
         let (cluster, mut redis) = spread("--servers 4");
@@ -104,7 +104,7 @@ fn a_cache_of_a_few_large_values_takes_every_write() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn a_spread_cache_keeps_the_key_that_was_just_written() {
     let (cluster, mut redis) = spread("--servers 4 --replicas 0");
     cluster.json(&["table", "quota", "db0", "400KiB"]);

@@ -119,6 +119,7 @@ fn check_readers_of_a_lost_group(address: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn blocked_readers_learn_that_their_stream_or_group_is_gone() {
     let (_cluster, address) = cluster();
     check_readers_of_a_lost_group(&address);

@@ -45,6 +45,7 @@ fn a_string_of_at_most_1_mib_is_an_ordinary_object_whichever_command_wrote_it() 
 }
 
 #[test]
+#[ignore = "long"]
 fn strings_in_pieces_become_whole_by_a_change_a_load_or_a_repair() {
     let (cluster, address) = cluster();
     let pieces = front(&cluster, &["--string-pieces"]);

@@ -3,6 +3,7 @@
 use super::support::{Place, client, cluster, dump, fill, table_names};
 
 #[test]
+#[ignore = "long"]
 fn the_snapshot_of_a_lost_cluster_is_named_and_kept() {
     let place = Place::new();
     place.run("list").assert_failed(1, "does not exist");

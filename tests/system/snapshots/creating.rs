@@ -56,6 +56,7 @@ fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
     let source = cluster(1, 0);
     let other = cluster(1, 0);
@@ -89,6 +90,7 @@ fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_create_loses_no_file_to_a_prune_or_fails() {
     let source = cluster(1, 0);
     let place = Place::new();

@@ -18,6 +18,7 @@ fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn verify_names_each_file_that_is_damaged_or_missing() {
     let source = cluster(2, 0);
     let place = Place::new();

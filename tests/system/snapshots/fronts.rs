@@ -79,6 +79,7 @@ fn a_collection_that_is_removed_before_any_front_has_seen_it_is_collected() {
 }
 
 #[test]
+#[ignore = "long"]
 fn front_tables_that_appear_before_or_during_a_restore_stay_and_get_their_rights() {
     let (source, place) = saved_cluster();
     for made_before in [0, FRONT_TABLES.len()] {

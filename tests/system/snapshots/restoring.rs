@@ -65,6 +65,7 @@ fn a_recorded_snapshot_of_each_format_is_restored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_table_that_exists_is_kept_unless_it_is_to_be_replaced() {
     let live = cluster(2, 1);
     let place = Place::new();

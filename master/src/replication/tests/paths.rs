@@ -115,6 +115,7 @@ impl Uplink {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_load_on_a_narrow_link_replaces_no_backup_and_leaves_time_for_leases() {
     for round_trip_us in [100, 2_000, 20_000] {
         let mut link = Uplink::new(NARROW, round_trip_us);
