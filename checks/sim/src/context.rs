@@ -6,6 +6,7 @@ use ramkeep_wire::envelope::{self, Envelope, Header};
 use ramkeep_wire::{Micros, WallTime};
 
 use crate::check::group::GroupWatch;
+use crate::check::ledger::Ledger;
 use crate::clock::Clock;
 use crate::events::Events;
 use crate::history::History;
@@ -26,6 +27,8 @@ pub struct Context<'a> {
     pub history: &'a mut History,
     /// What the coordinators have done.
     pub group: &'a mut GroupWatch,
+    /// What the logs have held, if power may fail in this run.
+    pub ledger: Option<&'a mut Ledger>,
     /// The listening process at each address.
     pub listeners: &'a BTreeMap<String, ProcessId>,
     pub network: &'a mut Network,

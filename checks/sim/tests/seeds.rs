@@ -293,6 +293,12 @@ fn a_snapshot_may_see_a_removal_that_is_lost_later() {
     run_clean(Options { standbys: true, ..Options::of(3814) }.with_drawn_switches());
 }
 
+/// The write reaches no backup over the network, but its master saves its log when the power fails.
+#[test]
+fn a_write_that_only_a_saved_log_has_is_recovered() {
+    run_clean(Options { standbys: true, ..Options::of(106) }.with_drawn_switches());
+}
+
 /// Turns on every switch that `--drawn` can choose.
 fn with_drawable_switches(seed: u64) -> Options {
     Options {

@@ -81,15 +81,22 @@ impl Ledger {
             && envelope.header.kind == Kind::Replicate
             && let Some(master) = envelope.header.from.as_server()
             && let Ok(message) = Replicate::read(envelope.payload)
-            && message.kind == SegmentKind::Head
         {
-            let head = self.heads.entry((master, message.segment)).or_default();
-            let known = head.bytes.len().checked_sub(message.offset as usize);
-            let new = known.and_then(|known| message.bytes.get(known..));
-            if let Some(new) = new.filter(|new| !new.is_empty()) {
-                head.bytes.extend_from_slice(new);
-                head.arrivals.push((head.bytes.len(), now));
-            }
+            self.record_bytes(now, master, &message);
+        }
+    }
+
+    /// A backup gets bytes of a log: from the network, or from its own master when that stops.
+    pub(crate) fn record_bytes(&mut self, now: Micros, master: ServerId, message: &Replicate<'_>) {
+        if message.kind != SegmentKind::Head {
+            return;
+        }
+        let head = self.heads.entry((master, message.segment)).or_default();
+        let known = head.bytes.len().checked_sub(message.offset as usize);
+        let new = known.and_then(|known| message.bytes.get(known..));
+        if let Some(new) = new.filter(|new| !new.is_empty()) {
+            head.bytes.extend_from_slice(new);
+            head.arrivals.push((head.bytes.len(), now));
         }
     }
 

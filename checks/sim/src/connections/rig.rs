@@ -138,6 +138,7 @@ impl Rig {
     fn context(&mut self, process: ProcessId) -> Context<'_> {
         let (clock, rng) = self.bodies.get_mut(&process).expect("it was added");
         Context {
+            ledger: None,
             me: process,
             now: clock.shows(self.events.now()),
             clock: *clock,

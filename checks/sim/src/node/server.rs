@@ -288,6 +288,13 @@ impl ServerNode {
         if let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) {
             let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
             context.log(format_args!("saves its log: {saved:?}"));
+            if let (Ok(()), Some(ledger), Some(master)) =
+                (saved, &mut context.ledger, self.master())
+            {
+                for message in master.final_log().messages() {
+                    ledger.record_bytes(context.events.now(), master.me(), &message);
+                }
+            }
         }
     }
 

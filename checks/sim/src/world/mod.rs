@@ -295,6 +295,7 @@ impl World {
             now: asleep_since.unwrap_or(clock_now),
             clock,
             group: &mut self.group,
+            ledger: self.ledger.as_mut(),
             rng: &mut running.rng,
             history: &mut self.history,
             listeners: &self.listeners,
