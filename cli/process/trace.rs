@@ -5,13 +5,15 @@ use std::io::{self, IsTerminal, Write};
 use ramkeep_command_runtime::{Global, LogFormat, one_line, spool};
 use tracing::{Level, Metadata};
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 /// The filter without `--trace` and `--verbose`.
 const QUIET: &str = "warn,audit=info";
+/// How the targets of this program begin.
+const OWN_TARGETS: [&str; 3] = ["ramkeep", "paxos", "audit"];
 /// Targets of released filters, each with the crate that it selects.
 const ALIASES: [(&str, &str); 2] = [
     ("ramkeep_control", "ramkeep_coordinator_client"),
@@ -47,15 +49,30 @@ fn targets(filter: &str, mut warn: impl FnMut(String)) -> Targets {
     parsed.unwrap_or_else(|| Targets::new().with_default(Level::ERROR))
 }
 
-/// Whether `part` is a valid directive of a filter. Warns if it is malformed.
+/// Whether `part` is a valid directive of a filter. Warns if it is malformed, or looks misspelt.
 fn is_directive(part: &str, warn: &mut impl FnMut(String)) -> bool {
     let error = match part.parse::<Targets>() {
         Err(error) => error.to_string(),
         Ok(_) if part.starts_with('=') => "a target must stand before `=`".to_owned(),
-        Ok(_) => return !part.is_empty(),
+        Ok(_) if part.is_empty() => return false,
+        Ok(_) => {
+            if may_be_misspelt_level(part) {
+                warn(one_line(&format!(
+                    "`{part}` of --trace is taken as a module; the levels are error, warn, info, \
+                     debug and trace"
+                )));
+            }
+            return true;
+        }
     };
     warn(one_line(&format!("ignoring `{part}` of --trace: {error}")));
     false
+}
+
+/// A word such as `warning` selects a module that does not exist, and so hides every line.
+fn may_be_misspelt_level(part: &str) -> bool {
+    let is_own_target = OWN_TARGETS.iter().any(|target| part.starts_with(target));
+    !part.contains('=') && !is_own_target && part.parse::<LevelFilter>().is_err()
 }
 
 /// Takes each event as one line, and never fails.
@@ -113,6 +130,14 @@ mod tests {
             let found = levels.iter().find(|level| targets.would_enable(target, level));
             assert_eq!(found, Some(&last), "{filter}");
         }
+    }
+
+    #[test]
+    fn a_misspelt_level_gets_a_warning() {
+        let mut warnings = Vec::new();
+        targets("warning,INFO,audit,ramkeep_master,hyper=debug", |line| warnings.push(line));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("`warning` of --trace is taken as a module"));
     }
 
     #[test]

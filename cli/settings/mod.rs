@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::builder::{BoolishValueParser, TypedValueParser};
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Id, value_parser};
 use ramkeep_command_runtime::{Failure, FailureKind, Printer};
 
@@ -90,7 +91,8 @@ pub(crate) struct Layers {
     /// The parser. It knows which variable a flag has, but reads none.
     command: Command,
     file: ConfigFile,
-    unknown_variables: Vec<String>,
+    /// A warning for each variable that no command can use.
+    warnings: Vec<String>,
 }
 
 impl Layers {
@@ -98,9 +100,9 @@ impl Layers {
     pub(crate) fn read(command: Command, arguments: Vec<OsString>) -> Result<Self, Failure> {
         let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys(&command)));
         let file = file.transpose()?.unwrap_or_default();
-        let unknown_variables = unknown_variables(&command);
+        let warnings = warnings_of_variables(&command);
         let command = without_unnamed_flags(command, &arguments);
-        Ok(Self { arguments, command, file, unknown_variables })
+        Ok(Self { arguments, command, file, warnings })
     }
 
     /// Parses the command line.
@@ -122,9 +124,8 @@ impl Layers {
 
     /// Warns of each `RAMKEEP_*` variable that no command reads.
     pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
-        for name in &self.unknown_variables {
-            let text = format!("{name} is ignored: no flag has this variable; --help lists them");
-            output.warn("unknown_variable", &text);
+        for text in &self.warnings {
+            output.warn("unknown_variable", text);
         }
     }
 
@@ -252,9 +253,9 @@ fn keys(root: &Command) -> BTreeSet<String> {
     keys
 }
 
-/// The `RAMKEEP_*` variables of this process that no command reads.
-fn unknown_variables(root: &Command) -> Vec<String> {
-    let mut unknown = Vec::new();
+/// A warning for each `RAMKEEP_*` variable of this process that no command can use.
+fn warnings_of_variables(root: &Command) -> Vec<String> {
+    let mut warnings = Vec::new();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if !name.starts_with(PREFIX) || name == TOKEN_VARIABLE {
@@ -264,17 +265,28 @@ fn unknown_variables(root: &Command) -> Vec<String> {
         let is_of_service = name.contains("_SERVICE_")
             || name.contains("_PORT_")
             || value.to_string_lossy().starts_with("tcp://");
-        if !is_of_service && !reads_variable(root, &name) {
-            unknown.push(name.into_owned());
+        let fits_switch = value.is_empty()
+            || BoolishValueParser::new().parse_ref(&Command::default(), None, &value).is_ok();
+        let has_variable = |arg: &Arg| variable(arg).is_some_and(|variable| variable == *name);
+        let fits =
+            |arg: &Arg| has_variable(arg) && (fits_switch || arg.get_action().takes_values());
+        if is_of_service || has_flag(root, &fits) {
+            continue;
         }
+        // `RAMKEEP_COORDINATORS` without its S is the variable of a switch.
+        let why = match has_flag(root, &has_variable) {
+            true => "it belongs to a switch, and is neither true nor false",
+            false => "no flag has this variable",
+        };
+        warnings.push(format!("{name} is ignored: {why}; --help lists the variables"));
     }
-    unknown
+    warnings
 }
 
-/// Whether `command` or one below it has a flag with this variable.
-fn reads_variable(command: &Command, name: &str) -> bool {
-    command.get_arguments().filter_map(variable).any(|variable| variable == name)
-        || command.get_subcommands().any(|below| reads_variable(below, name))
+/// Whether `command` or one below it has such a flag.
+fn has_flag(command: &Command, is_wanted: &dyn Fn(&Arg) -> bool) -> bool {
+    command.get_arguments().any(is_wanted)
+        || command.get_subcommands().any(|below| has_flag(below, is_wanted))
 }
 
 /// Reduces each command that `line` does not name to its line in the help. A start clones the parser

@@ -94,6 +94,16 @@ fn config_show_names_each_source_and_a_misspelt_variable_is_reported() {
 }
 
 #[test]
+fn a_misspelt_variable_is_reported_even_if_a_switch_has_that_name() {
+    let stderr = |value| {
+        let done = Workshop::new().run(&format!("RAMKEEP_COORDINATOR={value} $R config show up"));
+        done.stderr()
+    };
+    assert!(stderr("127.0.0.1:7300").contains("RAMKEEP_COORDINATOR is ignored"));
+    assert_eq!(stderr("true"), "");
+}
+
+#[test]
 fn wrong_usage_takes_one_line_and_keeps_the_tip() {
     run(&["up", "--replica", "1"]).assert_failed(2, "'--replicas'; see --help");
     run(&["get", "t"]).assert_failed(2, "<KEY>; see --help");
