@@ -50,10 +50,15 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
                 absent.any(|process| process.role == "coordinator" && process.id == u64::from(id));
             // A process that does not answer has a finding of its own.
             let severity = if is_absent { Detail } else { Problem };
-            let text = format!("coordinator {id} does not follow the leader");
+            // With a hung journal, it cannot store its promise to a new leader. It then answers
+            // everybody but that leader.
+            let text = match is_silent(status, follower) {
+                true => format!("coordinator {id} does not answer the leader"),
+                false => format!("coordinator {id} does not follow the leader"),
+            };
             found.push(
                 Finding::new(Concern::LaggingCoordinator, severity, text)
-                    .remedy("see its log, and check its link to the leader")
+                    .remedy("see its log, and check its disk and its link to the leader")
                     .risk(format!("Coordinator {id} does not follow.")),
             );
         } else if is_stale || !has_caught_up(follower, slot) {

@@ -198,6 +198,14 @@ fn the_silence_of_a_coordinator_has_three_stages() {
 }
 
 #[test]
+fn the_problem_of_a_silent_coordinator_points_to_its_disk() {
+    let health = after(|it| it.coordinators[2].silent_us = Some(3_000_000));
+    let problem = health.findings.iter().find(|it| it.severity == Severity::Problem).unwrap();
+    assert!(problem.to_string().contains("does not answer the leader"), "{problem}");
+    assert!(problem.to_string().contains("check its disk"), "{problem}");
+}
+
+#[test]
 fn good_heartbeats_do_not_outweigh_what_the_caller_knows() {
     let status = whole();
     let usual = Expectations { servers: Some(3), list: LIST, ..Expectations::default() };
