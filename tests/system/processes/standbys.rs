@@ -187,7 +187,11 @@ async fn a_standby_that_is_killed_before_it_has_copied_loses_nothing() {
     let (roomy, status) = prepared.kill_and_hold();
     prepared.server(status["adoptions"][0]["standby"].as_u64().unwrap()).kill();
     send(roomy.member.pid, Signal::CONT);
-    let status = prepared.cluster.up.until_whole(4).unwrap();
+    prepared.assert_all_is_there().await;
+    // A whole cluster has room for a further crash, and the three small masters have none.
+    let data = prepared.directory.path().join("spare");
+    let _spare = add_server(&prepared.cluster, &data, "--no-backup --memory 128MiB --poll never");
+    let status = prepared.cluster.up.until_whole(5).unwrap();
     assert!(status["adoptions"] == json!([]) && status["losses"] == json!([]), "{status}");
     prepared.assert_all_is_there().await;
 }
