@@ -116,6 +116,8 @@ pub const CLOSED_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 pub const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lateness of a heartbeat that indicates a pause. The timers of the server's links restart.
 pub const STEADY_SLACK: Duration = Duration::from_millis(400);
+/// A link that stays silent although heartbeats resume this often is not silent because of pauses.
+pub const GAPS_OUTLASTED: usize = 3;
 /// How long a server's report of silent peers counts.
 pub const LINK_REPORT_TTL: Duration = Duration::from_millis(600);
 /// Orders that are lost in a row before the leader's link to a server counts as failing.

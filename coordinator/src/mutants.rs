@@ -182,6 +182,8 @@ planted::mutants! {
     GUESS_THE_TIME = "guess-the-time",
     /// Coordinator: keeps the lead although no new connection reaches it.
     LEAD_OUT_OF_REACH = "lead-out-of-reach",
+    /// Each gap in the heartbeats of a server restarts the timers of its links.
+    GAPS_EXCUSE_FOR_EVER = "gaps-excuse-for-ever",
     /// Coordinator: takes out a server whose failed disk has the last copy of a crashed master's log.
     TAKE_OUT_LAST_REPLICA = "take-out-last-replica",
     /// Leader: takes a decision that a coordinator has learned for one that its disk has.

@@ -299,6 +299,12 @@ fn a_write_that_only_a_saved_log_has_is_recovered() {
     run_clean(Options { standbys: true, ..Options::of(106) }.with_drawn_switches());
 }
 
+/// A wrong MTU drops the maps that the server asks for, and its heartbeats wait behind them.
+#[test]
+fn a_sick_server_is_taken_out_although_its_heartbeats_have_gaps() {
+    run_clean(Options { sick: true, ..Options::of(2503) }.with_drawn_switches());
+}
+
 /// Turns on every switch that `--drawn` can choose.
 fn with_drawable_switches(seed: u64) -> Options {
     Options {

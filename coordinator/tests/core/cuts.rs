@@ -131,6 +131,23 @@ fn one_bad_link_that_keeps_keys_locked_takes_out_one_end_until_it_is_repaired() 
 }
 
 #[test]
+fn gaps_in_heartbeats_excuse_a_silence_only_if_it_ends_with_them() {
+    let (mut world, [m, b, c, d], _) = cast();
+    world.unreported.insert(m);
+    for _ in 0..10 {
+        cut(&mut world, &[b, c, d], &[m], 600);
+        world.beat(m);
+        cut(&mut world, &[b, c, d], &[], 100);
+    }
+    assert_eq!(world.state_of(m), Up);
+    for _ in 0..6 {
+        cut(&mut world, &[b, c, d], &[m], 700);
+        world.beat(m);
+    }
+    assert_eq!(world.state_of(m), Crashed);
+}
+
+#[test]
 fn only_a_server_reports_links_and_only_its_own() {
     let (mut world, [m, b, c, d], _) = cast();
     let report = Request::SilentPeers { by: m, peers: vec![c, d], needed: None };
@@ -221,6 +238,7 @@ fn repeated_silence_doubles_the_back_off_and_restarts_cost_nothing() {
 }
 
 planted::caught! {
+    mutants::GAPS_EXCUSE_FOR_EVER => gaps_in_heartbeats_excuse_a_silence_only_if_it_ends_with_them,
     mutants::TAKE_OUT_REGARDLESS => a_server_stays_until_the_others_have_room_for_its_data,
     mutants::NO_PROBATION => a_liar_takes_out_only_itself_also_after_it_has_rejoined,
 }

@@ -12,8 +12,9 @@
 //! When it restarts, `probation.rs` keeps it out of service until its links work.
 //!
 //! # Invariants
-//! 1. A link fails only while the heartbeats of its servers come without a gap. So no pause, restart
-//!    or lack of CPU counts, whether of a server or of this leader.
+//! 1. A link fails only while the heartbeats of its servers come without a gap, or if its silence
+//!    outlasts several gaps. So no pause, restart or lack of CPU counts, whether of a server or of this
+//!    leader.
 //! 2. A link must fail for as long as the failure detector's longest timeout.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
 //!    (SAFETY 88). A server that may not start again must hold no other last copy either (SAFETY 136).
@@ -199,11 +200,13 @@ impl Cuts {
     }
 
     fn failing_links(&self, now: Micros, detector: &FailureDetector) -> Vec<FailingLink> {
-        let steady_for = |server| self.steady_for(now, detector, server);
         let link = |from: Option<ServerId>, to: ServerId, silent: Duration| {
             // While either end was paused, its silence says nothing about the link.
-            let steady = steady_for(to)?.min(steady_for(from.unwrap_or(to))?);
-            let for_us = u64::try_from(silent.min(steady).as_micros()).ok()?;
+            let unexplained = |id| {
+                self.links(id).filter(|_| !detector.is_declaring(id))?.unexplained(now, silent)
+            };
+            let time = unexplained(to)?.min(unexplained(from.unwrap_or(to))?);
+            let for_us = u64::try_from(time.as_micros()).ok()?;
             Some(FailingLink { from, to, for_us })
         };
         let mut all = Vec::new();

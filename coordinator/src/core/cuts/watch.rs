@@ -11,7 +11,7 @@ use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED, PEER_SILENT_AFTER};
 use ramkeep_wire::{ListVersion, Micros, ServerId};
 
 use super::probation::Probation;
-use crate::limits::{LINK_REPORT_TTL, MIN_LOST_ORDERS, STEADY_SLACK};
+use crate::limits::{GAPS_OUTLASTED, LINK_REPORT_TTL, MIN_LOST_ORDERS, STEADY_SLACK};
 
 /// The links of a live server.
 #[derive(Debug, Default)]
@@ -19,6 +19,8 @@ pub(in crate::core) struct LinkWatch {
     /// Since when heartbeats have come without a gap, and when the next gap would begin.
     steady_since: Micros,
     steady_until: Micros,
+    /// When the last gaps have ended, the oldest first.
+    gaps_ended: [Option<Micros>; GAPS_OUTLASTED],
     /// The time of the first order since the last answer.
     unanswered_since: Option<Micros>,
     lost_orders: u32,
@@ -47,6 +49,8 @@ impl LinkWatch {
     ) {
         if now >= self.steady_until {
             self.steady_since = now;
+            self.gaps_ended[0] = Some(now);
+            self.gaps_ended.rotate_left(1);
         }
         self.steady_until = now + interval + STEADY_SLACK;
         if report.master.is_some_and(|stats| stats.under_replicated == 0) {
@@ -101,6 +105,17 @@ impl LinkWatch {
     /// The time for which heartbeats have arrived without a gap. `None` during a gap.
     pub(super) fn steady_for(&self, now: Micros) -> Option<Duration> {
         (now < self.steady_until).then(|| now.since(self.steady_since))
+    }
+
+    /// The part of a link's silence that no pause of this server explains. `None` during a gap.
+    ///
+    /// The fault itself can cause gaps. With a wrong MTU, each large answer of the leader holds up the
+    /// heartbeats until the server reconnects. But a paused server would answer its peers between two gaps.
+    pub(super) fn unexplained(&self, now: Micros, silent: Duration) -> Option<Duration> {
+        let steady = self.steady_for(now)?;
+        planted::hook!(GAPS_EXCUSE_FOR_EVER => return Some(silent.min(steady)));
+        let outlasts_gaps = self.gaps_ended[0].is_some_and(|at| now.since(at) < silent);
+        Some(if outlasts_gaps { silent } else { silent.min(steady) })
     }
 
     /// The time for which the leader's orders have been lost.

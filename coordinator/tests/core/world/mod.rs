@@ -77,6 +77,8 @@ pub struct World {
     beat: Micros,
     /// Report, and do what they are ordered to when the test says so.
     pub alive: BTreeSet<ServerId>,
+    /// Report only when the test says so.
+    pub unreported: BTreeSet<ServerId>,
     /// No server answers a checkup.
     pub loses_checkups: bool,
     /// Report, and answer by themselves.

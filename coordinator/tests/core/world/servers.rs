@@ -309,7 +309,12 @@ impl World {
     /// Those alive.
     pub(super) fn reporting(&self) -> Vec<ServerId> {
         let servers = self.servers.keys().filter(|id| !self.killed.contains(id));
-        self.alive.iter().chain(servers).copied().collect()
+        self.alive
+            .iter()
+            .chain(servers)
+            .filter(|id| !self.unreported.contains(id))
+            .copied()
+            .collect()
     }
 
     /// A server's current heartbeat.
