@@ -49,7 +49,8 @@ impl LinkWatch {
     ) {
         if now >= self.steady_until {
             self.steady_since = now;
-            self.gaps_ended[0] = Some(now);
+            // The first heartbeat ends no gap.
+            self.gaps_ended[0] = (self.steady_until > Micros(0)).then_some(now);
             self.gaps_ended.rotate_left(1);
         }
         self.steady_until = now + interval + STEADY_SLACK;
