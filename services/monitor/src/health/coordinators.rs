@@ -52,10 +52,8 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
             let severity = if is_absent { Detail } else { Problem };
             // With a hung journal, it cannot store its promise to a new leader. It then answers
             // everybody but that leader.
-            let text = match is_silent(status, follower) {
-                true => format!("coordinator {id} does not answer the leader"),
-                false => format!("coordinator {id} does not follow the leader"),
-            };
+            let silent = if is_silent(status, follower) { ", and is silent" } else { "" };
+            let text = format!("coordinator {id} does not follow the leader{silent}");
             found.push(
                 Finding::new(Concern::LaggingCoordinator, severity, text)
                     .remedy("see its log, and check its disk and its link to the leader")

@@ -201,7 +201,7 @@ fn the_silence_of_a_coordinator_has_three_stages() {
 fn the_problem_of_a_silent_coordinator_points_to_its_disk() {
     let health = after(|it| it.coordinators[2].silent_us = Some(3_000_000));
     let problem = health.findings.iter().find(|it| it.severity == Severity::Problem).unwrap();
-    assert!(problem.to_string().contains("does not answer the leader"), "{problem}");
+    assert!(problem.to_string().contains("is silent"), "{problem}");
     assert!(problem.to_string().contains("check its disk"), "{problem}");
 }
 
