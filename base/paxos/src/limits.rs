@@ -34,6 +34,9 @@ pub const CATCH_UP_FIRST: u64 = 16;
 /// A membership change adds 2^32 rounds and an election adds one, so a peer could miss 65,535
 /// changes, or four elections a second for two million years.
 pub const MAX_JUMP: u64 = 1 << 48;
+/// The highest round or slot that a peer takes from a message. No group counts so far, and the
+/// distance to `u64::MAX` means that each has a successor.
+pub const MAX_COUNT: u64 = u64::MAX / 2;
 /// Maximum number of unacknowledged results of one client in a session table.
 pub const MAX_RESULTS: usize = 64;
 /// The clock rates of two members differ by less than one part in this many. A peer that waits for

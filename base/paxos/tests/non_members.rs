@@ -1,7 +1,8 @@
 //! Non-members that send the messages of members.
 
+use bytes::Bytes;
 use paxos::limits::MAX_JUMP;
-use paxos::{Ballot, Body, Entry, Envelope, Incarnation, PeerId, ReplaceError, Slot, Time};
+use paxos::{Ballot, Body, Entry, Envelope, Group, Incarnation, PeerId, ReplaceError, Slot, Time};
 
 use crate::lab::{self, Lab};
 
@@ -131,4 +132,36 @@ fn a_round_that_nobody_can_have_reached_is_not_promised() {
     member.lab.pass(3_000, &[1, 2, 3], |_| true);
     let leader = [1, 2, 3].into_iter().find_map(|id| member.lab.node(id).leads());
     assert!(leader.is_some_and(|ballot| ballot.round > far));
+}
+
+#[test]
+fn many_jumps_do_not_add_up_to_a_round_without_a_successor() {
+    let mut member = NonMember::new(3, 1);
+    let leading = member.lab.node(1).promised();
+    let ballot = |round| Ballot { round, peer: PeerId(3) };
+    for jumps in 1..=u64::MAX / MAX_JUMP {
+        member.send(1, Body::Nack { ballot: ballot(0), promised: ballot(jumps * MAX_JUMP) });
+    }
+    member.send(1, Body::Nack { ballot: leading, promised: ballot(u64::MAX) });
+    assert_eq!(member.lab.node(1).leads(), Some(leading));
+}
+
+#[test]
+fn a_snapshot_with_an_impossible_slot_or_group_is_not_installed() {
+    let mut member = NonMember::new(3, 1);
+    let group = member.lab.node(2).group().unwrap().clone();
+    let empty = Group { members: Vec::new(), ..group.clone() };
+    let before = member.lab.node(2).decided();
+    let mut decided_after = |slot, group| {
+        // An empty state has the checksum 0.
+        let bytes = Bytes::new();
+        let page =
+            Body::SnapshotPage { slot, group, total: 0, crc: 0, offset: 0, bytes, decided: slot };
+        member.send(2, page);
+        member.lab.sync(2);
+        member.lab.node(2).decided()
+    };
+    assert_eq!(decided_after(Slot(u64::MAX), group.clone()), before);
+    assert_eq!(decided_after(Slot(1_000), empty), before);
+    assert_eq!(decided_after(Slot(1_000), group), Slot(1_000));
 }

@@ -5,7 +5,7 @@
 //! 2. While a grant runs, it promises nothing to another candidate.
 
 use super::context::PeerContext;
-use crate::limits::MAX_JUMP;
+use crate::limits::{MAX_COUNT, MAX_JUMP};
 use crate::message::Body;
 use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Time};
@@ -73,7 +73,7 @@ impl Acceptor {
 
     /// Whether a message has an impossibly high round.
     pub(super) fn has_impossible_round(&self, cx: &PeerContext, body: &Body) -> bool {
-        let limit = self.highest_round(cx).saturating_add(MAX_JUMP);
+        let limit = self.highest_round(cx).saturating_add(MAX_JUMP).min(MAX_COUNT);
         // A peer without a group has no round to compare with.
         cx.groups.current().is_some() && body.implied_round().is_some_and(|round| round > limit)
     }

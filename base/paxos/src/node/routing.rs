@@ -7,6 +7,7 @@ use super::election::ElectionTask;
 use super::journal::DeferredStep;
 use super::leader::Leader;
 use super::{Action, Node, Token};
+use crate::limits::MAX_COUNT;
 use crate::message::{Body, Envelope};
 use crate::mutants;
 use crate::record::Snapshot;
@@ -253,6 +254,8 @@ impl Node {
             }
         } else if let Body::SnapshotPage { slot, group, total, crc, offset, bytes, .. } = body
             && slot > self.log.decided().max(self.log.snapshot_slot())
+            && slot.0 <= MAX_COUNT
+            && group.is_valid()
             && let Some(state) =
                 self.catch_up.receive(SnapshotLabel { slot, total, crc }, offset, &bytes)
         {
