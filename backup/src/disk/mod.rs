@@ -120,6 +120,7 @@ impl Disk {
         now: Micros,
         wall: WallTime,
     ) {
+        debug_assert!(!self.has_failed(), "a failed disk is not synced again");
         assert!(self.syncing.replace(now).is_none(), "one sync at a time");
         let closes = self.due.take_if(|due| *due <= now).is_some();
         let mut write = |states: &[(FrameId, FrameState)]| {

@@ -381,7 +381,9 @@ impl Log {
     /// Records that a survivor received an entry of the current source.
     #[inline]
     pub(crate) fn record_relocation(&mut self, survivor: SegmentId) {
-        self.current_source().within = Some(survivor);
+        let source = self.current_source();
+        debug_assert!(source.id < survivor, "a survivor's id is above those of its sources");
+        source.within = Some(survivor);
     }
 
     /// Records that all live entries of the current source are in survivors.

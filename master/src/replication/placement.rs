@@ -32,9 +32,7 @@ pub(super) fn place(
     let copies = map.copies().flat_map(|segment| &segment.replicas);
     let stalled = copies.filter(|copy| is_stalled(now, copy)).map(|copy| copy.backup);
     let silent = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
-    let Some(segment) = map.segments.get_mut(&id) else {
-        return;
-    };
+    let segment = map.segments.get_mut(&id).expect("a segment that lacks replicas is in the map");
     while segment.replicas.len() < map.config.replicas {
         let taken = |backup| segment.is_on(backup) || silent.contains(&backup);
         // A backup that has damaged this segment before is the last choice, unless it is the

@@ -129,8 +129,8 @@ impl ElectionTask {
     /// Moves the election forward to the end of the granted lease, plus a short random delay.
     fn advance(&mut self, cx: &mut PeerContext, acceptor: &Acceptor) {
         let lease_over = acceptor.granted_until().unwrap_or(cx.now);
-        let spread = random_timeout(cx) / 4;
-        let soon = lease_over.max(cx.now) + spread.saturating_sub(cx.setup.timing.election / 4);
+        let spread = random_timeout(cx) / 4 - cx.setup.timing.election / 4;
+        let soon = lease_over.max(cx.now) + spread;
         self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
         self.is_postponed = true;
     }
@@ -266,6 +266,8 @@ impl ElectionTask {
         acceptor: &mut Acceptor,
         decided: Slot,
     ) {
+        let is_bound = acceptor.granted_to_other(cx.now, cx.setup.me);
+        debug_assert!(!is_bound, "no ballot begins during a grant to another peer");
         self.become_follower(cx, None);
         let ballot = acceptor.next_ballot(cx);
         acceptor.promise(cx, ballot);

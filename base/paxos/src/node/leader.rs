@@ -454,7 +454,7 @@ impl Leader {
         let mut messages = Vec::new();
         let mut bytes = 0;
         for slot in slots {
-            let Some((_, entry)) = log.get(slot) else { continue };
+            let (_, entry) = log.get(slot).expect("a slot in flight is in the log");
             bytes += entry.size();
             if let Some(Body::Accept { first, entries, .. }) = messages.last_mut()
                 && first.0 + entries.len() as u64 == slot.0

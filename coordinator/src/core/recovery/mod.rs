@@ -187,7 +187,8 @@ impl Recoveries {
         let view = &RecoveryView::new(view);
         self.review_doubts(view);
         let searches = self.active.values().filter(|recovery| recovery.is_searching());
-        let searches_left = MAX_SEARCHES.saturating_sub(searches.count());
+        let searches_left = MAX_SEARCHES.checked_sub(searches.count());
+        let searches_left = searches_left.expect("no search begins beyond the limit");
         // Heartbeats do not show yet what running replays will take. Without this sum, two
         // recoveries could both plan with the same free memory.
         let mut budget = Budget::default();

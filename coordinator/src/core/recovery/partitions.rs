@@ -225,6 +225,8 @@ fn split(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGran
             pieces.push((range(tablet, KeyHash(first), KeyHash(last)), *by));
         }
     }
+    let widths = pieces.iter().map(|(piece, _)| u128::from(piece.last.0 - piece.first.0) + 1);
+    debug_assert_eq!(widths.sum::<u128>(), width(tablet), "the pieces cover the tablet");
     pieces
 }
 

@@ -70,9 +70,8 @@ impl Replay {
                 }
                 Entry::SegmentHeader(_) | Entry::Digest(_) | Entry::Active(_) => continue,
             };
-            let Some((table, hash)) = entry.table_and_hash(scope.tablets.hasher()) else {
-                continue;
-            };
+            let location = entry.table_and_hash(scope.tablets.hasher());
+            let (table, hash) = location.expect("objects and tombstones have keys");
             let position = LogPosition::new(id, segment.origin(at));
             let Some(counts) = scope.counts(table, hash, position) else {
                 continue;
