@@ -677,15 +677,16 @@ fn declared<'a>(line: &'a str, keywords: &[&str]) -> Option<&'a str> {
     words.next()?.split(['<', '(', ';', ':']).next()
 }
 
-/// Whether a statement, or the head of a block, asks for a planted fault in a match guard or a loop's condition.
+/// Whether a statement, or the head of a block, asks for a planted fault in a match arm, its guard,
+/// or a loop's condition.
 fn hides_a_hook(statement: &str) -> bool {
-    statement.split_once("is_planted()").is_some_and(|(before, after)| {
-        before.starts_with("while ") || before.starts_with("for ") || after.contains("=>")
-    })
+    let is_loop = statement.starts_with("while ") || statement.starts_with("for ");
+    statement.contains("is_planted()") && (is_loop || statement.contains("=>"))
 }
 
 #[test]
-fn no_planted_fault_hides_in_a_match_guard_or_a_loop() {
+fn no_planted_fault_hides_in_a_match_arm_or_a_loop() {
+    assert!(hides_a_hook("Ok(_) => FAULT.is_planted(),"));
     assert!(hides_a_hook("Ok(at) if !FAULT.is_planted() => {"));
     let mut findings = Vec::new();
     for source in sources().iter().filter(|source| source.path.contains("/src/")) {

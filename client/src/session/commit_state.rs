@@ -387,7 +387,10 @@ impl OpenCommit {
                 self.prepares.report_versions([version].into_iter());
             }
             Ok(Outcome::Written(_)) => {}
-            Ok(_) => key.is_unsynced = !mutants::DECIDE_UNCONFIRMED.is_planted(),
+            Ok(_) => {
+                key.is_unsynced = true;
+                planted::hook!(DECIDE_UNCONFIRMED => key.is_unsynced = false);
+            }
             // The vote may have been yes. The masters could then commit, so the client must not
             // abort for this.
             Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {

@@ -14,7 +14,6 @@ use std::collections::VecDeque;
 
 use super::interface::Action;
 use crate::message::Envelope;
-use crate::mutants;
 use crate::record::{Record, Snapshot};
 use crate::types::{Ballot, Slot};
 
@@ -81,19 +80,13 @@ impl JournalQueue {
         self.reconfigured <= self.durable
     }
 
-    /// Keeps `deferred` until all records so far are durable.
-    pub(super) fn defer(&mut self, deferred: DeferredStep) {
-        let fault = match &deferred {
-            DeferredStep::Send(_) => Some(mutants::ANSWER_BEFORE_DISK),
-            DeferredStep::Ballot(_) => Some(mutants::BALLOT_BEFORE_DISK),
-            DeferredStep::Vote(..) => Some(mutants::VOTE_BEFORE_DISK),
-            DeferredStep::Snapshot(..) => None,
-        };
-        if fault.is_some_and(planted::Mutant::is_planted) {
-            return self.deferred.push_front((0, deferred));
-        }
+    /// Keeps `step` until all records so far are durable.
+    pub(super) fn defer(&mut self, step: DeferredStep) {
+        planted::hook!(ANSWER_BEFORE_DISK if matches!(step, DeferredStep::Send(_)) => return self.deferred.push_front((0, step)));
+        planted::hook!(BALLOT_BEFORE_DISK if matches!(step, DeferredStep::Ballot(_)) => return self.deferred.push_front((0, step)));
+        planted::hook!(VOTE_BEFORE_DISK if matches!(step, DeferredStep::Vote(..)) => return self.deferred.push_front((0, step)));
         let seq = self.latest_seq();
-        self.deferred.push_back((seq, deferred));
+        self.deferred.push_back((seq, step));
     }
 
     /// The number of the write that has, or will have, the newest record.

@@ -16,7 +16,6 @@ use crate::core::publishing::Publication;
 use crate::core::waiting::WaitCondition;
 use crate::core::{CoreOutput, DiskJob};
 use crate::limits::EMPTY_DECISION_BYTES;
-use crate::mutants;
 use crate::state::State;
 
 impl Coordinator {
@@ -119,10 +118,7 @@ impl Coordinator {
 
     /// The state in the format of the cluster version.
     fn image(&self) -> Vec<u8> {
-        if mutants::SNAPSHOT_BEFORE_RAISE.is_planted() && self.config.newest > ProtocolVersion::V12
-        {
-            return ramkeep_wire::postcards::encode(&(self.state.cluster_version(), &self.state));
-        }
+        planted::hook!(SNAPSHOT_BEFORE_RAISE if self.config.newest > ProtocolVersion::V12 => return ramkeep_wire::postcards::encode(&(self.state.cluster_version(), &self.state)));
         self.state.to_bytes()
     }
 

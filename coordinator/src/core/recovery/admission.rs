@@ -35,7 +35,6 @@ use super::text::size;
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::limits::{JOIN_TIMEOUT, REFUSAL_TTL, RESERVED_TABLETS, SHORT_RETRY_DELAY};
-use crate::mutants;
 use crate::state::Partition;
 
 /// The margin is 1 / 2^MARGIN_SHIFT of the size, because hashes split a log only roughly evenly.
@@ -95,7 +94,10 @@ impl RecoveryProgress {
                     AttemptStatus::NotReady
                     | AttemptStatus::Failed(_)
                     | AttemptStatus::NoRoom { .. },
-                ) => mutants::STUCK_PLANS_TAKE_FRAMES.is_planted(),
+                ) => {
+                    planted::hook!(STUCK_PLANS_TAKE_FRAMES => return true);
+                    false
+                }
                 Some(AttemptStatus::Nothing) | None => asked || self.allotted.is_some(),
             }
     }

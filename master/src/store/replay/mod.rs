@@ -52,7 +52,6 @@ use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use crate::log::LOST_VERSIONS;
-use crate::mutants;
 use crate::state::{
     Completions, MemoryNeed, Removals, ReplayError, ReplayId, ReplayPhase, retry_or_fail,
 };
@@ -146,11 +145,7 @@ impl Replay {
     pub fn purge(&mut self, store: &Store) -> Result<bool, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
-        if mutants::STALLED_TRY_ENDS_REPLAY.is_planted() && writer.replays().phase(self.id).is_err()
-        {
-            let ranges: Vec<_> = self.scope.tablets.iter().map(|tablet| tablet.range).collect();
-            writer.end_overlapping_replay(&ranges);
-        }
+        planted::hook!(STALLED_TRY_ENDS_REPLAY if writer.replays().phase(self.id).is_err() => writer.end_overlapping_replay(&self.scope.ranges()));
         if writer.replays().phase(self.id)? != ReplayPhase::Purging {
             return Ok(false);
         }
@@ -239,7 +234,7 @@ impl Store {
     /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
     pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
         let scope = Scope::new(*self.hasher(), lost)?;
-        let ranges: Vec<_> = scope.tablets.iter().map(|tablet| tablet.range).collect();
+        let ranges = scope.ranges();
         let mut writer = self.writer();
         let id = writer.register_replay(&ranges, &self.tablets())?;
         let calls = Completions::with_ended_clients(writer.completions().ended());

@@ -1,6 +1,6 @@
 //! Selects the entries of a crashed master's log that a replay applies (SAFETY 20).
 
-use ramkeep_wire::order::LostTablet;
+use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
 
@@ -20,6 +20,10 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn new(hasher: KeyHasher, lost: &[LostTablet]) -> Result<Self, ReplayError> {
         Ok(Self { tablets: tablets_of(hasher, lost)?, adopted: None })
+    }
+
+    pub(super) fn ranges(&self) -> Vec<TabletGrant> {
+        self.tablets.iter().map(|tablet| tablet.range).collect()
     }
 
     /// Registers a log whose segments the crashed master had adopted.
