@@ -6,7 +6,7 @@
 //! | keys and results | `tablets`, `entries`, `changes`, `answer`, `completions`, `removals` |
 //! | limits | `memory`, `quotas`, `evictor`, `cleaner_pace`, `work` |
 //! | features of clients | `transactions`, `waits`, `deadlines`, `clock`, `sorted`, `small_tables` |
-//! | hints for Redis fronts | `redis_garbage`, `departures` |
+//! | hints for Redis fronts | `marks`, `redis_garbage`, `departures` |
 //! | tablets that come and go | `replays`, `adoption`, `outgoing` |
 //! | statistics | `counts`, `samples` |
 
@@ -21,6 +21,7 @@ mod deadlines;
 mod departures;
 mod entries;
 mod evictor;
+mod marks;
 mod memory;
 mod outgoing;
 mod quotas;
@@ -49,7 +50,7 @@ pub(crate) use adoption::{
     KeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
 };
 pub(crate) use answer::RefusedOp;
-pub(crate) use changes::{ChangeObserver, KeyChange, ObjectMarks, OldObject, WrittenObject};
+pub(crate) use changes::{ChangeObserver, KeyChange, OldObject, WrittenObject};
 pub(crate) use cleaner_pace::{
     ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, free_target, surplus_in_pause,
 };
@@ -61,6 +62,7 @@ pub(crate) use entries::{Entries, LocatedObject};
 pub(crate) use evictor::{
     AccessTimes, EvictionScope, Evictor, SampledKey, VictimSearch, is_mostly_parts,
 };
+pub(crate) use marks::ObjectMarks;
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
 pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};
 pub(crate) use quotas::{Quotas, WriteId};

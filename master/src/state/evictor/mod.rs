@@ -13,7 +13,8 @@ use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::{EvictionPolicy, Scarcity};
 use ramkeep_wire::{KeyHash, TableId};
 
-use crate::state::changes::{ChangeObserver, CountedObject, KeyChange};
+use crate::state::changes::{ChangeObserver, KeyChange};
+use crate::state::marks::CountedObject;
 use crate::state::tablets::Owned;
 use pressure::SpaceDemand;
 

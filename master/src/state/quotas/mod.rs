@@ -23,7 +23,8 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
-use crate::state::changes::{ChangeObserver, CountedObject, KeyChange};
+use crate::state::changes::{ChangeObserver, KeyChange};
+use crate::state::marks::CountedObject;
 use crate::state::tablets::{Tablets, width};
 use allowance::{ALL_HASHES, Allowance, fraction};
 
