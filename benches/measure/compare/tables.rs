@@ -159,7 +159,7 @@ fn median_sweep(rounds: &[&Value]) -> Value {
 
 /// Prints the opening table from the runs that `benches/figures` has saved in this folder.
 pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
-    let paced = RowRuns::read(folder, "rates/10,000")?;
+    let paced = RowRuns::read(folder, "rates/1,000")?;
     let full = RowRuns::read(folder, "throughput/A, 50 x 16")?;
     let crash = RowRuns::read(folder, "crash")?;
     let lines = [Ramkeep, Redis, Valkey].map(|store| {
