@@ -13,8 +13,8 @@
 //!
 //! # Invariants
 //! 1. A link fails only while the heartbeats of its servers come without a gap, or if its silence
-//!    outlasts several gaps. So no pause, restart or lack of CPU counts, whether of a server or of this
-//!    leader.
+//!    outlasts several gaps. So a pause, a restart or a lack of CPU counts only if the server answers
+//!    no peer between those gaps.
 //! 2. A link must fail for as long as the failure detector's longest timeout.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
 //!    (SAFETY 88). A server that may not start again must hold no other last copy either (SAFETY 136).
