@@ -19,8 +19,10 @@ const LAPS: f64 = 3.0;
 /// The shares of the memory that live objects and the index take. Ratios are to the first.
 const UTILIZATIONS: [f64; 2] = [0.4, 0.85];
 const VALUE_BYTES: u64 = 1_000;
-const ROUNDS: u32 = 5;
-const SECONDS: u32 = 1;
+const ROUNDS: u32 = 3;
+/// A log sheds its dead bytes while the other cluster is measured. It copies nothing until it has grown
+/// back, which must be a small part of a round.
+const SECONDS: u32 = 30;
 
 /// One measurement.
 struct Overwrites {
