@@ -362,4 +362,6 @@ planted::mutants! {
     COMMIT_DROPS_DEPARTURES = "commit-drops-departures",
     /// Moves: the source of an aborted move drops those keys.
     ABORT_DROPS_DEPARTURES = "abort-drops-departures",
+    /// Reads: a master without its lease redirects the front for which it has taken expired keys.
+    DEPARTURES_NEED_LEASE = "departures-need-lease",
 }

@@ -6,8 +6,8 @@
 //!    ones from the commit on, because keys can expire there before a front asks (SAFETY 128).
 //! 3. A recovery cannot tell whether fronts had asked, so it subscribes to its tables.
 //! 4. A master that stops in order lets no further key depart, and waits until the fronts have the others.
-//! 5. A key is handed out only when its removal is durable. So the answer need not wait for the backups, and
-//!    is not lost if its connection closes meanwhile.
+//! 5. A key is handed out only when its removal is durable. So the answer need not wait for the backups or
+//!    the lease, and is not lost if its connection closes or the lease ends meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

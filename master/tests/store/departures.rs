@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ramkeep_master::core::{Master, MasterConfig};
 use ramkeep_master::mutants;
+use ramkeep_master::store::{MasterLease, WallClock};
 use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::data::{Departure, EvictionTask, Op, Status, TableUsage, UsageRequest};
 use ramkeep_wire::moves::{Move, MoveStage};
@@ -25,22 +26,29 @@ fn keys() -> Vec<Vec<u8>> {
     (0..KEYS).map(|number| format!("key {number}").into_bytes()).collect()
 }
 
+fn request() -> Vec<u8> {
+    let hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
+    postcards::encode(&UsageRequest { hashes, errand: Some(EvictionTask::TakeDepartures) })
+}
+
+fn keys_in(answer: &[u8]) -> Vec<Vec<u8>> {
+    let (_, rest) = postcards::decode_front::<TableUsage>(answer).unwrap();
+    let page: Vec<Departure> = postcards::decode(rest).unwrap();
+    page.into_iter().map(|departure| departure.key).collect()
+}
+
 /// Takes all departures of the table, as a front does.
 fn take_departures(master: &Master) -> Vec<Vec<u8>> {
-    let hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
-    let errand = Some(EvictionTask::TakeDepartures);
-    let request = postcards::encode(&UsageRequest { hashes, errand });
     let mut taken = Vec::new();
     loop {
         let mut front = Connection { wall: AFTER_DEADLINE, ..Connection::default() };
-        let reply = front.call(master.store(), ask(Op::Usage, &[0; 8], &request));
+        let reply = front.call(master.store(), ask(Op::Usage, &[0; 8], &request()));
         assert_eq!(reply.status, Status::Ok);
-        let (_, rest) = postcards::decode_front::<TableUsage>(&reply.value).unwrap();
-        let page: Vec<Departure> = postcards::decode(rest).unwrap();
+        let page = keys_in(&reply.value);
         if page.is_empty() {
             return taken;
         }
-        taken.extend(page.into_iter().map(|departure| departure.key));
+        taken.extend(page);
     }
 }
 
@@ -105,7 +113,33 @@ fn only_the_source_of_an_aborted_move_hands_out_the_expired_keys() {
     assert!(take_departures(&masters[1]).is_empty());
 }
 
+#[test]
+fn a_master_without_its_lease_hands_out_the_expired_keys_and_nothing_else() {
+    let [master, _] = masters();
+    let store = master.store();
+    let request = request();
+    let read = || ask(Op::Read, b"k", b"");
+    let mut front = Connection { wall: AFTER_DEADLINE, ..Connection::default() };
+    let mut taken = Vec::new();
+    loop {
+        let asks = [read(), ask(Op::Usage, &[0; 8], &request), read()];
+        let ids = front.send_under(store, MasterLease::Gone, &asks);
+        front.session.release(store, WallClock::STOPPED, || MasterLease::Gone, &mut front.out);
+        let replies = front.replies();
+        let [first, usage, last] = [0, 1, 2].map(|at| &replies[&ids[at]]);
+        assert_eq!([first.status, last.status], [Status::WrongServer; 2]);
+        if usage.status == Status::WrongServer {
+            break;
+        }
+        let page = keys_in(&usage.value);
+        assert!(!page.is_empty());
+        taken.extend(page);
+    }
+    assert!(taken == keys());
+}
+
 planted::caught! {
+    mutants::DEPARTURES_NEED_LEASE => a_master_without_its_lease_hands_out_the_expired_keys_and_nothing_else,
     mutants::COMMIT_DROPS_DEPARTURES => the_target_of_a_committed_move_hands_out_the_expired_keys,
     mutants::ABORT_DROPS_DEPARTURES => only_the_source_of_an_aborted_move_hands_out_the_expired_keys,
 }

@@ -18,7 +18,8 @@
 //! When the backups have acknowledged byte 1,100, [`HeldReplies::release`] sends all three.
 //!
 //! # Invariants
-//! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease.
+//! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease, unless it
+//!    hands out departures.
 //! 2. Held replies go out in the order in which they were held.
 //! 3. Held replies are bounded: [`ReplySink::is_full`] is checked before each operation.
 
@@ -372,6 +373,26 @@ impl<'s> ReplySink<'s> {
             }
             Visibility::After(position) => self.held.push(position, appended, header, item),
         }
+    }
+
+    /// Sends an item that needs no lease. It overtakes the answers from `start` on, whose lease is
+    /// not checked yet. Returns where those begin then.
+    #[cold]
+    pub(super) fn put_without_lease(
+        &mut self,
+        start: usize,
+        durable: Durable,
+        header: &Header,
+        item: &ResponseItem<'_>,
+    ) -> usize {
+        self.status = item.status;
+        self.replies.finish();
+        let mut unchecked = self.replies.out.split_off(start);
+        self.replies.push(durable, header, item);
+        self.replies.finish();
+        let start = self.replies.len();
+        self.replies.out.append(&mut unchecked);
+        start
     }
 
     /// Sends the output, and an envelope with one large item. Without the lease, does nothing and

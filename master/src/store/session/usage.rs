@@ -1,12 +1,14 @@
 //! Reports a table's usage on this master.
 
-use ramkeep_wire::data::{EvictionTask, Item, Op, Status, TableUsage, UsageRequest};
+use ramkeep_wire::data::{EvictionTask, Item, Op, ResponseItem, Status, TableUsage, UsageRequest};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
-use ramkeep_wire::{KeyHash, postcards};
+use ramkeep_wire::{KeyHash, LogPosition, postcards};
 
 use super::batch::OperationBatch;
 use super::replies::response;
+use crate::log::Visibility;
+use crate::mutants;
 use crate::state::{RefusedOp, are_valid_ranges, whole};
 use crate::store::eviction;
 
@@ -84,8 +86,27 @@ impl OperationBatch<'_> {
         let mut answer = postcards::encode(&usage);
         answer.extend(departures.iter().flat_map(postcards::encode));
         let end = if is_prompt { durable } else { writer.log().appended_position() };
-        let visibility = self.store.durability().visibility(end);
-        self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &answer));
+        let has_departures = is_prompt && departures.is_some_and(|page| !page.is_empty());
+        self.put_usage(reply, &response(item.id, Status::Ok, &answer), end, has_departures);
         Ok(())
+    }
+
+    /// Sends an answer when the log is durable up to `end`.
+    fn put_usage(
+        &mut self,
+        reply: &Header,
+        answer: &ResponseItem<'_>,
+        end: LogPosition,
+        has_departures: bool,
+    ) {
+        // Without the lease, a redirect would replace the only copy of the departures. An empty answer
+        // does need it, or a front could keep asking a master that was replaced.
+        let needs_lease = !has_departures || mutants::DEPARTURES_NEED_LEASE.is_planted();
+        match self.store.durability().visibility(end) {
+            Visibility::Now(durable) if !needs_lease => {
+                self.start = self.output.put_without_lease(self.start, durable, reply, answer);
+            }
+            visibility => self.output.put(visibility, false, reply, answer),
+        }
     }
 }
