@@ -247,8 +247,11 @@ impl<'a> SickCase<'a> {
             facts! { status: warning, doctor: diagnosis, unavailable_ms: ms(load.tally().slowest_write), whole_ms: whole_ms },
         );
         load.check(&access, &AllowedLoss::none(), &mut report).await?;
+        // A frozen server looks dead. Three others can restore all copies, and `doctor` then has nothing to name.
+        let may_have_healed =
+            self.sickness == Sickness::FrozenDisk && args.machines > 3 && !crashed.is_empty();
         report.check(facts! {
-            faults_unnamed: u64::from(warning.is_none() || diagnosis.is_none()),
+            faults_unnamed: u64::from(warning.is_none() || (diagnosis.is_none() && !may_have_healed)),
             new_clients_failed: u64::from(newcomer.is_err()),
             wrong_verdicts: u64::from(is_whole_too_soon),
             expired_early: EXPIRING_KEYS - kept,
