@@ -10,6 +10,8 @@ use ramkeep_wire::data::Status;
 use crate::common::{Cluster, Fault};
 
 const MAYBE_APPLIED: Error = Error::Timeout { maybe_applied: true };
+/// The error of a call says how far it got, so a busy machine needs the time to get that far.
+const SHORT_DEADLINE: Duration = Duration::from_millis(500);
 
 async fn table(cluster: &Cluster) -> Table {
     let client = cluster.client().await;
@@ -80,7 +82,9 @@ async fn a_malformed_answer_ends_the_connection_and_not_the_client() {
 async fn the_deadline_ends_an_unanswered_operation() {
     let cluster = Cluster::start(1);
     let long_deadline = table(&cluster).await;
-    let short_deadline = long_deadline.with_deadline(Duration::from_millis(50));
+    // A call that is still connecting at its deadline was never sent.
+    long_deadline.write(b"k", b"v").await.unwrap();
+    let short_deadline = long_deadline.with_deadline(SHORT_DEADLINE);
     cluster.inject(&[Fault::Silence, Fault::Silence]);
     assert_eq!(short_deadline.write(b"k", b"v").await, Err(MAYBE_APPLIED));
     let not = Error::Timeout { maybe_applied: false };
@@ -106,7 +110,7 @@ async fn operations_given_up_do_not_disturb_others() {
 
 #[tokio::test]
 async fn the_error_names_the_address_of_an_unreachable_coordinator() {
-    let builder = Client::builder().deadline(Duration::from_millis(100));
+    let builder = Client::builder().deadline(SHORT_DEADLINE);
     let nobody = "127.0.0.1:1";
     let error = builder.coordinators([nobody]).connect().await;
     match error.unwrap_err() {
@@ -146,7 +150,7 @@ async fn requests_wait_for_a_leader_until_the_deadline() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     cluster.depose_coordinator(true);
-    let short_deadline = client.with_deadline(Duration::from_millis(50));
+    let short_deadline = client.with_deadline(SHORT_DEADLINE);
     // It was not sent: it has no client lease, which only a leader gives.
     let error = short_deadline.create_table("t").await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
@@ -187,7 +191,7 @@ fn a_call_ends_at_its_deadline_while_the_runtime_that_connected_it_is_idle() {
     let table = home.block_on(table(&cluster));
     home.block_on(table.write("k", "v")).unwrap();
     cluster.inject(&[Fault::Silence, Fault::Silence]);
-    let short_deadline = table.with_deadline(Duration::from_millis(50));
+    let short_deadline = table.with_deadline(SHORT_DEADLINE);
     assert_eq!(current_thread().block_on(short_deadline.write("k", "w")), Err(MAYBE_APPLIED));
 }
 
@@ -218,7 +222,7 @@ fn a_blocking_client_needs_no_runtime() {
     assert!(table.multi_write(&[("k", "v")])[0].is_ok());
     assert_eq!(table.scan().map(Result::unwrap).count(), 2);
     cluster.inject(&[Fault::Silence]);
-    let short_deadline = table.with_deadline(Duration::from_millis(50));
+    let short_deadline = table.with_deadline(SHORT_DEADLINE);
     assert!(matches!(short_deadline.remove("k"), Err(Error::Timeout { .. })));
 }
 
@@ -251,6 +255,6 @@ async fn callers_that_sleep_get_their_retries_and_deadlines() {
     cluster.inject(&[Fault::Respond(Status::RetryLater), Fault::ApplyAndDisconnect]);
     assert_eq!(table.increment("n", 1).await, Ok(1));
     cluster.inject(&[Fault::Silence]);
-    let short_deadline = table.with_deadline(Duration::from_millis(50));
+    let short_deadline = table.with_deadline(SHORT_DEADLINE);
     assert_eq!(short_deadline.increment("n", 1).await, Err(MAYBE_APPLIED));
 }
