@@ -221,6 +221,7 @@ impl<'a> SickCase<'a> {
                 .await?;
         load.wait_for_writes().await?;
         let mut crashes = watchers::new_crashes(&access).await;
+        let victim_id = self.site.cluster.servers[self.victim].announcement.id;
 
         self.fall_sick().await?;
         let (warning, newcomer) =
@@ -248,8 +249,9 @@ impl<'a> SickCase<'a> {
         );
         load.check(&access, &AllowedLoss::none(), &mut report).await?;
         // A frozen server looks dead. Three others can restore all copies, and `doctor` then has nothing to name.
-        let may_have_healed =
-            self.sickness == Sickness::FrozenDisk && args.machines > 3 && !crashed.is_empty();
+        let may_have_healed = self.sickness == Sickness::FrozenDisk
+            && args.machines > 3
+            && crashed.contains(&victim_id);
         report.check(facts! {
             faults_unnamed: u64::from(warning.is_none() || (diagnosis.is_none() && !may_have_healed)),
             new_clients_failed: u64::from(newcomer.is_err()),
