@@ -13,7 +13,7 @@ fn the_commands_of_the_deployment_page_work() {
     assert!(PAGE.contains(UNSHARE));
     let directory = tempfile::tempdir().unwrap();
     let binaries = Path::new(env!("CARGO_BIN_EXE_ramkeep")).parent().unwrap();
-    let path = format!("{}:{}:/usr/sbin", binaries.display(), env!("PATH"));
+    let path = format!("{}:{}:/usr/sbin", binaries.display(), std::env::var("PATH").unwrap());
     let run = |script: &str| {
         Command::new("timeout")
             .args(["--signal=KILL", "120"])

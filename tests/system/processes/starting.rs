@@ -27,7 +27,7 @@ impl Workshop {
     fn shell(&self, line: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-ec", line]).current_dir(&self.0).env_clear();
-        shell.env("PATH", env!("PATH")).env("R", ramkeep().get_program());
+        shell.env("PATH", std::env::var("PATH").unwrap()).env("R", ramkeep().get_program());
         shell
     }
 
