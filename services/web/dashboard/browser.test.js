@@ -12,6 +12,8 @@ import { chromium } from "playwright-core";
 const { RAMKEEP_BINARY: binary, SCREENSHOTS: pictures, ...inherited } = process.env;
 /** The charts fill meanwhile. */
 const PICTURE_AFTER_MS = 10_000;
+/** A move gives way to repairs and to clients. Without optimisation, it then takes half a minute. */
+const WAIT_TIMEOUT_MS = 180_000;
 const MARKUP = '<img src=x onerror="document.title=1">';
 
 test("the page follows a crash, a join, a new leader and the loss of its coordinator", async (t) => {
@@ -40,6 +42,7 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking"] });
   t.after(() => browser.close());
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
+  page.setDefaultTimeout(WAIT_TIMEOUT_MS);
   const [errors, origin] = [[], `http://${follower.http}/`];
   page.on("pageerror", (error) => errors.push(error.message));
   page.on("request", (request) => request.url().startsWith(origin) || errors.push(request.url()));
