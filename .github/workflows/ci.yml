@@ -22,7 +22,7 @@ jobs:
         # Its seeds would outlast the limit of a job, so six jobs share them.
         script: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
-          && '["run quick", "run", "soak simulators loom fuzz"]'
+          && '["run quick", "run", "soak simulators loom fuzz", "soak upgrade"]'
           || '["soak --part 1/6", "soak --part 2/6 seeds", "soak --part 3/6 seeds",
           "soak --part 4/6 seeds", "soak --part 5/6 seeds", "soak --part 6/6 seeds"]') }}
     steps:
