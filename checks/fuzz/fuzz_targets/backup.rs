@@ -69,23 +69,18 @@ fuzz_target!(|steps: Vec<BackupInput>| {
                 }
             }
             BackupInput::Free { from, master, segments } => {
-                let segments: Vec<_> = segments.iter().map(|&id| SegmentId(id.into())).collect();
                 let request = BackupRequest::Free {
                     master: ServerId(master.into()),
-                    segments: segments.clone(),
+                    segments: segments.iter().map(|&id| SegmentId(id.into())).collect(),
                 };
-                if ask(&mut backup, now, from, request) == BackupResponse::Done {
-                    for segment in segments {
-                        acknowledged.remove(&(ServerId(master.into()), segment));
-                    }
-                }
+                ask(&mut backup, now, from, request, &mut acknowledged);
             }
             BackupInput::Inventory { from, master, after } => {
                 let request = BackupRequest::Inventory {
                     master: ServerId(master.into()),
                     after: after.map(|id| SegmentId(id.into())),
                 };
-                ask(&mut backup, now, from, request);
+                ask(&mut backup, now, from, request, &mut acknowledged);
             }
             BackupInput::Fetch { from, master, segment, offset, length } => {
                 let request = BackupRequest::Fetch {
@@ -94,13 +89,11 @@ fuzz_target!(|steps: Vec<BackupInput>| {
                     offset,
                     length,
                 };
-                ask(&mut backup, now, from, request);
+                ask(&mut backup, now, from, request, &mut acknowledged);
             }
             BackupInput::RawRequest { from, bytes } => {
-                if let Ok(request) = postcards::decode::<BackupRequest>(&bytes)
-                    && !matches!(request, BackupRequest::Free { .. })
-                {
-                    ask(&mut backup, now, from, request);
+                if let Ok(request) = postcards::decode::<BackupRequest>(&bytes) {
+                    ask(&mut backup, now, from, request, &mut acknowledged);
                 }
             }
             BackupInput::Fence(master) => backup.fence(ServerId(master.into())),
@@ -172,8 +165,9 @@ fn ask(
     now: Micros,
     from: u8,
     request: BackupRequest,
-) -> BackupResponse {
-    let answer = backup.handle_request(now, Party::server(ServerId(from.into())), request);
+    acknowledged: &mut Acknowledged,
+) {
+    let answer = backup.handle_request(now, Party::server(ServerId(from.into())), request.clone());
     let payload = [&postcards::encode(&answer.response), answer.bytes].concat();
     assert!(payload.len() <= MAX_PAYLOAD);
     let (read, rest) = BackupResponse::read(&payload).expect("an answer can be read");
@@ -182,7 +176,20 @@ fn ask(
         assert!(replicas.len() <= MAX_INVENTORY);
         assert!(replicas.is_sorted_by_key(|replica| replica.segment));
     }
-    read
+    if read == BackupResponse::Done {
+        acknowledged.retain(|(master, segment), _| !frees(&request, *master, *segment));
+    }
+}
+
+fn frees(request: &BackupRequest, of: ServerId, segment: SegmentId) -> bool {
+    match request {
+        BackupRequest::Free { master, segments } => *master == of && segments.contains(&segment),
+        // The protocol wants them ascending, and promises nothing to a master that mixes them up.
+        BackupRequest::Keep { master, segments } => {
+            *master == of && !(segments.is_sorted() && segments.contains(&segment))
+        }
+        _ => false,
+    }
 }
 
 /// Kills the backup, fences all masters, waits for their leases, and checks all replicas.
