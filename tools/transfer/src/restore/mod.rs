@@ -19,7 +19,7 @@
 //! # Invariants
 //! 1. The cluster is not changed before all files that the tables need are read and found whole.
 //! 2. A table has its name only once it is complete and synced, with its rights and its quota.
-//! 3. A table that exists is never written to, except for the registry of the [`fronts`]. Only
+//! 3. A table that exists is never written to, except for the registry of the fronts. Only
 //!    `--replace` drops it, when its successor is complete.
 
 mod capacity;
