@@ -189,7 +189,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Appends a group of 1 to [`MAX_GROUP_ENTRIES`] entries to the head, whole, opening a new head
+    /// Appends a group of 1 to `MAX_GROUP_ENTRIES` entries to the head, whole, opening a new head
     /// if the log then has at most `budget` segments. Does not guarantee that it is durable.
     ///
     /// # Errors
