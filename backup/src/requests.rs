@@ -59,8 +59,10 @@ impl<S: FrameStore> Backup<S> {
                 }
                 BackupResponse::Done
             }
-            BackupRequest::Keep { master, segments } => {
+            BackupRequest::Keep { master, mut segments } => {
                 self.masters.check_may_free(from, master)?;
+                // A search in a list that is out of order would miss listed replicas, and free them.
+                segments.sort_unstable();
                 self.replicas.free_except(&mut self.storage, master, &segments);
                 BackupResponse::Done
             }

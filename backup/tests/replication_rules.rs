@@ -127,6 +127,19 @@ fn when_the_file_system_is_full_there_are_frames_left_to_clean_with() {
 }
 
 #[test]
+fn keep_frees_only_the_unlisted_replicas_in_any_order() {
+    for listed in [[1, 3, 5], [5, 3, 1], [3, 5, 1]] {
+        let mut backup = backup(64);
+        (1..=5).for_each(|id| assert_eq!(open(&mut backup, id, SegmentKind::Head, 0).0, Done));
+        let segments = listed.map(SegmentId).to_vec();
+        ask(&mut backup, MASTER, BackupRequest::Keep { master: MASTER, segments });
+        let kept = inventory(&mut backup, MASTER);
+        let kept = Vec::from_iter(kept.iter().map(|replica| replica.segment.0));
+        assert_eq!(kept, [1, 3, 5], "{listed:?}");
+    }
+}
+
+#[test]
 fn an_overlap_must_be_what_is_held() {
     let (mut backup, mut segment) = opened(100);
     segment.grow(100);

@@ -184,10 +184,7 @@ fn ask(
 fn frees(request: &BackupRequest, of: ServerId, segment: SegmentId) -> bool {
     match request {
         BackupRequest::Free { master, segments } => *master == of && segments.contains(&segment),
-        // The protocol wants them ascending, and promises nothing to a master that mixes them up.
-        BackupRequest::Keep { master, segments } => {
-            *master == of && !(segments.is_sorted() && segments.contains(&segment))
-        }
+        BackupRequest::Keep { master, segments } => *master == of && !segments.contains(&segment),
         _ => false,
     }
 }
