@@ -1,7 +1,9 @@
 //! Asks each master of a table for its counts.
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Departure, EvictionTask, Op, TableCounts, TableUsage, UsageRequest};
+use ramkeep_wire::data::{
+    Departure, EvictionTask, HashRanges, Op, TableCounts, TableUsage, UsageRequest,
+};
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
 use crate::encoded::EncodedOperation;
@@ -18,6 +20,9 @@ pub struct UsageOfMasters {
 }
 
 impl UsageOfMasters {
+    /// The range of a whole table.
+    pub const ALL_HASHES: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+
     /// Queries the masters in sequence. `task` gives each master's eviction task, by
     /// its index.
     pub async fn ask(
@@ -26,18 +31,18 @@ impl UsageOfMasters {
         run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
     ) -> Result<Self, Error> {
         let mut usage = Self::default();
-        usage.gather(table, task, run).await.map(|()| usage)
+        usage.gather(table, vec![Self::ALL_HASHES], task, run).await.map(|()| usage)
     }
 
-    /// As [`Self::ask`], but an error leaves the answers of the masters before it.
+    /// As [`Self::ask`], but only for the owners of `hashes`. An error leaves the answers before it.
     pub async fn gather(
         &mut self,
         table: TableId,
+        mut hashes: HashRanges,
         task: impl Fn(usize) -> Option<EvictionTask>,
         run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
     ) -> Result<(), Error> {
         let Self { masters: all, departures } = self;
-        let mut hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
         while let Some(&(first, _)) = hashes.first() {
             let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
             let value = postcards::encode(&UsageRequest { hashes, errand: task(all.len()) });

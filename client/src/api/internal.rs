@@ -1,6 +1,6 @@
 //! Internal API for the Redis front and the command line. Any release may change it.
 
-use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::coordinator::{Request, Tablet};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
@@ -109,4 +109,10 @@ pub fn master_of(table: &Table, key: &[u8]) -> Option<ServerId> {
 #[must_use]
 pub fn is_on_one_master(table: &Table) -> bool {
     table.shard.lock_own().is_ok_and(|state| state.session.is_on_one_master(table.id()))
+}
+
+/// The tablets of a table in the client's map, in the order of their hashes.
+#[must_use]
+pub fn tablets_of(table: &Table) -> Option<Vec<Tablet>> {
+    Some(table.shard.lock_own().ok()?.session.tablets_of(table.id())?.to_vec())
 }

@@ -22,8 +22,8 @@ use crate::state::answer::RefusedOp;
 use crate::state::clock::WallTimer;
 use crate::state::tablets::{Owned, Tablets};
 
-/// The keys of a table are forgotten when no front has asked for this long. A front asks the masters
-/// in turn, so this is well above the time for which it waits for one.
+/// The keys of a table are forgotten when no front has asked for this long. This is well above
+/// the time for which a front waits for one answer.
 const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An answer counts as received if a front asks again this much later.

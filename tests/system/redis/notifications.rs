@@ -105,6 +105,28 @@ fn no_expiry_is_lost_when_its_master_stops_or_was_killed_before() {
     }
 }
 
+#[test]
+#[ignore = "long"]
+fn a_master_that_hangs_delays_no_event_of_the_others() {
+    // With replicas, the other masters would wait for their hanging backup.
+    let (cluster, address) = cluster_with_front("--servers 3 --replicas 0 --suspect-after 30s");
+    let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));
+    redis.ask("CONFIG SET notify-keyspace-events Ex; SET first 1");
+    listener.ask("SUBSCRIBE __keyevent@0__:expired");
+    cluster.json(&["balance", "off"]);
+    cluster.json(&["move", "resp-channels", "--to", "2"]);
+    cluster.json(&["move", "db0", "--to", "2"]);
+    cluster.json(&["move", "db0", "--range", "0-7", "--to", "1"]);
+    // About half of these keys lie on each master.
+    redis.ask(&Vec::from_iter((0..64).map(|key| format!("SET {key} v PX 2000"))).join("; "));
+    let hanging = cluster.of_role("server").into_iter().find(|server| server.id == 1).unwrap();
+    suspend(hanging.pid);
+    let event = listener.receive();
+    send(hanging.pid, Signal::CONT);
+    assert_eq!(event.expect("an event of server 2").2[1].1, "__keyevent@0__:expired");
+    (1..64).for_each(|count| assert!(listener.receive().is_some(), "{count} have come"));
+}
+
 /// The removal of the key `end` shows that no further event follows.
 fn assert_each_expires_once(redis: &mut Connection, listener: &mut Connection, keys: usize) {
     let mut expired = BTreeSet::new();

@@ -3,6 +3,8 @@
 use std::task::Waker;
 
 use ramkeep_wire::coordinator::Request;
+#[cfg(feature = "shell")]
+use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::data::Item;
 use ramkeep_wire::{Micros, ServerId, TableId};
 
@@ -135,6 +137,12 @@ impl<L: Clone> ClientSession<L> {
     #[must_use]
     pub fn is_on_one_master(&self, table: TableId) -> bool {
         self.cluster.routes().is_on_one_master(table)
+    }
+
+    /// The tablets of a table in the cached map.
+    #[cfg(feature = "shell")]
+    pub(crate) fn tablets_of(&self, table: TableId) -> Option<&[Tablet]> {
+        Some(&self.cluster.routes().table(table)?.tablets)
     }
 
     /// The sorted masters of a commit's keys, or none if the cached map lets it take one phase.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_client::internal::{Attempt, CommitKind, EncodedOperation, PendingChange, Stamp};
 use ramkeep_client::{AnyOperation, Error, NewObject, Object, Outcome};
+use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::data::Attributes;
 use ramkeep_wire::transaction::Change;
 use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
@@ -65,6 +66,11 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// Whether the host's map has the whole table on one master.
     fn is_on_one_master(&self, _table: &Self::Table) -> bool {
         false
+    }
+
+    /// The tablets of a table in the host's map, in the order of their hashes. They may be outdated.
+    fn tablets_of(&self, _table: &Self::Table) -> Option<Vec<Tablet>> {
+        None
     }
 
     /// Whether the commits of all commands are fast, and so wait for no disk.

@@ -4,9 +4,11 @@
 //! 1. An event is queued only after its removal is acknowledged, and is published at most once. So it may be
 //!    lost, but is never invented.
 //! 2. The cluster stores the setting, so it holds for all fronts.
+//! 3. No master is asked only after another has answered. A master that is not asked forgets its keys, so
+//!    one outage would lose the events of all.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::pin;
 use std::rc::Rc;
@@ -16,9 +18,9 @@ use bytes::Bytes;
 use futures_util::future::select;
 use ramkeep_client::internal::{EncodedOperation, UsageOfMasters};
 use ramkeep_client::{Error, Reject};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Rights;
-use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask};
+use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask, HashRanges};
+use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::{
     AtomicJob, CommandFault, Databases, FrontCore, FrontHost, HostTable, Step, TaskSignal, User,
@@ -77,6 +79,17 @@ pub struct Notifications {
     bytes: Cell<usize>,
     queued: TaskSignal,
     enabled: TaskSignal,
+    /// The sources whose answer a task waits for.
+    asked: RefCell<BTreeSet<DepartureSource>>,
+    /// The error that was logged last for each database.
+    last_errors: RefCell<BTreeMap<u8, Error>>,
+}
+
+/// The part of a database that one master has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct DepartureSource {
+    db: u8,
+    master: Option<ServerId>,
 }
 
 impl Notifications {
@@ -104,13 +117,19 @@ impl Notifications {
         }
     }
 
-    /// Takes the expired and evicted keys from the masters of a database. Returns how many there were.
-    async fn collect<H: FrontHost>(&self, db: u8, table: &HostTable<H>) -> Result<usize, Error> {
+    /// Takes the expired and evicted keys from the owners of `hashes`. Returns how many there were.
+    async fn collect<H: FrontHost>(
+        &self,
+        db: u8,
+        table: &HostTable<H>,
+        hashes: HashRanges,
+    ) -> Result<usize, Error> {
         let run =
             async |operation: &EncodedOperation| table.run_all(1, |_| operation).await.remove(0);
         let mut usage = UsageOfMasters::default();
         // One master's outage must not lose the keys that others have handed out.
-        let asked = usage.gather(table.id, |_| Some(EvictionTask::TakeDepartures), run).await;
+        let asked =
+            usage.gather(table.id, hashes, |_| Some(EvictionTask::TakeDepartures), run).await;
         let count = usage.departures.len();
         for Departure { cause, key } in usage.departures {
             self.record(KeyEvent::Departed(cause), db, &key.into());
@@ -122,8 +141,13 @@ impl Notifications {
     /// write, whose key may expire before the next round. That round reports an error.
     pub(super) async fn follow_new_table<H: FrontHost>(&self, db: u8, table: &HostTable<H>) {
         if db < DATABASES && self.classes.get().wants_departures() {
-            let _ = self.collect(db, table).await;
+            let _ = self.collect(db, table, vec![UsageOfMasters::ALL_HASHES]).await;
         }
+    }
+
+    /// Whether to take more keys from the masters. Half of the queue is kept for the events of commands.
+    fn takes_departures(&self) -> bool {
+        self.classes.get().wants_departures() && self.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2
     }
 
     fn push(&self, channel: Bytes, message: Bytes) {
@@ -240,25 +264,43 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
 
 async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
     let notifications = &front.notifications;
-    let mut last_errors = [const { None }; DATABASES as usize];
     loop {
         notifications.enabled.until(|| notifications.classes.get().wants_departures()).await;
-        let mut may_have_more = false;
-        for (db, last_error) in (0..).zip(&mut last_errors) {
-            let has_capacity = notifications.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2;
-            let Some(table) = front.databases.known(db).filter(|_| has_capacity) else { continue };
-            match notifications.collect(db, &table).await {
-                Ok(count) => may_have_more |= count >= MAX_GROUP,
-                Err(Error::TableNotFound) => front.databases.invalidate(),
-                Err(error) if last_error.as_ref() == Some(&error) => {}
-                Err(error) => {
-                    tracing::warn!(db, %error, "cannot learn of expired and evicted keys");
-                    *last_error = Some(error);
+        for db in 0..DATABASES {
+            let Some(table) = front.databases.known(db) else { continue };
+            for (master, hashes) in table.hashes_by_master() {
+                let source = DepartureSource { db, master };
+                if notifications.asked.borrow_mut().insert(source) {
+                    front.host.spawn(take_departures(front.clone(), source, table.clone(), hashes));
                 }
             }
         }
-        if !may_have_more {
-            front.host.sleep(DEPARTURE_INTERVAL).await;
-        }
+        front.host.sleep(DEPARTURE_INTERVAL).await;
     }
+}
+
+/// Asks one source until it has few keys left.
+async fn take_departures<H: FrontHost>(
+    front: Rc<FrontCore<H>>,
+    source: DepartureSource,
+    table: Rc<HostTable<H>>,
+    hashes: HashRanges,
+) {
+    let notifications = &front.notifications;
+    let db = source.db;
+    while notifications.takes_departures() {
+        match notifications.collect(db, &table, hashes.clone()).await {
+            Ok(count) if count >= MAX_GROUP => continue,
+            Ok(_) => {}
+            Err(Error::TableNotFound) => front.databases.invalidate(),
+            Err(error) => {
+                let last = notifications.last_errors.borrow_mut().insert(db, error.clone());
+                if last.as_ref() != Some(&error) {
+                    tracing::warn!(db, %error, "cannot learn of expired and evicted keys");
+                }
+            }
+        }
+        break;
+    }
+    notifications.asked.borrow_mut().remove(&source);
 }

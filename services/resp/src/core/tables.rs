@@ -1,12 +1,13 @@
 //! An open table, and the plain operations that the core runs on it.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ramkeep_client::internal::{EncodedOperation, ScanStep, UsageOfMasters, scan_step};
 use ramkeep_client::{AnyOperation, Error, Object, Operation, Outcome, Reject};
-use ramkeep_wire::data::EvictionTask;
-use ramkeep_wire::{ProtocolVersion, TableId, Version};
+use ramkeep_wire::data::{EvictionTask, HashRanges};
+use ramkeep_wire::{ProtocolVersion, ServerId, TableId, Version};
 
 use super::{FrontHost, HostTransaction};
 use crate::data::KeyListing;
@@ -67,6 +68,18 @@ impl<H: FrontHost> HostTable<H> {
     pub fn is_on_one_master(&self) -> bool {
         self.host.cluster_version() >= ProtocolVersion::V15
             && self.host.is_on_one_master(&self.handle)
+    }
+
+    /// Divides all hashes among the masters that the host's map names. Without a map, they are one part.
+    pub(super) fn hashes_by_master(&self) -> BTreeMap<Option<ServerId>, HashRanges> {
+        let Some(tablets) = self.host.tablets_of(&self.handle) else {
+            return BTreeMap::from([(None, vec![UsageOfMasters::ALL_HASHES])]);
+        };
+        let mut parts = BTreeMap::<_, HashRanges>::new();
+        for tablet in tablets {
+            parts.entry(Some(tablet.owner)).or_default().push((tablet.first, tablet.last));
+        }
+        parts
     }
 
     pub async fn run(&self, operation: Operation<'_>) -> Result<Outcome, Error> {

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
     Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, cluster_version, is_on_one_master,
-    master_of, run_all, run_wait, stamp,
+    master_of, run_all, run_wait, stamp, tablets_of,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::clock;
+use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
 use super::FrontSettings;
@@ -104,6 +105,10 @@ impl FrontHost for ClientHost {
 
     fn is_on_one_master(&self, table: &Table) -> bool {
         is_on_one_master(table)
+    }
+
+    fn tablets_of(&self, table: &Table) -> Option<Vec<Tablet>> {
+        tablets_of(table)
     }
 
     fn has_fast_commits(&self) -> bool {
