@@ -324,7 +324,8 @@ impl FrontArgs {
         *unready_reason.lock() = Some("the front stops".to_owned());
         if timeout(connect.deadline, front.drain()).await.is_err() {
             tracing::warn!(
-                "commands have not ended in time; they may still take effect. The front waits for pops under way"
+                "commands or keyspace notifications have not ended in time; they may still take effect. \
+                 The front waits for pops under way"
             );
             tokio::select! {
                 // A blocking pop may have removed an element, which only its reply can deliver.

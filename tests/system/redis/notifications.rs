@@ -127,6 +127,26 @@ fn a_master_that_hangs_delays_no_event_of_the_others() {
     (1..64).for_each(|count| assert!(listener.receive().is_some(), "{count} have come"));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_front_that_stops_publishes_its_waiting_events() {
+    let (cluster, address) = cluster_without_failover();
+    let mut stopping = front(&cluster, &[]);
+    let mut redis = connect(&stopping.member.address);
+    let mut listener = connect(&address);
+    redis.ask("CONFIG SET notify-keyspace-events Eg");
+    listener.ask("SUBSCRIBE __keyevent@0__:del");
+    // One command queues the events of many commits.
+    let keys = Vec::from_iter((0..3_000).map(|key| key.to_string()));
+    assert_eq!(redis.ask(&format!("MSET {} v", keys.join(" v "))), "+OK");
+    assert_eq!(redis.ask(&format!("DEL {}", keys.join(" "))), ":3000");
+    send(stopping.member.pid, Signal::TERM);
+    assert!(stopping.process.child.wait().unwrap().success());
+    connect(&address).ask("PUBLISH __keyevent@0__:del end");
+    let events = std::iter::repeat_with(|| listener.receive().unwrap().2[2].1.clone());
+    assert_eq!(events.take_while(|key| key != "end").count(), keys.len());
+}
+
 /// The removal of the key `end` shows that no further event follows.
 fn assert_each_expires_once(redis: &mut Connection, listener: &mut Connection, keys: usize) {
     let mut expired = BTreeSet::new();

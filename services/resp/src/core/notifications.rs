@@ -34,6 +34,8 @@ const SETTING: &[u8] = b"notify-keyspace-events";
 const SETTING_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it asks the masters for expired and evicted keys.
 const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
+/// A front that stops gives up its events when it has published none for this long.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The letters of the setting, in the order in which Redis prints them. `A` stands for the first ten.
 const LETTERS: &[u8] = b"g$lshzxetdnKEm";
 const ALL_TYPES: u16 = (1 << 10) - 1;
@@ -83,6 +85,7 @@ pub struct Notifications {
     asked: RefCell<BTreeSet<DepartureSource>>,
     /// The error that was logged last for each database.
     last_errors: RefCell<BTreeMap<u8, Error>>,
+    is_stopping: Cell<bool>,
 }
 
 /// The part of a database that one master has.
@@ -147,7 +150,9 @@ impl Notifications {
 
     /// Whether to take more keys from the masters. Half of the queue is kept for the events of commands.
     fn takes_departures(&self) -> bool {
-        self.classes.get().wants_departures() && self.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2
+        !self.is_stopping.get()
+            && self.classes.get().wants_departures()
+            && self.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2
     }
 
     fn push(&self, channel: Bytes, message: Bytes) {
@@ -170,6 +175,25 @@ impl Notifications {
         front.host.spawn(follow_setting(front.clone()));
         front.host.spawn(publish(front.clone()));
         front.host.spawn(follow_departures(front.clone()));
+    }
+
+    /// Leaves further keys to other fronts, and waits until the events of this one are published.
+    pub async fn flush(&self, host: &impl FrontHost) {
+        self.is_stopping.set(true);
+        let mut progressed = host.now();
+        while self.bytes.get() > 0 || !self.asked.borrow().is_empty() {
+            let bytes = self.bytes.get();
+            host.sleep(DEPARTURE_INTERVAL).await;
+            if self.bytes.get() != bytes {
+                progressed = host.now();
+            } else if host.now().since(progressed) >= FLUSH_TIMEOUT {
+                tracing::warn!(
+                    bytes,
+                    "a master does not answer; keyspace notifications may be lost"
+                );
+                return;
+            }
+        }
     }
 
     /// Reads the setting. If the cluster does not answer soon, returns the last one.
@@ -270,7 +294,9 @@ async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
             let Some(table) = front.databases.known(db) else { continue };
             for (master, hashes) in table.hashes_by_master() {
                 let source = DepartureSource { db, master };
-                if notifications.asked.borrow_mut().insert(source) {
+                if notifications.takes_departures()
+                    && notifications.asked.borrow_mut().insert(source)
+                {
                     front.host.spawn(take_departures(front.clone(), source, table.clone(), hashes));
                 }
             }

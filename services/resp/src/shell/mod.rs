@@ -135,13 +135,14 @@ impl Front {
         self.logins.follow(passwords);
     }
 
-    /// Begins no further command, and waits until those that run are answered.
+    /// Begins no further command, and waits until those that run are answered and all events are published.
     pub async fn drain(&self) {
         self.is_stopping.set(true);
         self.clients.borrow().values().for_each(|client| client.caller.request_close());
         while self.busy.get() > 0 || self.core.has_subscribers() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
+        self.core.notifications.flush(&*self.core.host).await;
     }
 
     /// After a drain that was cut short, waits for the blocking commands, which may have an element.
