@@ -38,6 +38,8 @@ const PAGE_BYTES: usize = 64 << 10;
 pub(crate) struct Departures {
     tables: BTreeMap<TableId, SubscribedTable>,
     bytes: usize,
+    /// The keys that a front wanted and that did not fit, since the last warning.
+    lost: u64,
     pub(crate) is_paused: bool,
     is_draining: bool,
     next_check: WallTimer,
@@ -119,16 +121,22 @@ impl Departures {
             if self.bytes < MAX_BYTES {
                 self.bytes += size(&departure);
                 subscribed.queue.push_back((end, departure));
+            } else if subscribed.is_asked {
+                self.lost += 1;
             }
         }
     }
 
-    /// Forgets the tables that no front subscribes to any more.
+    /// Forgets the tables that no front subscribes to any more, and warns of lost keys.
     pub(crate) fn forget_unsubscribed(&mut self, now: WallTime) {
         if self.next_check.is_active(now) {
             return;
         }
         self.next_check = WallTimer::new(now, TIMEOUT_CHECK_INTERVAL);
+        if self.lost > 0 {
+            let keys = std::mem::take(&mut self.lost);
+            tracing::warn!(keys, "keyspace notifications are lost: fronts take them too slowly");
+        }
         let is_unsubscribed = |_: &TableId, subscribed: &mut SubscribedTable| {
             !subscribed
                 .timer

@@ -79,6 +79,8 @@ pub struct Notifications {
     classes: Cell<EventClasses>,
     queue: RefCell<VecDeque<Step>>,
     bytes: Cell<usize>,
+    /// The messages that did not fit the queue, since the last warning.
+    lost: Cell<u64>,
     queued: TaskSignal,
     enabled: TaskSignal,
     /// The sources whose answer a task waits for.
@@ -162,6 +164,8 @@ impl Notifications {
             self.bytes.update(|bytes| bytes + step.size());
             self.queue.borrow_mut().push_back(step);
             self.queued.raise();
+        } else {
+            self.lost.update(|lost| lost + 1);
         }
     }
 
@@ -251,6 +255,13 @@ async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
             for db in 0..DATABASES {
                 let _ = front.databases.existing(db).await;
             }
+        }
+        let messages = front.notifications.lost.take();
+        if messages > 0 {
+            tracing::warn!(
+                messages,
+                "keyspace notifications are lost: too many wait to be published"
+            );
         }
         front.host.sleep(SETTING_INTERVAL).await;
     }
