@@ -72,7 +72,7 @@ fn describe(placement: Option<Placement>, is_together: bool, owners: usize) -> S
     let gathered = "to be gathered on one master, when balancing finds room";
     match placement {
         _ if is_together && owners > 1 => format!("together: {gathered}"),
-        _ if is_together => "together: that was requested".to_owned(),
+        _ if is_together => "together: a front or another client requested that".to_owned(),
         Some(Placement::OneMaster) if owners > 1 => gathered.to_owned(),
         Some(Placement::OneMaster) => "one master: that is the default".to_owned(),
         Some(Placement::Spread(cause @ SpreadCause::Moved)) => cause.explanation().to_owned(),

@@ -243,6 +243,7 @@ fn summary(status: &ClusterStatus) -> String {
     }
     match status.count_tablets(|state| state != TabletState::Normal) {
         0 => {}
+        1 => text.push_str("; one tablet is not served"),
         count => drop(write!(text, "; {count} tablets are not served")),
     }
     match status.recoveries.len() {
@@ -260,7 +261,8 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     let frames = status.servers.iter();
     let frames = frames.filter_map(|server| Some(server.heartbeat.as_ref()?.backup?.used));
     let mut text = format!(
-        "{} free, {} reclaimable; tombstones take {:.1} %, results {:.1} %; {} frames in use, {} at most\n\
+        "{} free or reserved, {} reclaimable; tombstones take {:.1} %, results {:.1} %; \
+         {} frames in use, {} at most\n\
          Cleaned {} so far, copying {:.2} bytes for each byte written; writers waited {} ms",
         Size(sum.free()),
         Size(sum.reclaimable()),
