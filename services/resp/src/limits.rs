@@ -69,7 +69,7 @@ pub const MAX_CACHED_SCRIPTS: usize = 32 << 20;
 pub const MAX_CACHED_PARTS: usize = 64 << 20;
 /// Bytes of cached keys with their objects. Above this size, the cache is cleared.
 pub const MAX_CACHED_KEYS: usize = 8 << 20;
-/// Bytes of keyspace notifications that wait to be published. Further ones are lost.
+/// Bytes of keyspace notifications that wait to be published. Further events of commands are lost.
 pub const MAX_UNPUBLISHED_EVENTS: usize = 16 << 20;
 /// The latest deadline of a hash field, in milliseconds since 1970. It is that of Redis.
 pub const MAX_FIELD_DEADLINE: i64 = (1 << 46) - 1;

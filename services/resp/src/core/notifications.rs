@@ -4,8 +4,8 @@
 //! 1. An event is queued only after its removal is acknowledged, and is published at most once. So it may be
 //!    lost, but is never invented.
 //! 2. The cluster stores the setting, so it holds for all fronts.
-//! 3. No master is asked only after another has answered. A master that is not asked forgets its keys, so
-//!    one outage would lose the events of all.
+//! 3. Each master that the map names is asked by a task of its own. A master that is not asked forgets its
+//!    keys, so in one sequence an outage would lose the events of all.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -79,14 +79,14 @@ pub struct Notifications {
     classes: Cell<EventClasses>,
     queue: RefCell<VecDeque<Step>>,
     bytes: Cell<usize>,
-    /// The messages that did not fit the queue, since the last warning.
-    lost: Cell<u64>,
+    /// Whether an event was dropped since the queue was last empty.
+    has_overflowed: Cell<bool>,
     queued: TaskSignal,
     enabled: TaskSignal,
     /// The sources whose answer a task waits for.
     asked: RefCell<BTreeSet<DepartureSource>>,
-    /// The error that was logged last for each database.
-    last_errors: RefCell<BTreeMap<u8, Error>>,
+    /// The error that was logged last for each source.
+    last_errors: RefCell<BTreeMap<DepartureSource, Error>>,
     is_stopping: Cell<bool>,
 }
 
@@ -98,8 +98,17 @@ struct DepartureSource {
 }
 
 impl Notifications {
-    /// Queues the messages for an event of the object with this key, if the setting asks for them.
+    /// Queues the event of a command, unless the queue is full.
     pub(super) fn record(&self, event: KeyEvent, db: u8, key: &Bytes) {
+        if self.bytes.get() < MAX_UNPUBLISHED_EVENTS {
+            self.enqueue(event, db, key);
+        } else if !self.has_overflowed.replace(true) {
+            tracing::warn!("keyspace notifications are lost: too many wait to be published");
+        }
+    }
+
+    /// Queues the messages for an event of the object with this key, if the setting asks for them.
+    fn enqueue(&self, event: KeyEvent, db: u8, key: &Bytes) {
         let (class, name) = match event {
             KeyEvent::Del | KeyEvent::Departed(DepartureCause::FieldsExpired) => (b'g', "del"),
             KeyEvent::Departed(DepartureCause::Expired) => (b'x', "expired"),
@@ -136,8 +145,9 @@ impl Notifications {
         let asked =
             usage.gather(table.id, hashes, |_| Some(EvictionTask::TakeDepartures), run).await;
         let count = usage.departures.len();
+        // The masters no longer have these, so each source may exceed the queue's limit by one answer.
         for Departure { cause, key } in usage.departures {
-            self.record(KeyEvent::Departed(cause), db, &key.into());
+            self.enqueue(KeyEvent::Departed(cause), db, &key.into());
         }
         asked.map(|()| count)
     }
@@ -158,15 +168,11 @@ impl Notifications {
     }
 
     fn push(&self, channel: Bytes, message: Bytes) {
-        if self.bytes.get() < MAX_UNPUBLISHED_EVENTS {
-            let step = Step::of(vec!["publish".into(), channel, message])
-                .expect("it has the arguments of its command");
-            self.bytes.update(|bytes| bytes + step.size());
-            self.queue.borrow_mut().push_back(step);
-            self.queued.raise();
-        } else {
-            self.lost.update(|lost| lost + 1);
-        }
+        let step = Step::of(vec!["publish".into(), channel, message])
+            .expect("it has the arguments of its command");
+        self.bytes.update(|bytes| bytes + step.size());
+        self.queue.borrow_mut().push_back(step);
+        self.queued.raise();
     }
 
     fn set_classes(&self, classes: EventClasses) {
@@ -181,9 +187,13 @@ impl Notifications {
         front.host.spawn(follow_departures(front.clone()));
     }
 
-    /// Leaves further keys to other fronts, and waits until the events of this one are published.
-    pub async fn flush(&self, host: &impl FrontHost) {
+    /// Leaves further expired and evicted keys to other fronts.
+    pub fn begin_stop(&self) {
         self.is_stopping.set(true);
+    }
+
+    /// After [`Self::begin_stop`], waits until all events are published, or publishing stalls.
+    pub async fn flush(&self, host: &impl FrontHost) {
         let mut progressed = host.now();
         while self.bytes.get() > 0 || !self.asked.borrow().is_empty() {
             let bytes = self.bytes.get();
@@ -256,19 +266,12 @@ async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
                 let _ = front.databases.existing(db).await;
             }
         }
-        let messages = front.notifications.lost.take();
-        if messages > 0 {
-            tracing::warn!(
-                messages,
-                "keyspace notifications are lost: too many wait to be published"
-            );
-        }
         front.host.sleep(SETTING_INTERVAL).await;
     }
 }
 
 async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
-    let Notifications { queue, bytes, queued, .. } = &*front.notifications;
+    let Notifications { queue, bytes, queued, has_overflowed, .. } = &*front.notifications;
     let caller = Rc::default();
     let mut has_failed = false;
     let is_outage = |fault: &CommandFault| fault.is_transient() && !fault.is_full();
@@ -294,6 +297,9 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
             }
         }
         bytes.update(|bytes| bytes - size);
+        if bytes.get() == 0 {
+            has_overflowed.set(false);
+        }
     }
 }
 
@@ -331,7 +337,7 @@ async fn take_departures<H: FrontHost>(
             Ok(_) => {}
             Err(Error::TableNotFound) => front.databases.invalidate(),
             Err(error) => {
-                let last = notifications.last_errors.borrow_mut().insert(db, error.clone());
+                let last = notifications.last_errors.borrow_mut().insert(source, error.clone());
                 if last.as_ref() != Some(&error) {
                     tracing::warn!(db, %error, "cannot learn of expired and evicted keys");
                 }

@@ -135,9 +135,10 @@ impl Front {
         self.logins.follow(passwords);
     }
 
-    /// Begins no further command, and waits until those that run are answered and all events are published.
+    /// Begins no further command, waits until those that run are answered, and flushes the notifications.
     pub async fn drain(&self) {
         self.is_stopping.set(true);
+        self.core.notifications.begin_stop();
         self.clients.borrow().values().for_each(|client| client.caller.request_close());
         while self.busy.get() > 0 || self.core.has_subscribers() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
