@@ -9,6 +9,7 @@ mod harness;
 mod hostile;
 mod long_drills;
 mod manual;
+mod ports;
 mod power;
 mod processes;
 mod redis;

@@ -11,6 +11,7 @@ use ramkeep_coordinator_client::shell::Direct;
 use ramkeep_rpc::{Address, Identity, PollMode};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, GroupCounters, Refused, Request, Response};
 use ramkeep_wire::{ClientId, PeerId};
+use tokio::net::TcpSocket;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -26,19 +27,26 @@ pub struct Group {
     directory: tempfile::TempDir,
     pub peers: Vec<(PeerId, Address)>,
     processes: BTreeMap<u32, Process>,
+    /// Bound without listening, so that no other test gets the port of a coordinator that is down.
+    _ports: Vec<TcpSocket>,
 }
 
 impl Group {
     pub fn new(members: u32) -> Self {
-        // Held at the same time, so that all are different.
-        let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let free = || {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            socket
+        };
         let ports: Vec<_> = (0..members).map(|_| free()).collect();
-        let address = |port: &std::net::TcpListener| {
+        let address = |port: &TcpSocket| {
             let text = port.local_addr().unwrap().to_string();
             text.parse().unwrap()
         };
         let peers = (1..).map(PeerId).zip(ports.iter().map(address)).collect();
-        Self { directory: tempfile::tempdir().unwrap(), peers, processes: BTreeMap::new() }
+        let directory = tempfile::tempdir().unwrap();
+        Self { directory, peers, processes: BTreeMap::new(), _ports: ports }
     }
 
     pub fn started() -> Self {

@@ -1,8 +1,7 @@
 //! The command line without a cluster: usage, settings, failures.
 
-use std::net::TcpListener;
-
 use crate::harness::{CommandOutput, ramkeep, run};
+use crate::ports::reserved_address;
 
 #[test]
 fn wrong_usage_is_exit_code_2() {
@@ -26,9 +25,7 @@ fn wrong_usage_is_exit_code_2() {
 #[test]
 #[ignore = "long"]
 fn without_a_cluster_a_command_says_so_in_one_line() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+    let address = reserved_address().to_string();
     run(&["status", "--coordinators", &address]).assert_failed(4, &address);
     let get = ["get", "t", "k", "--coordinators", &address, "--deadline", "300ms"];
     run(&get).assert_failed(4, &address);

@@ -277,7 +277,7 @@ fn a_crash_drill_on_three_servers_ends_with_a_whole_cluster_and_a_short_table() 
 
 #[test]
 fn observing_without_a_cluster_fails_as_any_command_does() {
-    let nobody = ramkeep_cluster::blocking::free_address().unwrap().to_string();
+    let nobody = crate::ports::reserved_address().to_string();
     let done = run(&["drill", "observe", "--coordinators", &nobody, "--deadline", "1s"]);
     assert_eq!(done.code(), 4, "{done:?}");
 }

@@ -7,11 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use ramkeep_client::Client;
-use ramkeep_cluster::blocking::{Supervised, free_address};
+use ramkeep_cluster::blocking::Supervised;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::{CommandOutput, await_that, ramkeep, run, spawn};
+use crate::ports::reserved_address;
 
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const ALERTS: &str = include_str!("../../../packaging/monitoring/alerts.yml");
@@ -236,7 +237,7 @@ impl Prometheus {
     fn start(folder: &Path, jobs: &str) -> Self {
         let config = format!("global: {{ scrape_interval: 1s }}\nscrape_configs:\n{jobs}");
         std::fs::write(folder.join("prometheus.yml"), config).unwrap();
-        let address = free_address().unwrap();
+        let address = reserved_address();
         let mut command = Command::new("prometheus");
         command.current_dir(folder);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ramkeep_cluster::blocking::free_address;
 use rustix::process::Signal;
 
 use crate::harness::{Apart, Cluster, CommandOutput, arguments_of, await_that, run};
+use crate::ports::reserved_address;
 use crate::support::value_of;
 
 /// A cluster that keeps its files, with a value under a key.
@@ -231,7 +231,7 @@ fn a_newcomer_with_much_to_learn_takes_the_place_of_a_lost_coordinator() {
     let before = flags(lost.pid);
     lost.kill();
     let home = directory.path().join("new");
-    let address = free_address().unwrap().to_string();
+    let address = reserved_address().to_string();
     let id = "4".to_owned();
     let peers = value_of(&before, "--peers").replace("2=", "4=");
     let changed = [
@@ -270,7 +270,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     coordinators[1].kill();
     coordinators[2].kill();
     let from = running.addresses[2].clone();
-    let to = free_address().unwrap().to_string();
+    let to = reserved_address().to_string();
     let home = directory.path().join("moved");
     std::fs::rename(data.join("coordinator-3"), &home).unwrap();
     let peers = value_of(&flags[0], "--peers").replace(&format!("3={from}"), &format!("3={to}"));

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 
-use ramkeep_cluster::blocking::{Supervised, free_address, kill};
+use ramkeep_cluster::blocking::{Supervised, kill};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::identity::{flags, with};
 use crate::harness::{Cluster, CommandOutput, await_that, is_gone, ramkeep, run, send};
+use crate::ports::{reserve, reserved_address};
 use crate::support::{exit_status, value_of};
 
 const OBJECTS: usize = 300;
@@ -22,9 +23,11 @@ struct Seat {
 }
 
 impl Seat {
+    /// Kills the process, and keeps its address for the next start.
     fn stop(&mut self) {
         self.pid.take().into_iter().for_each(|pid| kill(pid).unwrap());
         self.child = None;
+        reserve(self.address().parse().unwrap()).unwrap();
     }
 
     /// Starts the process anew, and waits until it listens. A server may still lack its id.
@@ -49,7 +52,7 @@ impl Seat {
 
     /// A seat like this one, with another address and an empty directory.
     fn with_new_place(&self) -> Self {
-        let address = free_address().unwrap().to_string();
+        let address = reserved_address().to_string();
         let place = [("--listen", address), ("--data", format!("{}-new", self.directory()))];
         Self { flags: with(&self.flags, &place), pid: None, child: None }
     }
@@ -283,10 +286,10 @@ fn servers_that_a_rescue_has_missed_keep_their_data_for_the_next() {
     stale.coordinators[2].stop();
     stale.lose_two_coordinators();
     for server in &mut stale.servers {
-        server.flags = with(&server.flags, &[("--listen", free_address().unwrap().to_string())]);
+        server.flags = with(&server.flags, &[("--listen", reserved_address().to_string())]);
         server.start();
     }
-    let nobody = free_address().unwrap().to_string();
+    let nobody = reserved_address().to_string();
     stale.try_rescue(&["--ask", &nobody]).assert_failed(5, &nobody);
     let address = stale.servers[0].address();
     assert_eq!(stale.rescue(&["--ask", &address])["taken_from"], address);

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use ramkeep_cluster::blocking::free_address;
-
 use crate::harness::{Apart, Cluster, Member, await_that, run};
+use crate::ports::reserved_address;
 use crate::support::{add_server, exit_status, single_server};
 
 /// Starts a process with its files in `data`. Spaces separate the arguments.
@@ -14,7 +13,7 @@ fn start(line: &str, data: &Path) -> Apart {
 
 /// Starts a coordinator that knows one member of the group.
 fn add_coordinator(id: u64, member: &Member, directory: &Path) -> Apart {
-    let address = free_address().unwrap();
+    let address = reserved_address();
     let peers = format!("{}={}", member.id, member.address);
     let line = format!("coordinator --id {id} --listen {address} --peers {peers}");
     start(&line, &directory.join(id.to_string()))
@@ -89,7 +88,7 @@ fn a_restarted_server_finds_coordinators_that_were_all_replaced() {
 
 #[test]
 fn a_front_exits_when_its_cluster_is_rebuilt() {
-    let address = free_address().unwrap();
+    let address = reserved_address();
     let build = || {
         let directory = tempfile::tempdir().unwrap();
         let line = format!("--id 1 --listen {address} --peers 1={address} --replicas 0");

@@ -1,10 +1,10 @@
 //! `status --wait-whole` waits until the next process may be stopped.
 
 use ramkeep_cluster::ProcessRole;
-use ramkeep_cluster::blocking::free_address;
 
 use super::identity::{flags, with};
 use crate::harness::{Apart, Cluster, await_that};
+use crate::ports::reserved_address;
 use crate::support::add_server;
 
 /// With two copies of each write, the cluster needs all of these servers.
@@ -72,7 +72,7 @@ fn a_cluster_on_three_machines_is_not_whole_with_its_coordinators_on_one() {
 fn a_surplus_coordinator_that_was_stopped_is_not_missed() {
     let cluster = Cluster::start(&["--servers=3", "--poll=never"]);
     let directory = tempfile::tempdir().unwrap();
-    let address = free_address().unwrap().to_string();
+    let address = reserved_address().to_string();
     let place = [
         ("--id", "9".to_owned()),
         ("--listen", address.clone()),

@@ -1,9 +1,8 @@
 //! `bench --redis` against a Redis Cluster.
 
-use ramkeep_cluster::blocking::free_address;
-
 use super::support::{connect, redis};
 use crate::harness::{CommandOutput, await_that, run};
+use crate::ports::reserved_address;
 
 /// The first key of a benchmark.
 const KEY: &str = "user0000000000000000";
@@ -18,7 +17,7 @@ fn bench(address: &str, flags: &str) -> CommandOutput {
 fn a_benchmark_follows_the_slots_and_redirects_of_a_redis_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let [(_first, one, _), (_second, other, bus)] = ["0 8191", "8192 16383"].map(|slots| {
-        let bus = free_address().unwrap().port();
+        let bus = reserved_address().port();
         let file = folder.path().join(bus.to_string()).display().to_string();
         let flags =
             format!("--cluster-enabled yes --cluster-port {bus} --cluster-config-file {file}");

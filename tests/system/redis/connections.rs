@@ -2,11 +2,11 @@
 
 use std::io::{Read, Write};
 
-use ramkeep_cluster::blocking::free_address;
 use rustix::process::Signal;
 
 use super::support::{cluster, connect, dial, encode, front};
 use crate::harness::{Apart, await_that, run};
+use crate::ports::reserved_address;
 
 #[test]
 fn clients_shake_hands_in_both_protocols_and_inline() {
@@ -111,7 +111,7 @@ fn page(address: &str, path: &str) -> String {
 #[ignore = "long"]
 fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops() {
     let (cluster, _) = cluster();
-    let http = free_address().unwrap().to_string();
+    let http = reserved_address().to_string();
     let mut other: Apart = front(&cluster, &["--http", &http, "--script-time", "2s"]);
     await_that("it is ready", || page(&http, "/readyz").ends_with("ready\n"));
     let mut redis = connect(&other.member.address);
@@ -146,7 +146,7 @@ fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops(
 fn a_front_that_cannot_start_says_why() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let nowhere = free_address().unwrap().to_string();
+    let nowhere = reserved_address().to_string();
     let resp = ["resp", "--listen", &address.to_string(), "--coordinators", &nowhere];
     run(&[&resp[..], &["--passwords", "file"]].concat()).assert_failed(2, "--passwords needs TLS");
     let done = run(&[

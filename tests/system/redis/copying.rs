@@ -7,11 +7,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ramkeep_cluster::RedisPlan;
-use ramkeep_cluster::blocking::free_address;
 use serde_json::Value;
 
 use super::support::{Connection, cluster, connect, encode, objects, redis};
 use crate::harness::{Cluster, await_that, run};
+use crate::ports::reserved_address;
 
 #[test]
 #[ignore = "needs redis-server"]
@@ -181,7 +181,7 @@ fn a_sentinel_is_refused_with_the_address_of_its_master() {
     let (cluster, _) = cluster();
     let (_master, master) = redis(&[]);
     let folder = tempfile::tempdir().unwrap();
-    let address = free_address().unwrap();
+    let address = reserved_address();
     let settings = format!("sentinel monitor shop {} 1", master.replace(':', " "));
     let plan = RedisPlan::sentinel(address, folder.path(), &settings).unwrap();
     let _sentinel = plan.start(Command::new("redis-server")).unwrap();
@@ -196,7 +196,7 @@ fn a_redis_cluster_is_copied_from_all_its_masters() {
     let (cluster, address) = cluster();
     let folder = tempfile::tempdir().unwrap();
     let [(first, one, _), (second, other, bus)] = ["0 8191", "8192 16383"].map(|slots| {
-        let bus = free_address().unwrap().port();
+        let bus = reserved_address().port();
         let file = folder.path().join(bus.to_string()).display().to_string();
         let flags =
             format!("--cluster-enabled yes --cluster-port {bus} --cluster-config-file {file}");
@@ -251,7 +251,7 @@ fn copy_from_self_signed_source(protocol: &str) {
     let folder = tempfile::tempdir().unwrap();
     let [theirs, their_key] = self_signed(folder.path(), "server");
     let [ours, our_key] = self_signed(folder.path(), "client");
-    let port = free_address().unwrap().port();
+    let port = reserved_address().port();
     let flags = format!(
         "--tls-port {port} --tls-cert-file {theirs} --tls-key-file {their_key} \
          --tls-ca-cert-file {ours} --tls-protocols {protocol}"

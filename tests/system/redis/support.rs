@@ -4,10 +4,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use ramkeep_cluster::RedisPlan;
-use ramkeep_cluster::blocking::{Supervised, free_address};
+use ramkeep_cluster::blocking::Supervised;
 
 pub(crate) use super::client::{Connection, Value, connect, dial, encode};
 use crate::harness::{Apart, Cluster, SharedCluster, await_that};
+use crate::ports::reserved_address;
 
 /// The deadline of further fronts. Beside other tests, an unoptimised front can exceed the default one.
 const DEADLINE: &str = "25s";
@@ -56,7 +57,7 @@ pub(crate) fn objects(cluster: &Cluster, table: &str) -> usize {
 
 /// A `redis-server` without files, and its address.
 pub(crate) fn redis(flags: &[&str]) -> (Supervised, String) {
-    let address = free_address().unwrap();
+    let address = reserved_address();
     let process = RedisPlan::server(address).arguments(flags).start(Command::new("redis-server"));
     (process.unwrap(), address.to_string())
 }
