@@ -30,7 +30,7 @@ use crate::world::World;
 /// The share of a trial's steps that check durability. That check replays every log.
 const CHECK_PERCENT: u64 = 3;
 /// Random moves make over 1,000 tablets, and all clients fetch that map several times a second. On a
-/// narrower link that alone stalls writes for seconds, which a trial would blame on the sickness.
+/// narrower link that alone stalls writes for seconds, which a trial would blame on its fault.
 const MEGABITS_FOR_MOVES: u64 = 100;
 /// The admin, whose tables come and go throughout the cut.
 const ADMIN: AdminConfig = AdminConfig { number: 0, think: 600_000, rounds: 8, leases: 0 };
@@ -49,7 +49,7 @@ impl Run {
         let mut rng = Rng::new(options.seed).fork(98);
         let segment_size: u32 = *rng.choose(&[8 << 10, 16 << 10]);
         let mut shape = draw_shape(&mut rng);
-        if options.sick && options.moves {
+        if options.moves {
             shape.megabits = shape.megabits.max(MEGABITS_FOR_MOVES);
         }
         let mut world = World::on_links(options.seed, shape, segment_size, options.lines);
