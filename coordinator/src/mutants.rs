@@ -111,6 +111,8 @@ planted::mutants! {
     FIRST_CLIENTS_ONLY = "first-clients-only",
     /// Coordinator: an order that finds the queue full is lost until its next retry.
     CROWDED_ORDERS_ARE_LOST = "crowded-orders-are-lost",
+    /// Coordinator: the order of a replay is repeated while the last one is in flight.
+    REPLAY_POLLS_PILE_UP = "replay-polls-pile-up",
     /// Coordinator: a tablet that its owner can't take counts as taken with the others of its
     /// order.
     REFUSED_IS_TAKEN = "refused-is-taken",

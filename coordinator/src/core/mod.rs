@@ -47,3 +47,4 @@ mod waiting;
 pub use coordinator::Coordinator;
 pub use interface::{Config, CoreOutput, DiskJob, RecoverError, default_settings};
 pub(crate) use request_checks::check_sender;
+pub(crate) use tasks::replay_of;

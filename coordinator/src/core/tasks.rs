@@ -83,6 +83,14 @@ impl OrderTask {
     }
 }
 
+/// The attempt whose replay an order asks for, if any.
+pub(crate) fn replay_of(command: &OrderCommand) -> Option<AttemptId> {
+    match OrderTask::of(command)? {
+        OrderTask::Recover(id) => Some(id),
+        _ => None,
+    }
+}
+
 /// When an order is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OrderTiming {

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use ramkeep_rpc::outbound::{CallRules, Calls, OutboundRules};
-use ramkeep_wire::ServerId;
 use ramkeep_wire::order::OrderCommand;
+use ramkeep_wire::{AttemptId, ServerId};
+
+use crate::core::replay_of;
 
 /// The id space of connections to servers.
 const ID_SPACE: u8 = 1;
@@ -21,6 +23,16 @@ pub(super) enum ServerRequest {
     Order(Box<OrderCommand>),
     /// A query, by its token.
     Ask(u64),
+}
+
+impl ServerRequest {
+    /// The attempt whose replay this call polls, if any.
+    pub(super) fn replay(&self) -> Option<AttemptId> {
+        match self {
+            Self::Order(command) => replay_of(command),
+            Self::Ask(_) => None,
+        }
+    }
 }
 
 /// An empty table of calls.

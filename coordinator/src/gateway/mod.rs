@@ -40,7 +40,7 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{
-    ClusterId, ListVersion, Micros, Party, PeerId, ProtocolVersion, ServerId, postcards,
+    AttemptId, ClusterId, ListVersion, Micros, Party, PeerId, ProtocolVersion, ServerId, postcards,
 };
 
 use crate::consensus::Unreadable;
@@ -103,6 +103,8 @@ pub struct Gateway {
     server_requests: Calls<ServerId, ServerRequest>,
     /// Servers whose queues were too full for an order.
     congested: BTreeSet<ServerId>,
+    /// The replays whose orders are in flight.
+    polled: BTreeSet<(ServerId, AttemptId)>,
     /// The list version at which connections to crashed servers were last closed.
     pruned_at: ListVersion,
     peers: PeerConnections,
@@ -147,6 +149,7 @@ impl Gateway {
             callers: Callers::default(),
             server_requests: calls::new_table(),
             congested: BTreeSet::new(),
+            polled: BTreeSet::new(),
             pruned_at: ListVersion(0),
             peers: PeerConnections::new(),
             paths: MemberPaths::new(),

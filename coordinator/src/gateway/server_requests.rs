@@ -8,6 +8,8 @@
 //! 3. There are no connections to servers that are not live.
 //! 4. A full queue drops nothing silently. The core learns when an order finds the queue full, and
 //!    when it has free space again.
+//! 5. One order of a replay is in flight. The core polls with the whole order, which names every
+//!    tablet. On a narrow link, repeats would queue up until each reply came too late to count.
 
 use ramkeep_rpc::outbound::{CallLost, OutboundEnd, OutboundId};
 use ramkeep_wire::backup::BackupResponse;
@@ -29,6 +31,12 @@ impl Gateway {
         payload: &[u8],
         server_request: ServerRequest,
     ) {
+        if let Some(attempt) = server_request.replay()
+            && !self.polled.insert((server, attempt))
+            && !mutants::REPLAY_POLLS_PILE_UP.is_planted()
+        {
+            return;
+        }
         let kind = match server_request {
             ServerRequest::Order(_) => Kind::Order,
             ServerRequest::Ask(_) => Kind::BackupRequest,
@@ -74,6 +82,7 @@ impl Gateway {
             }
             return;
         };
+        self.end_poll(server, &server_request);
         let taken = match &server_request {
             ServerRequest::Order(command) => {
                 postcards::decode::<OrderReply>(envelope.payload).map(|reply| {
@@ -156,8 +165,16 @@ impl Gateway {
         }
     }
 
-    /// Tells the core that a query will get no answer.
+    /// Lets the next order of a replay leave, if this call was one.
+    fn end_poll(&mut self, server: ServerId, server_request: &ServerRequest) {
+        if let Some(attempt) = server_request.replay() {
+            self.polled.remove(&(server, attempt));
+        }
+    }
+
+    /// Ends a call that will get no answer, and tells the core if it was a query.
     fn report_unanswered(&mut self, now: Micros, server: ServerId, server_request: &ServerRequest) {
+        self.end_poll(server, server_request);
         if let ServerRequest::Ask(token) = server_request
             && !mutants::LOSE_QUESTIONS.is_planted()
         {

@@ -86,6 +86,32 @@ pub(super) fn link_a_load_on_100_mbit_replaces_no_backup(lines: Lines) -> Played
     stage.close()
 }
 
+/// The order to replay names every tablet, and takes longer to arrive than the leader waits between two
+/// polls. The link is narrower than any real one, so that a few hundred tables show this.
+pub(super) fn link_a_master_of_many_tables_is_recovered_on_a_narrow_link(lines: Lines) -> Played {
+    const TABLES: usize = 600;
+    const OBJECTS: usize = 50;
+    let world = World::on_links(1, LinkShape::FAST, 128 << 10, lines);
+    let roles = [true, false, false].map(|master| Roles { master, backup: !master });
+    let mut stage = ScenarioStage::on_links(world, &roles, 24, 1)?;
+    for number in 0..TABLES {
+        stage.ask(Request::CreateTable { name: format!("t{number}"), once: None })?;
+    }
+    begin_load(&mut stage, OBJECTS, 4_000);
+    until_loaded(&mut stage, OBJECTS)?;
+    let target = stage.world.add_twin(stage.master).ok_or("the master is no server")?;
+    stage.world.with_server(target, |node, _| node.clean_little());
+    stage.pass(3_000);
+    stage.world.links().shape = LinkShape { megabits: 2, burst: 1_500, ..NARROW };
+    let began = stage.now();
+    stage.kill_master();
+    stage.until_served_by(target)?;
+    let took = stage.now().since(began);
+    ensure(took < Duration::from_secs(6), &format!("the recovery takes {took:?}"))?;
+    stage.world.links().shape = LinkShape::FAST;
+    stage.close()
+}
+
 /// Each master has closed segments that it could scrub.
 pub(super) fn link_an_idle_cluster_is_nearly_silent(lines: Lines) -> Played {
     const OBJECTS: usize = 256;

@@ -246,6 +246,7 @@ macro_rules! with_scenarios {
         rescue::rescue_beside_a_sick_server,
         links::link_a_drain_at_20_ms_uses_half_of_the_link,
         links::link_a_load_on_100_mbit_replaces_no_backup,
+        links::link_a_master_of_many_tables_is_recovered_on_a_narrow_link,
         links::link_an_idle_cluster_is_nearly_silent,
         standbys::safety_93_an_unsynced_segment_is_replayed_and_not_adopted,
         standbys::safety_96_a_second_crash_is_recovered_from_both_logs,

@@ -1,5 +1,8 @@
 //! Orders and queries to servers, over connections that break or are full.
 
+use ramkeep_wire::order::{LogEnd, RecoveryOrder};
+use ramkeep_wire::{ClientId, EndedClients};
+
 use super::*;
 
 #[test]
@@ -152,6 +155,61 @@ pub(super) fn an_order_without_room_leaves_as_soon_as_there_is_room() {
         }
         lab.obey(server);
     }
+}
+
+/// Polls a replay three times. Returns how many of the orders have left.
+fn poll_replay(lab: &mut Lab, server: ServerId, attempt: u32) -> usize {
+    let command = OrderCommand::Recover(RecoveryOrder {
+        master: ServerId(9),
+        key: lab.leads_ref().core().state().live_server(server).unwrap().key,
+        end: LogEnd::NOTHING,
+        attempt,
+        tablets: Vec::new(),
+        given_up: None,
+        ended: EndedClients::among(std::iter::empty(), ClientId(1)),
+        last: None,
+        team: Vec::new(),
+    });
+    let now = lab.now;
+    let gateway = lab.leads();
+    let addresses = gateway.core().state().live_server(server).unwrap().addresses.clone();
+    let payload =
+        postcards::encode(&Order { ballot: gateway.core().ballot(), command: command.clone() });
+    let left = |lab: &Lab| {
+        let sent = lab.servers[&server].unanswered.iter();
+        sent.filter(|bytes| parsed(bytes).payload == payload).count()
+    };
+    let before = left(lab);
+    for _ in 0..3 {
+        let server_request = ServerRequest::Order(Box::new(command.clone()));
+        lab.leads().send(now, server, &addresses, &payload, server_request);
+    }
+    lab.settle();
+    left(lab) - before
+}
+
+#[test]
+fn one_order_of_a_replay_is_in_flight_however_the_last_one_has_ended() {
+    let mut lab = Lab::new(1);
+    let server = lab.join(1);
+    lab.until(|lab| lab.servers.contains_key(&server));
+    assert_eq!(poll_replay(&mut lab, server, 1), 1);
+    assert_eq!(poll_replay(&mut lab, server, 1), 0);
+    assert_eq!(poll_replay(&mut lab, server, 2), 1, "another attempt does not wait");
+
+    lab.obey(server);
+    assert_eq!(poll_replay(&mut lab, server, 1), 1, "after a reply");
+    lab.end_connection(server, &OutboundEnd::Closed("reset".into()));
+    assert_eq!(poll_replay(&mut lab, server, 1), 1, "after the end of the connection");
+    let late = lab.now + Duration::from_secs(1);
+    lab.leads().expire_server_requests(late);
+    assert_eq!(poll_replay(&mut lab, server, 1), 1, "after a timeout");
+
+    lab.obey(server);
+    crowd(&mut lab, server);
+    assert_eq!(poll_replay(&mut lab, server, 1), 0);
+    lab.obey(server);
+    assert_eq!(poll_replay(&mut lab, server, 1), 1, "after a full queue");
 }
 
 #[test]
