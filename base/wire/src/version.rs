@@ -27,11 +27,13 @@ impl ProtocolVersion {
     pub const V16: Self = Self(16);
     /// Adds tables that begin on one master, and the reports of load by which they spread.
     pub const V17: Self = Self(17);
+    /// Adds what a backup says about its directory to the servers that stop.
+    pub const V18: Self = Self(18);
 
     /// The oldest version that this build speaks.
     pub const OLDEST: Self = Self::V12;
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V17;
+    pub const NEWEST: Self = Self::V18;
 
     /// The version that the header of a hello or welcome names in its correlation.
     #[must_use]
