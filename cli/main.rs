@@ -17,14 +17,14 @@ mod terminal;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use ramkeep_command_runtime::{Failure, Printer, SignalProbe, spool};
+use ramkeep_command_runtime::{Failure, Printer, SignalProbe, panics, spool};
 
 use crate::commands::{Cli, CliCommand};
 use crate::process::trace;
 use crate::settings::Layers;
 
 fn main() -> ExitCode {
-    process::abort_on_panic();
+    panics::abort_on_panic();
     if SignalProbe::is_this_process() {
         return SignalProbe::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }

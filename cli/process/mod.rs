@@ -39,15 +39,6 @@ pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
     }
 }
 
-/// Aborts the process when any thread panics, so that no thread continues with a broken invariant.
-pub(crate) fn abort_on_panic() {
-    let default_hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        default_hook(panic);
-        std::process::abort();
-    }));
-}
-
 /// Disables core dumps of this process and its children, because dumps contain data and keys.
 pub(crate) fn disable_core_dumps() {
     // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.

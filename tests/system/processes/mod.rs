@@ -31,6 +31,7 @@ mod namespaces;
 mod observing;
 mod once;
 mod pages;
+mod panics;
 mod placement;
 mod ranges;
 mod renewal;

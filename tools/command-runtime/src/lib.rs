@@ -20,6 +20,7 @@ mod global;
 pub mod machine;
 pub mod network;
 pub mod output;
+pub mod panics;
 mod relay;
 pub mod runtime;
 pub mod save;

@@ -5,25 +5,25 @@
 //! could stop its workers, and it would be declared crashed. Losing lines is the smaller harm.
 //!
 //! # Invariants
-//! 1. After [`start`], no other thread waits for output or fails with it. Only [`flush`] waits, and
-//!    for a bounded time.
+//! 1. After [`start`], no other thread waits for output or fails with it. Only [`flush`] and the
+//!    report of a panic wait, and for a bounded time.
 //! 2. A full queue drops its oldest lines, so the last lines before an exit stay.
 //! 3. Every line is written or counted. The count is logged when the output works again.
 
-use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
 use ramkeep_rpc::ProcessHealth;
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::{Value, json};
 use tracing::Level;
+
+use crate::panics;
 
 /// Capacity of each queue, in bytes.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -33,13 +33,15 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const ORDERING_TIMEOUT: Duration = Duration::from_millis(250);
 /// Interval between attempts to report dropped lines while the queue is empty.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a thread that has panicked checks whether the queue is empty.
+const PANIC_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 static IS_STARTED: AtomicBool = AtomicBool::new(false);
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 static STDERR: Spool = Spool::new();
 static STDOUT: Spool = Spool::new();
 
-/// Sends all further output through the queues, the message of a panic too.
+/// Sends all further output through the queues.
 pub fn start() -> io::Result<()> {
     let spawn = |name: &str, write: fn()| {
         let thread = std::thread::Builder::new().name(name.to_owned());
@@ -51,7 +53,6 @@ pub fn start() -> io::Result<()> {
     spawn("ramkeep-stderr", write_stderr)?;
     spawn("ramkeep-stdout", write_stdout)?;
     IS_STARTED.store(true, Ordering::Release);
-    std::panic::set_hook(Box::new(report_panic));
     Ok(())
 }
 
@@ -81,8 +82,12 @@ pub(crate) fn log_object(object: &Value) {
 }
 
 fn log_at(level: Level, line: &str) {
-    let text = as_json(level, line).unwrap_or_else(|| format!("{line}\n"));
-    log(text.into_bytes(), false);
+    log(formatted(level, line), false);
+}
+
+/// The line with its newline, in the format of the log.
+fn formatted(level: Level, line: &str) -> Vec<u8> {
+    as_json(level, line).unwrap_or_else(|| format!("{line}\n")).into_bytes()
 }
 
 /// The line with its newline, if the log is JSON.
@@ -114,22 +119,37 @@ pub(crate) fn announce(line: &str) {
     STDOUT.push(SpooledLine { text: format!("{line}\n").into_bytes(), is_audit: false });
 }
 
-/// Waits until the queued lines are written, for at most `FLUSH_TIMEOUT`.
+/// Waits until the queued lines are written, for at most `FLUSH_TIMEOUT`. Call it before an exit or
+/// an `exec`: it does not return if another thread has panicked.
 pub fn flush() {
     let until = Instant::now() + FLUSH_TIMEOUT;
     STDOUT.wait_until_written(until);
     STDERR.wait_until_written(until);
+    panics::await_abort_if_panicked();
 }
 
-fn report_panic(panic: &PanicHookInfo<'_>) {
-    let thread = std::thread::current();
-    let name = thread.name().unwrap_or("<unnamed>");
-    log_error(format_args!("thread '{name}' {panic}"));
-    let backtrace = Backtrace::capture();
-    if backtrace.status() == BacktraceStatus::Captured {
-        log_error(backtrace);
+/// Waits until the lines for standard error are written, at most `until` then. It never waits for
+/// the lock, which a thread that has panicked keeps for ever.
+pub(crate) fn await_earlier_lines(until: Instant) {
+    while STDERR.queue.try_lock().is_none_or(|queue| queue.is_busy()) && Instant::now() < until {
+        std::thread::sleep(PANIC_POLL_INTERVAL);
     }
-    flush();
+}
+
+/// Writes to standard error without the queue and without a lock. It may block.
+pub(crate) fn log_error_directly(line: &str) {
+    ramkeep_memory::block_write_signals();
+    write_until_error(io::stderr().as_fd(), &formatted(Level::ERROR, line));
+}
+
+/// As [`log_error_directly`], but drops the line if standard error is full.
+pub(crate) fn log_error_if_room(line: &str) {
+    // A pipe that is ready takes 4,096 bytes, which is enough for this much text, also as JSON.
+    const MAX_BYTES: usize = 512;
+    let stderr = io::stderr();
+    if poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&Timespec::default())) == Ok(1) {
+        log_error_directly(&line[..line.floor_char_boundary(MAX_BYTES)]);
+    }
 }
 
 fn write_stderr() {
@@ -212,6 +232,11 @@ struct LineQueue {
 }
 
 impl LineQueue {
+    fn is_busy(&self) -> bool {
+        // A line leaves the queue before it is written.
+        self.is_writing || !self.lines.is_empty()
+    }
+
     fn pop(&mut self) -> Option<SpooledLine> {
         let line = self.lines.pop_front()?;
         self.bytes -= line.text.len();
@@ -235,6 +260,7 @@ impl Spool {
 
     fn push(&self, line: SpooledLine) {
         let mut queue = self.queue.lock();
+        panics::panic_if_planted(&line.text);
         while queue.bytes + line.text.len() > MAX_QUEUED_BYTES
             && let Some(oldest) = queue.pop()
         {
@@ -247,9 +273,7 @@ impl Spool {
     }
 
     fn wait_until_written(&self, until: Instant) {
-        // A line leaves the queue before it is written.
-        let is_busy = |queue: &mut LineQueue| queue.is_writing || !queue.lines.is_empty();
-        self.written.wait_while_until(&mut self.queue.lock(), is_busy, until);
+        self.written.wait_while_until(&mut self.queue.lock(), |queue| queue.is_busy(), until);
     }
 
     /// Calls `write` for ever: with each line, and now and then without one while there are dropped
@@ -327,17 +351,26 @@ fn write_until_error(file: BorrowedFd<'_>, bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::process::{Command, Stdio};
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Child, Command, Stdio};
+    use std::sync::Barrier;
+
+    use ramkeep_cluster::blocking::eventually;
+    use rustix::process::{DumpableBehavior, Signal, set_dumpable_behavior};
 
     use super::*;
 
     const LINES: u64 = 50_000;
+    /// Set in a process that [`run_in_child`] has started.
+    const IS_CHILD: &str = "SPOOL_TEST_CHILD";
 
-    /// Runs the test `name` in a process of its own, where `child` gets queued output. Returns when
-    /// `child` has returned. The process ends when its standard input is closed.
-    fn run_in_child(name: &str, stderr: Stdio, child: fn()) -> std::process::Child {
-        const IS_CHILD: &str = "SPOOL_TEST_CHILD";
+    /// Runs the current test in a process of its own, where `child` has the output and the panic
+    /// hook of a server. Returns when `child` has returned, or the process has ended. The process
+    /// exits when its standard input is closed.
+    fn run_in_child(stderr: Stdio, child: fn()) -> Child {
         if std::env::var_os(IS_CHILD).is_some() {
+            set_dumpable_behavior(DumpableBehavior::NotDumpable).unwrap();
+            panics::abort_on_panic();
             start().unwrap();
             child();
             io::stdout().write_all(b"\0\n").unwrap();
@@ -346,33 +379,55 @@ mod tests {
             std::process::exit(0);
         }
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", &format!("spool::tests::{name}")]);
-        command.env(IS_CHILD, "1").stderr(stderr);
+        command.args(["--exact", std::thread::current().name().unwrap()]);
+        command.env(IS_CHILD, "1").env_remove("RUST_BACKTRACE").stderr(stderr);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        let mut byte = [1];
-        while byte != [0] {
-            let stdout = process.stdout.as_mut().unwrap();
-            stdout.read_exact(&mut byte).unwrap();
-        }
+        let mut output = io::BufReader::new(process.stdout.as_mut().unwrap());
+        io::BufRead::skip_until(&mut output, 0).unwrap();
         process
     }
 
+    /// Checks that `child` aborts its process, also if standard error is full. Returns the log.
+    fn log_of_abort(child: fn()) -> String {
+        let (_unread, mut full) = io::pipe().unwrap();
+        rustix::io::ioctl_fionbio(&full, true).unwrap();
+        while full.write(&[0; 4096]).is_ok() {}
+        rustix::io::ioctl_fionbio(&full, false).unwrap();
+        let [_, free] = [full.into(), Stdio::piped()].map(|stderr| {
+            let mut process = run_in_child(stderr, child);
+            drop(process.stdin.take());
+            let status = eventually("the process ends", || process.try_wait().unwrap());
+            process.kill().unwrap();
+            assert_eq!(status.unwrap().signal(), Some(Signal::ABORT.as_raw()));
+            process
+        });
+        io::read_to_string(free.stderr.unwrap()).unwrap()
+    }
+
+    /// Runs `work` on another thread, and returns once that has panicked.
+    fn panic_on_thread(work: fn()) {
+        std::thread::spawn(work);
+        await_panic();
+    }
+
+    fn await_panic() {
+        eventually("a panic", || panics::has_panicked().then_some(())).unwrap();
+    }
+
     #[test]
-    fn every_line_is_written_or_counted_and_a_panic_arrives_last() {
-        let name = "every_line_is_written_or_counted_and_a_panic_arrives_last";
-        let mut process = run_in_child(name, Stdio::piped(), || {
+    fn every_line_is_written_or_counted() {
+        let mut process = run_in_child(Stdio::piped(), || {
             for number in 0..LINES {
                 log(format!("line {number:090}\n").into_bytes(), true);
             }
             assert!(ProcessHealth::now().dropped_audit_lines > 0);
-            // The thread must exit although the output is not being read yet.
-            assert!(std::thread::spawn(|| panic!("the end")).join().is_err());
+            log_line("the end");
         });
         let mut lines = io::BufRead::lines(io::BufReader::new(process.stderr.take().unwrap()));
         let mut seen = 0;
         let mut counted = 0;
-        let mut next = || lines.next().expect("the panic is told").unwrap();
+        let mut next = || lines.next().expect("the last line stays").unwrap();
         while let Some(line) = Some(next()).filter(|line| line != "the end") {
             seen += u64::from(line.starts_with("line "));
             let count = line.split([' ', '=']).skip_while(|w| *w != "of_audit");
@@ -382,5 +437,51 @@ mod tests {
         assert!(process.wait().unwrap().success());
         assert!(counted > 0);
         assert_eq!(seen + counted, LINES);
+    }
+
+    #[test]
+    fn a_panic_of_a_task_aborts_after_the_earlier_lines() {
+        let log = log_of_abort(|| {
+            panic_on_thread(|| {
+                log_line("earlier");
+                let runtime = crate::runtime::current_thread().unwrap();
+                drop(runtime.block_on(runtime.spawn(async { panic!("in a task") })));
+            });
+        });
+        assert!(log.starts_with("earlier\nthread '") && log.ends_with("in a task\n"), "{log}");
+    }
+
+    #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "needs overflow checks")]
+    fn a_panic_of_the_thread_that_writes_the_log_is_logged() {
+        let log = log_of_abort(|| {
+            use_json_format();
+            // The queue has not counted this line, so the writer's subtraction overflows.
+            STDERR.queue.lock().lines.push_back(SpooledLine { text: vec![0], is_audit: false });
+            STDERR.filled.notify_one();
+            await_panic();
+        });
+        let event: Value = log.parse().unwrap();
+        assert!(
+            event["fields"]["message"].as_str().unwrap().starts_with("thread 'ramkeep-stderr'"),
+            "{log}"
+        );
+    }
+
+    #[test]
+    fn two_panics_at_once_are_logged_although_one_holds_the_lock_of_the_log() {
+        static BOTH: Barrier = Barrier::new(2);
+        let log = log_of_abort(|| {
+            std::thread::spawn(|| {
+                let _held = STDERR.queue.lock();
+                BOTH.wait();
+                panic!("with the lock");
+            });
+            panic_on_thread(|| {
+                BOTH.wait();
+                panic!("without it");
+            });
+        });
+        assert!(log.contains("with the lock") && log.contains("without it"), "{log}");
     }
 }
