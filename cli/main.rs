@@ -17,7 +17,7 @@ mod terminal;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use ramkeep_command_runtime::{Failure, Printer, SignalProbe, panics, spool};
+use ramkeep_command_runtime::{Failure, Printer, SignalProbe, exits, panics, spool};
 
 use crate::commands::{Cli, CliCommand};
 use crate::process::trace;
@@ -53,9 +53,11 @@ fn main() -> ExitCode {
             process::forbid_dumps();
         }
     }
-    let code = match cli.command.run(&cli.global, &layers) {
+    let ended = cli.command.run(&cli.global, &layers).map_err(|failure| layers.explain(failure));
+    let flags = || layers.own().into_iter().map(|setting| setting.name).collect();
+    let code = match exits::explain(ended, flags, output) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => layers.explain(failure).report(output),
+        Err(failure) => failure.report(output),
     };
     spool::flush();
     code

@@ -181,12 +181,22 @@ impl Cluster {
         }
         let fronts = self.fronts.iter_mut().filter(|member| !member.is_down());
         events.extend(fronts.map(|member| Box::pin(member.next())));
-        poll_fn(|context| {
+        let event = poll_fn(move |context| {
             let mut polled = events.iter_mut().map(|next| next.as_mut().poll(context));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
-        })
-        .await
-        .into()
+        });
+        let event = event.await;
+        if event == ClusterEvent::Shutdown {
+            self.expect_shutdown();
+        }
+        Some(event)
+    }
+
+    /// Notes that `ramkeep shutdown` stops the processes, so that their exits are not unexpected.
+    pub fn expect_shutdown(&self) {
+        for member in self.coordinators.iter().chain(&self.servers) {
+            member.expect_shutdown();
+        }
     }
 
     /// Stops all processes and waits for them. The coordinators stop before the servers, so that they

@@ -7,6 +7,7 @@
 //!    it, even if the parent is killed.
 //! 3. A restarted process has the same arguments, and so the same directory and port. That holds
 //!    with another program too, which must therefore know every flag of the plan.
+//! 4. An end that this process did not ask for becomes an [`UnexpectedExit`], unless it was an event.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -22,6 +24,7 @@ use tokio::time::timeout;
 use crate::binary::{Binary, TRACE};
 use crate::error::{ClusterError, PARENT_REPORTS};
 use crate::event::{Announcement, ClusterEvent, ProcessRole};
+use crate::exits::{ExpectedExit, UnexpectedExit};
 use crate::namespace::Namespace;
 
 /// Time between SIGTERM and SIGKILL, beyond the time that a server may take to seal.
@@ -85,6 +88,7 @@ pub struct ChildProcess {
     lines: Lines<BufReader<ChildStdout>>,
     /// Its latest announcement.
     pub announcement: Announcement,
+    expected_exit: Mutex<ExpectedExit>,
 }
 
 impl ChildProcess {
@@ -108,13 +112,20 @@ impl ChildProcess {
         let line = line.ok().flatten().unwrap_or_default();
         // A child that cannot start prints its error on this line instead (`PARENT_REPORTS`).
         let Some(announcement) = Announcement::parse(&line) else {
-            let status = process.wait().await.map(describe).unwrap_or_default();
+            let pid = process.id().unwrap_or_default();
+            let status = process.wait().await.ok();
+            // A child that a signal has ended could not say why.
+            if let Some(status) = status.filter(|status| status.signal().is_some()) {
+                UnexpectedExit { process: format!("a {name} (pid {pid})"), status }.record();
+            }
+            let status = status.map(describe).unwrap_or_default();
             let reported =
                 serde_json::from_str(&line).unwrap_or_else(|_| ClusterError::new(status));
             let message = format!("a {name} did not start: {reported}");
             return Err(ClusterError { message, ..reported });
         };
-        Ok(Self { planned, process, lines, announcement })
+        let expected_exit = Mutex::new(ExpectedExit::None);
+        Ok(Self { planned, process, lines, announcement, expected_exit })
     }
 
     /// Starts the process again with the same arguments.
@@ -168,6 +179,7 @@ impl ChildProcess {
             }
         }
         let status = self.process.wait().await;
+        *self.expected_exit.get_mut() = ExpectedExit::Reported;
         ClusterEvent::Exited {
             role: self.announcement.role,
             id: self.announcement.id,
@@ -181,9 +193,32 @@ impl ChildProcess {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
+    /// Notes how the process may end from now on, unless it has ended already.
+    fn expect_exit(&self, exit: ExpectedExit) {
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        if self
+            .signal_target()
+            .is_some_and(|pid| matches!(waitid(WaitId::Pid(pid), peek), Ok(None)))
+        {
+            let mut expected = self.expected_exit.lock();
+            *expected = exit.max(*expected);
+        }
+    }
+
+    /// Notes that `ramkeep shutdown` stops the process, or has stopped it.
+    pub(crate) fn expect_shutdown(&self) {
+        let mut expected = self.expected_exit.lock();
+        *expected = ExpectedExit::Stop.max(*expected);
+    }
+
+    fn signal_target(&self) -> Option<Pid> {
+        self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+    }
+
     pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let process = self.announcement.text();
-        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        self.expect_exit(ExpectedExit::after(signal));
+        let pid = self.signal_target();
         let pid = pid.ok_or_else(|| ClusterError::new(format!("{process} has ended")))?;
         kill_process(pid, signal).map_err(|error| {
             ClusterError::new(format!("no signal can be sent to {process}: {error}"))
@@ -195,6 +230,7 @@ impl ChildProcess {
         if self.is_down() {
             return Ok(());
         }
+        self.expect_exit(ExpectedExit::Kill);
         self.process.kill().await.map_err(|error| {
             let process = self.announcement.text();
             ClusterError::new(format!("{process} cannot be killed: {error}"))
@@ -259,7 +295,14 @@ impl ChildProcess {
 impl Drop for ChildProcess {
     /// Waits for the end, so that the next cluster finds the memory of this one free.
     fn drop(&mut self) {
-        if let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+        if let Ok(Some(status)) = self.process.try_wait() {
+            let Announcement { role, id, pid, .. } = self.announcement;
+            let process = format!("{} {id} (pid {pid})", role.name());
+            let exit = UnexpectedExit { process, status };
+            if !self.expected_exit.get_mut().excuses(&exit) {
+                exit.record();
+            }
+        } else if let Some(pid) = self.signal_target()
             && kill_process(pid, Signal::KILL).is_ok()
         {
             // Tokio reaps the process later. An interrupted wait does no harm.

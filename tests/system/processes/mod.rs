@@ -49,6 +49,7 @@ mod tools;
 mod transactions;
 mod turnover;
 mod typed;
+mod unexpected_exits;
 mod versions;
 mod waiting;
 mod watching;

@@ -15,6 +15,7 @@ pub mod coordinators;
 mod credentials;
 mod diagnosis;
 mod disk;
+pub mod exits;
 mod failure;
 mod global;
 pub mod machine;

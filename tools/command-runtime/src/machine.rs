@@ -102,17 +102,21 @@ pub fn check_capacity(masters: Size, frames: Size, replica_memory: Option<Size>,
         _ => "--memory",
     };
     let sum = Size(masters.0.saturating_add(frames.0));
-    let limits = [
-        (cgroup_limits().into_iter().map(|(_, limit)| limit).min(), "the cgroup allows"),
-        (installed(), "the machine has"),
-    ];
-    let known = limits.into_iter().filter_map(|(limit, whose)| Some((limit?, whose)));
-    if let Some((limit, whose)) = known.min().filter(|(limit, _)| *limit < sum) {
+    if let Some((limit, whose)) = memory_limit().filter(|(limit, _)| *limit < sum) {
         tracing::warn!(
             "{masters} for masters and {frames} of frames in memory make {sum}, but {whose} \
              {limit}, so the system may kill a server as it fills: lower {flags}, or give it more"
         );
     }
+}
+
+/// The lowest limit on this process's memory, with the words that go before it in a message.
+pub(crate) fn memory_limit() -> Option<(Size, &'static str)> {
+    let limits = [
+        (cgroup_limits().into_iter().map(|(_, limit)| limit).min(), "the cgroup allows"),
+        (installed(), "the machine has"),
+    ];
+    limits.into_iter().filter_map(|(limit, whose)| Some((limit?, whose))).min()
 }
 
 /// The memory that full frames in `directory` need. On a disk that is `replica_memory`. Without it

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use ramkeep_cluster::Announcement;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
+use ramkeep_cluster::{Announcement, UnexpectedExit};
 use ramkeep_command_runtime::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
@@ -15,7 +15,8 @@ use super::workload::ClusterAccess;
 /// A running front. It is killed when this is dropped.
 pub(crate) struct DrillFront {
     process: Child,
-    address: String,
+    announcement: Announcement,
+    is_killed: bool,
 }
 
 impl DrillFront {
@@ -35,19 +36,31 @@ impl DrillFront {
         read.map_err(|_| Failure::new(format!("no front listens after {WAIT_TIMEOUT:?}")))??;
         let announcement = Announcement::parse(&line);
         let announcement = announcement.ok_or_else(|| Failure::new("the front did not start"))?;
-        Ok(Self { process, address: announcement.address })
+        Ok(Self { process, announcement, is_killed: false })
     }
 
     /// The front's listen address.
     pub(crate) fn address(&self) -> &str {
-        &self.address
+        &self.announcement.address
     }
 
     /// Kills the front if it is running, and waits for its exit.
     pub(crate) async fn kill(&mut self) -> Result<(), Failure> {
         if self.process.try_wait()?.is_none() {
+            self.is_killed = true;
             self.process.kill().await?;
         }
         Ok(())
+    }
+}
+
+impl Drop for DrillFront {
+    fn drop(&mut self) {
+        if !self.is_killed
+            && let Ok(Some(status)) = self.process.try_wait()
+        {
+            let process = format!("the front (pid {})", self.announcement.pid);
+            UnexpectedExit { process, status }.record();
+        }
     }
 }

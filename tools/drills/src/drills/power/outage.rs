@@ -97,6 +97,7 @@ impl Warning {
         let signal = match self {
             Self::None => return Ok(()),
             Self::Shutdown => {
+                site.cluster.expect_shutdown();
                 return DrillBinary::OWN.json(&site.access, &["shutdown"]).await.map(drop);
             }
             Self::Term => Signal::TERM,
