@@ -13,7 +13,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Tablets have been down for a minute. `ramkeep recovery list` says what they wait for."
+          summary: "Tablets have been down for a minute. `ramkeep status` says what they wait for."
       - alert: RamkeepRecoveryStuck
         expr: ramkeep_recoveries_stuck > 0
         for: 30s
@@ -41,7 +41,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Servers are down or sick, so writes get fewer copies. Bring them back, or add a server."
+          summary: "Servers are down or sick, so writes get fewer copies, or fail. Bring them back, or add a server."
       - alert: RamkeepNotWhole
         expr: ramkeep_whole == 0
         for: 10m

@@ -15,6 +15,7 @@ use clap::Args;
 use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, query};
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
 use ramkeep_monitor::adoptions::Adoption;
+use ramkeep_monitor::availability::Availability;
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_monitor::indexes::WaitingIndexes;
@@ -151,7 +152,8 @@ fn cluster_json(
     is_whole: bool,
 ) -> Value {
     let ClusterView { status, domains, moves, .. } = &seen.view;
-    let mut json = json::status(status, tables, seen.view.ballot);
+    let availability = Availability::of_view(&seen.view, &seen.processes);
+    let mut json = json::status(status, tables, seen.view.ballot, &availability);
     json["whole"] = is_whole.into();
     json["min_replicas"] = seen.view.redundancy.min_replicas.into();
     json["degraded"] = seen.view.is_degraded().into();

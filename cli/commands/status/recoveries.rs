@@ -98,10 +98,17 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> Str
     // The losses of a power failure share one command, so they get no line of their own here.
     let others = status.recoveries.iter();
     let others = others.filter(|report| cut.iter().all(|loss| loss.accept.master != report.master));
+    let has_replicas = status.settings.replicas > 0;
     let missing = others.filter_map(|report| {
         let master = report.master;
         let loss = report.missing.as_ref()?;
         let command = accept_command(master, loss);
+        if !has_replicas {
+            return Some(format!(
+                "The data of server {master} is lost, because the cluster has --replicas 0. To serve its \
+                 tablets again, without that data: {command}\n"
+            ));
+        }
         let what = match loss.tail {
             Some(LogPosition::ZERO) => "All",
             _ => "The missing part",
@@ -113,7 +120,7 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> Str
     });
     power_note(cut)
         .into_iter()
-        .chain(absent_note(status))
+        .chain(absent_note(status).filter(|_| has_replicas))
         .chain(tearing_note(cut))
         .chain(missing)
         .chain([accepted_note(&status.losses, &status.recoveries, all)])

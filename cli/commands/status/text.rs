@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ramkeep_command_runtime::{Columns, Size};
+use ramkeep_monitor::availability::{Availability, MasterService};
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::health::{Concern, Health, is_silent};
-use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
+use ramkeep_monitor::json::{roles, server_state, tablet_state};
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{
-    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, TabletState,
+    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, Tablet, TabletState,
 };
 
 use super::disks;
@@ -29,13 +30,14 @@ pub(super) fn status(
     all: bool,
 ) -> String {
     let ClusterView { status, ballot, domains, moves, power_losses, .. } = view;
+    let availability = &health.availability;
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "cluster {}: {} copies of each write on backups; coordinator {} leads, ballot {ballot}\n",
+        "cluster {}: {}; coordinator {} leads, ballot {ballot}\n",
         status.cluster,
-        copies(view),
+        writes(view, availability),
         status.leader
     );
     let settings = crate::settings::cluster::text(&status.settings);
@@ -52,13 +54,13 @@ pub(super) fn status(
     text.extend(moves.filter(|lines| !lines.is_empty()).map(|lines| lines + "\n"));
     text += &disks::text(processes, health);
     if !listed.is_empty() {
-        let _ = writeln!(text, "Tables\n{}", tables(listed));
-        let _ = writeln!(text, "Tablets\n{}", tablets(listed));
+        let _ = writeln!(text, "Tables\n{}", tables(listed, availability));
+        let _ = writeln!(text, "Tablets\n{}", tablets(listed, availability));
     } else if status.tables == 0 {
         text.push_str("No tables\n\n");
     } else {
         let tables = status.tables;
-        let counts = tablet_counts(status);
+        let counts = tablet_counts(status, availability);
         let _ = writeln!(text, "Tables: {tables} (--all lists them)\n{counts}");
     }
     if !status.recoveries.is_empty() {
@@ -76,16 +78,18 @@ pub(super) fn status(
         notes if notes.is_empty() => {}
         notes => drop(writeln!(text, "{notes}")),
     }
-    let _ = writeln!(text, "{}", summary(status));
+    let _ = writeln!(text, "{}", summary(status, availability));
     text
 }
 
-/// The number of backups that a write reaches.
-fn copies(view: &ClusterView) -> String {
-    match (view.redundancy.of_new_writes, view.status.settings.replicas) {
+/// Says how many backups a write reaches.
+fn writes(view: &ClusterView, availability: &Availability) -> String {
+    let copies = match (view.redundancy.of_new_writes, view.status.settings.replicas) {
+        _ if !availability.has_writer() => return "no server takes writes".to_owned(),
         (backups, replicas) if backups < replicas => format!("only {backups} of {replicas}"),
         (_, replicas) => replicas.to_string(),
-    }
+    };
+    format!("{copies} copies of each write on backups")
 }
 
 fn coordinators(view: &ClusterView) -> Columns<5> {
@@ -162,21 +166,29 @@ fn shown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
 }
 
-fn tablet_counts(status: &ClusterStatus) -> Columns<3> {
+fn tablet_counts(status: &ClusterStatus, availability: &Availability) -> Columns<3> {
     let mut columns = Columns::new([">owner", ">tablets", "state"]);
-    for group in &status.tablets {
-        let state = tablet_state(group.state).to_owned();
+    for group in availability.counts(status) {
+        let state = state_name(group.state, availability.of_master(group.owner)).to_owned();
         columns.row([group.owner.to_string(), group.count.to_string(), state]);
     }
     columns
 }
 
+/// The name of a tablet's state, which also tells if its master takes no writes.
+fn state_name(state: TabletState, service: Option<MasterService>) -> &'static str {
+    match (state, service) {
+        (TabletState::Normal, Some(MasterService::ReadOnly { .. })) => "read-only",
+        _ => tablet_state(state),
+    }
+}
+
 /// Lists the tables. Names come last, so that a long name does not widen the other rows.
-fn tables(listed: &[MappedTable]) -> Columns<4> {
+fn tables(listed: &[MappedTable], availability: &Availability) -> Columns<4> {
     let mut columns = Columns::new([">id", ">tablets", ">not served", "name"]);
     for table in listed {
-        let unserved =
-            table.tablets.iter().filter(|tablet| tablet.state != TabletState::Normal).count();
+        let is_unserved = |tablet: &&Tablet| availability.state(tablet) != TabletState::Normal;
+        let unserved = table.tablets.iter().filter(is_unserved).count();
         columns.row([
             table.table.to_string(),
             table.tablets.len().to_string(),
@@ -187,18 +199,20 @@ fn tables(listed: &[MappedTable]) -> Columns<4> {
     columns
 }
 
-fn tablets(listed: &[MappedTable]) -> Columns<5> {
+fn tablets(listed: &[MappedTable], availability: &Availability) -> Columns<5> {
     let mut columns = Columns::new([">table", "first hash", "last hash", ">owner", "state"]);
     for table in listed {
         for tablet in &table.tablets {
+            let state =
+                state_name(availability.state(tablet), availability.of_master(tablet.owner));
             columns.row([
                 table.table.to_string(),
                 format!("{:016x}", tablet.first.0),
                 format!("{:016x}", tablet.last.0),
                 tablet.owner.to_string(),
-                match reason(tablet, &[]) {
-                    None => tablet_state(tablet.state).to_owned(),
-                    Some(reason) => format!("{}: {reason}", tablet_state(tablet.state)),
+                match availability.reason(tablet, &[]) {
+                    None => state.to_owned(),
+                    Some(reason) => format!("{state}: {reason}"),
                 },
             ]);
         }
@@ -221,7 +235,7 @@ fn damaged(all: &[DamagedReplica]) -> Columns<3> {
     columns
 }
 
-fn summary(status: &ClusterStatus) -> String {
+fn summary(status: &ClusterStatus, availability: &Availability) -> String {
     let sum = total(masters(status));
     let mut text = format!(
         "{} objects, {} of keys and values; {} live of {} used of {}",
@@ -241,7 +255,7 @@ fn summary(status: &ClusterStatus) -> String {
         0 => {}
         count => drop(write!(text, "; {count} frames were torn when they were opened")),
     }
-    match status.count_tablets(|state| state != TabletState::Normal) {
+    match availability.count(status, |state| state != TabletState::Normal) {
         0 => {}
         1 => text.push_str("; one tablet is not served"),
         count => drop(write!(text, "; {count} tablets are not served")),

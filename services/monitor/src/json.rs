@@ -10,12 +10,18 @@ use ramkeep_wire::order::ServerStatus;
 use serde_json::{Value, json};
 
 use crate::Process;
+use crate::availability::Availability;
 use crate::disks::disk;
 use crate::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
 use crate::recoveries::{losses, recovery};
 
 /// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
-pub fn status(status: &ClusterStatus, tables: &[MappedTable], ballot: Ballot) -> Value {
+pub fn status(
+    status: &ClusterStatus,
+    tables: &[MappedTable],
+    ballot: Ballot,
+    availability: &Availability,
+) -> Value {
     let mut json = json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
@@ -48,7 +54,7 @@ pub fn status(status: &ClusterStatus, tables: &[MappedTable], ballot: Ballot) ->
     json["tables"] = tables.iter().map(table).collect();
     let tablets = tables.iter().flat_map(|table| {
         let own = table.tablets.iter();
-        own.map(|entry| tablet(&table.name, entry, &status.recoveries))
+        own.map(|entry| tablet(&table.name, entry, &status.recoveries, availability))
     });
     json["tablets"] = tablets.collect();
     json
@@ -140,19 +146,6 @@ pub fn tablet_state(state: TabletState) -> &'static str {
     }
 }
 
-/// Describes the crash of the tablet's owner and the phase of the recovery, if there is one.
-pub fn reason(tablet: &Tablet, recoveries: &[RecoveryReport]) -> Option<String> {
-    if !matches!(tablet.state, TabletState::Down | TabletState::Recovering) {
-        return None;
-    }
-    let crashed = format!("server {} crashed", tablet.owner);
-    let mut own = recoveries.iter().filter(|report| report.master == tablet.owner);
-    Some(match own.next() {
-        Some(report) => format!("{crashed}: {}", report.phase),
-        None => crashed,
-    })
-}
-
 fn server(report: &ServerReport, damaged: &[DamagedReplica]) -> Value {
     let heartbeat = report.heartbeat.as_ref();
     let own = damaged.iter();
@@ -240,14 +233,20 @@ pub(crate) fn shortage_kind(kind: ShortageKind) -> &'static str {
 }
 
 /// Hashes are hexadecimal text, because a JSON number cannot hold 64 bits exactly.
-fn tablet(name: &str, tablet: &Tablet, recoveries: &[RecoveryReport]) -> Value {
+fn tablet(
+    name: &str,
+    tablet: &Tablet,
+    recoveries: &[RecoveryReport],
+    availability: &Availability,
+) -> Value {
     json!({
         "table": tablet.table.0,
         "name": name,
         "first": format!("{:016x}", tablet.first.0),
         "last": format!("{:016x}", tablet.last.0),
         "owner": tablet.owner.0,
-        "state": tablet_state(tablet.state),
-        "reason": reason(tablet, recoveries),
+        "state": tablet_state(availability.state(tablet)),
+        "writable": availability.is_writable(tablet),
+        "reason": availability.reason(tablet, recoveries),
     })
 }

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod adoptions;
+pub mod availability;
 pub mod dashboard;
 pub mod disks;
 pub mod domains;

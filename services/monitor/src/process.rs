@@ -24,6 +24,11 @@ pub struct Process {
 }
 
 impl Process {
+    /// Whether it has given no sign of life.
+    pub fn is_silent(&self) -> bool {
+        self.version.is_none() && !self.refuses
+    }
+
     /// The disk under its frames, if it has a backup and has reported.
     pub fn disk(&self) -> Option<&DiskReport> {
         self.report.as_ref()?.disk.as_ref()

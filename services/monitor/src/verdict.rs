@@ -4,6 +4,7 @@ use ramkeep_wire::coordinator::{ServerReport, ServerState};
 use ramkeep_wire::disk::DiskReport;
 
 use crate::adoptions::may_be_adopted;
+use crate::availability::MasterService;
 use crate::health::{Concern, Evidence, Finding, Health, Severity, evaluate};
 use crate::{ClusterView, Process};
 
@@ -57,8 +58,12 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
         (Level::Down, "A crashed server is being recovered".to_owned())
     } else if health.has(Concern::LastingCut) {
         (Level::Down, "A sick server cannot be taken out".to_owned())
-    } else if health.has(Concern::NoServer) {
-        (Level::Down, "No server is up".to_owned())
+    } else if health.has(Concern::NoMaster) {
+        (Level::Down, "No master is up".to_owned())
+    } else if health.has(Concern::Unserved) {
+        (Level::Down, "Some data is not served".to_owned())
+    } else if health.has(Concern::ReadOnly) {
+        (Level::Down, "Writes fail for lack of backups".to_owned())
     } else if health.has(Concern::SingleCopy) {
         (Level::Risk, "No: there is only one copy".to_owned())
     } else if !reasons.is_empty() {
@@ -91,6 +96,7 @@ pub fn server_state(
     let drains = view.moves.as_ref().is_some_and(|moves| moves.draining.contains(&id));
     let is_empty = backup.is_none_or(|backup| backup.used == 0)
         && view.status.tablets.iter().all(|tablets| tablets.owner != id);
+    let service = health.availability.of_master(id);
     match report.entry.state {
         ServerState::Crashed if may_be_adopted(&view.status, &report.entry) => {
             ("crashed", Level::Risk)
@@ -100,6 +106,12 @@ pub fn server_state(
         ServerState::Up if drains && is_empty => ("drained", Level::Good),
         ServerState::Up if process.is_none_or(|process| process.version.is_none()) => {
             ("silent", Level::Risk)
+        }
+        ServerState::Up if matches!(service, Some(MasterService::Unserved(_))) => {
+            ("no lease", Level::Down)
+        }
+        ServerState::Up if matches!(service, Some(MasterService::ReadOnly { .. })) => {
+            ("read-only", Level::Down)
         }
         ServerState::Up if drains => ("draining", Level::Risk),
         ServerState::Up if health.sickness_of(id).is_some() => ("sick", Level::Risk),

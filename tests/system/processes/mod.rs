@@ -38,6 +38,7 @@ mod renewal;
 mod rescue;
 mod restoring;
 mod rights;
+mod serving;
 mod settings;
 mod standbys;
 mod starting;

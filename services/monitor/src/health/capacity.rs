@@ -22,20 +22,10 @@ pub(crate) fn is_nearly_full(server: ServerId, stats: MasterStats, processes: &[
 }
 
 /// Whether the cluster has too few servers to lose one, however much room they have.
-fn is_small(status: &ClusterStatus) -> bool {
+pub(super) fn is_small(status: &ClusterStatus) -> bool {
     let masters = up_servers(status).filter(|server| server.entry.roles.master).count();
     let lacks_backups = status.shortages.iter().any(|short| short.kind == ShortageKind::Backups);
     masters < 2 || lacks_backups
-}
-
-/// Finds the crashed server whose absence has made the cluster too small to lose another.
-fn absent_server(evidence: &Evidence<'_>) -> Option<Finding> {
-    // A caller that names the number of servers knows better.
-    let id = evidence.checkups?.absent.filter(|_| evidence.expected.servers.is_none())?;
-    let text = format!("server {id} is down, and the others cannot lose a further one");
-    let remedy =
-        format!("start it, or run `ramkeep drain {id}` if it is gone for good and recovered");
-    Some(Finding::new(Concern::ShortageAfterCrash, Warning, text).remedy(&remedy))
 }
 
 pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
@@ -49,9 +39,6 @@ pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &m
             Finding::new(after_crash, Warning, &shortage.text)
         };
         found.push(finding.risk(format!("Short: {}.", shortage.text)));
-    }
-    if is_small(status) && !status.shortages.is_empty() {
-        found.extend(absent_server(evidence));
     }
     for server in up_servers(status) {
         let Some(stats) = server.heartbeat.as_ref().and_then(|report| report.master) else {

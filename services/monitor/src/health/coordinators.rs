@@ -42,10 +42,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         let id = follower.peer.0;
         let is_stale = evidence.expected.waited.is_some_and(|waited| silence(follower) > waited);
         if !follows(status, follower) {
-            let mut absent = evidence
-                .processes
-                .iter()
-                .filter(|process| process.version.is_none() && !process.refuses);
+            let mut absent = evidence.processes.iter().filter(|process| process.is_silent());
             let is_absent =
                 absent.any(|process| process.role == "coordinator" && process.id == u64::from(id));
             // A process that does not answer has a finding of its own.

@@ -29,6 +29,7 @@ pub fn lacking_segments(status: &ClusterStatus, list: ListVersion) -> Option<u32
 
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     found.extend(server_count(status, evidence.expected.servers));
+    found.extend(no_master(status, evidence.expected.servers));
     if status.settings.replicas == 0 {
         let text = "there is one copy of the data, which a crash loses";
         let remedy = "for data that matters, make a cluster with --replicas 2";
@@ -37,37 +38,42 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     recoveries(status, found);
     tablets(status, found);
     servers(status, evidence, found);
-    found.extend(degraded(status, evidence));
     segments(status, found);
     if let Some(all) = evidence.domains {
-        let backups =
-            evidence.redundancy.map_or(status.settings.replicas, |known| known.of_new_writes);
-        domains(all, backups.into(), found);
+        domains(all, has_master(status), found);
     }
 }
 
 fn server_count(status: &ClusterStatus, expected: Option<usize>) -> Option<Finding> {
     let up = up_servers(status).count();
-    let text = match expected {
-        Some(expected) if up < expected => format!("{up} of {expected} servers are up"),
-        Some(expected) if up > expected => format!("{up} servers are up, not {expected}"),
-        None if up == 0 => {
-            let finding = Finding::new(Concern::NoServer, Problem, "no server is up");
-            return Some(finding.remedy("start some"));
-        }
+    let text = match expected? {
+        expected if up < expected => format!("{up} of {expected} servers are up"),
+        expected if up > expected => format!("{up} servers are up, not {expected}"),
         _ => return None,
     };
     Some(Finding::new(Concern::ServerCount, Warning, text))
 }
 
-fn degraded(status: &ClusterStatus, evidence: &Evidence<'_>) -> Option<Finding> {
-    let replicas = status.settings.replicas;
-    let backups = Some(evidence.redundancy?.of_new_writes).filter(|backups| *backups < replicas)?;
-    let effect = format!("writes get at most {} copies instead of {}", backups + 1, replicas + 1);
-    let text = format!("the cluster is degraded: servers are down or sick, so {effect}");
-    let finding =
-        Finding::new(Concern::Degraded, Warning, text).remedy("bring them back, or add a server");
-    Some(finding.risk(format!("Servers are down or sick, so {effect}.")))
+fn has_master(status: &ClusterStatus) -> bool {
+    up_servers(status).any(|server| server.entry.roles.master)
+}
+
+fn no_master(status: &ClusterStatus, expected: Option<usize>) -> Option<Finding> {
+    let is_none_up = up_servers(status).next().is_none();
+    // A caller that expects a number of servers has a finding on that number.
+    if has_master(status) || (is_none_up && expected.is_some()) {
+        return None;
+    }
+    let entries = || status.servers.iter().map(|server| &server.entry);
+    let remedy = if entries().any(|it| it.roles.master && it.state == ServerState::Joining) {
+        "wait for those that are joining, and start the backups that they lack"
+    } else if is_none_up {
+        "start some"
+    } else {
+        "start a server without --no-master"
+    };
+    let text = if is_none_up { "no server is up" } else { "no master is up" };
+    Some(Finding::new(Concern::NoMaster, Problem, text).remedy(remedy))
 }
 
 fn recoveries(status: &ClusterStatus, found: &mut Vec<Finding>) {
@@ -162,12 +168,14 @@ fn segments(status: &ClusterStatus, found: &mut Vec<Finding>) {
     }
 }
 
-fn domains(domains: &Domains, replicas: usize, found: &mut Vec<Finding>) {
+fn domains(domains: &Domains, has_master: bool, found: &mut Vec<Finding>) {
     if domains.servers.is_empty() {
         return;
     }
     let promise = domains.promise;
-    if promise.possible.domains < replicas {
+    // Where servers are missing, no spreading of the others makes up for them.
+    let replicas = promise.possible.servers;
+    if has_master && promise.possible.domains < replicas {
         let text = format!(
             "the data survives the loss of {} failure domains, where its copies would allow \
              {replicas}",

@@ -117,6 +117,8 @@ pub enum Concern {
     LaggingCoordinator,
     /// A process that the leader lists does not answer.
     NoAnswer,
+    /// A server has crashed, and no other has taken its place.
+    DeadServer,
     /// A coordinator that is no member does not answer. The cluster does not depend on it.
     AbsentLearner,
     /// A coordinator that is no member runs.
@@ -129,6 +131,10 @@ pub enum Concern {
     StrayClock,
     /// A process has lost its data directory.
     LostFiles,
+    /// A master is up, but does not serve its tablets.
+    Unserved,
+    /// A master has too few backups for writes.
+    ReadOnly,
     /// A member of the group seems to be down.
     SilentCoordinator,
     /// A coordinator has not confirmed the latest decisions.
@@ -145,8 +151,8 @@ pub enum Concern {
     Probation,
     /// Balancing avoids a server that keeps failing.
     FlappingServer,
-    /// No server is up.
-    NoServer,
+    /// No server with a master is up.
+    NoMaster,
     /// More or fewer servers are up than the caller expects.
     ServerCount,
     /// A server is joining, or has no current report.
@@ -199,6 +205,7 @@ impl Concern {
         match self {
             Self::LaggingCoordinator
             | Self::NoAnswer
+            | Self::DeadServer
             | Self::AbsentLearner
             | Self::IdleLearner
             | Self::LostFiles
@@ -213,6 +220,8 @@ impl Concern {
             }
             Self::Recovery
             | Self::StuckRecovery
+            | Self::Unserved
+            | Self::ReadOnly
             | Self::StuckAdoption
             | Self::Adoption
             | Self::NoStandby
@@ -221,7 +230,7 @@ impl Concern {
             | Self::Degraded
             | Self::LackingCopies
             | Self::CorruptMemory
-            | Self::NoServer
+            | Self::NoMaster
             | Self::ServerCount
             | Self::UnconfirmedServer
             | Self::UnsettledServer
@@ -264,6 +273,8 @@ impl Concern {
                 | Self::Probation
                 | Self::Recovery
                 | Self::StuckRecovery
+                | Self::Unserved
+                | Self::ReadOnly
                 | Self::TabletsDown
                 | Self::UnconfirmedServer
                 | Self::Adoption
@@ -292,7 +303,7 @@ impl Concern {
                 Self::NoAnswer
                     | Self::CatchingUp
                     | Self::Unproven
-                    | Self::NoServer
+                    | Self::NoMaster
                     | Self::ServerCount
                     | Self::UnsettledServer
                     | Self::TabletsChanging

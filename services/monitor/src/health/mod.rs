@@ -13,6 +13,7 @@ mod capacity;
 mod checkups;
 mod coordinators;
 mod copies;
+mod dead_servers;
 mod disks;
 mod evidence;
 mod finding;
@@ -20,6 +21,7 @@ mod last_copies;
 mod machines;
 mod network;
 mod processes;
+mod serving;
 mod standbys;
 mod starting;
 #[cfg(test)]
@@ -37,9 +39,12 @@ pub use self::evidence::{Evidence, Expectations, RestoreLeftover};
 pub use self::finding::{Concern, Finding, HealthCheck, Severity};
 pub use self::machines::Machine;
 pub use self::starting::has_started;
+use crate::availability::Availability;
 
 /// Runs all health checks. A check whose evidence is missing finds nothing.
 pub fn evaluate(evidence: &Evidence<'_>) -> Health {
+    let availability = evidence.status.map(|status| Availability::of(status, evidence));
+    let availability = availability.unwrap_or_default();
     let mut found = Vec::new();
     processes::access(evidence, &mut found);
     processes::answers(evidence, &mut found);
@@ -53,6 +58,7 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
             checkups::check(status, report, evidence, &mut found);
         }
         coordinators::check(status, evidence, &mut found);
+        serving::check(status, evidence, &availability, &mut found);
         copies::check(status, evidence, &mut found);
         standbys::check(status, evidence, &mut found);
         capacity::masters(status, evidence, &mut found);
@@ -66,16 +72,21 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
     found.extend(machines::memory(evidence.machines));
     found.extend(machines::clocks(evidence.machines, evidence.checkups));
     last_copies::check(evidence, &mut found);
+    if let Some(status) = evidence.status {
+        dead_servers::check(status, evidence, &mut found);
+    }
     // Several processes may report the same, such as the end of their authority's certificate.
     let mut texts = BTreeSet::new();
     found.retain(|finding| texts.insert(finding.text.clone()));
-    Health { findings: found }
+    Health { findings: found, availability }
 }
 
 /// The result of [`evaluate`].
 #[derive(Debug)]
 pub struct Health {
     pub findings: Vec<Finding>,
+    /// Which tablets are served.
+    pub availability: Availability,
 }
 
 impl Health {

@@ -28,7 +28,7 @@ pub(super) fn answers(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
                 Finding::new(Concern::AbsentLearner, Note, text)
             }
             None => Finding::new(Concern::NoAnswer, Problem, format!("{process} does not answer"))
-                .remedy("start it, or check the network to it")
+                .remedy("start it if it has ended, restart it if it hangs, or check the network to it")
                 .risk(sentence(process, "does not answer")),
             Some(_) => {
                 let text = format!("{process} gives no report, so it is not checked");

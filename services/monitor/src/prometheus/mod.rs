@@ -21,6 +21,7 @@ use ramkeep_wire::{Ballot, ServerId};
 
 use self::registry::{Labels, Metrics, deprecated, label};
 use crate::adoptions::adopted;
+use crate::availability::Availability;
 use crate::disks::{self, disk_state, limit_flag};
 use crate::figures::frames_bound;
 use crate::health::{Concern, Evidence, Health, evaluate};
@@ -104,7 +105,7 @@ pub fn status(
 ) -> Result<String, fmt::Error> {
     let status = &view.status;
     let mut metrics = Metrics::of_cluster();
-    metrics.cluster(view);
+    metrics.cluster(view, processes);
     let live_servers =
         || status.servers.iter().filter(|server| server.entry.state != ServerState::Crashed);
     let reports = || {
@@ -123,20 +124,20 @@ pub fn status(
 }
 
 impl Metrics {
-    /// Adds the metrics that only the leader has.
-    fn cluster(&mut self, view: &ClusterView) {
+    /// Adds the metrics that only the leader has. A silent one among `processes` serves no tablets.
+    fn cluster(&mut self, view: &ClusterView, processes: &[Process]) {
         let ClusterView { status, version, power_losses, domains, .. } = view;
         self.coordinators(status, view.ballot);
         self.servers(status);
         self.server_stats(status);
-        self.tablets(status);
+        self.tablets(status, &Availability::of_view(view, processes));
         let health = evaluate(&Evidence::of_view(view, &[]));
         self.recoveries(status, &health);
         self.single("whole", "1 while the cluster is whole", health.readiness().is_ok().into());
         self.shortages(status);
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));
-        let help = "1 while so few servers run that writes get fewer copies";
+        let help = "1 while so few servers run that writes get fewer copies, or fail";
         self.single("degraded", help, view.is_degraded().into());
         let help = "Rises when an upgrade is finished";
         self.single("cluster_version", help, version.0.into());
@@ -328,13 +329,13 @@ impl Metrics {
             .set(all.map(|(holder, at)| (label("holder", &holder), at)));
     }
 
-    fn tablets(&mut self, status: &ClusterStatus) {
+    fn tablets(&mut self, status: &ClusterStatus, availability: &Availability) {
         self.single("tables", "Tables", status.tables as u64);
         let by_state = TABLET_STATES.map(|state| {
-            let count = status.count_tablets(|actual| actual == state);
+            let count = availability.count(status, |actual| actual == state);
             (label("state", &tablet_state(state)), count as u64)
         });
-        self.count("tablets", "Tablets by state").set(by_state);
+        self.count("tablets", "Tablets by state; only normal ones are served").set(by_state);
     }
 
     fn recoveries(&mut self, status: &ClusterStatus, health: &Health) {

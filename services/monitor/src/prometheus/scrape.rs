@@ -65,7 +65,7 @@ pub fn coordinator(
     metrics.own(process);
     metrics.paxos(process.id, group);
     if let Some(view) = cluster {
-        metrics.cluster(view);
+        metrics.cluster(view, &[]);
         metrics.coordinators_down(&view.status);
         metrics.failures(view);
         metrics.single("client_leases", "Client leases that are open", group.client_leases);

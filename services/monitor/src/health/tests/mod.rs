@@ -15,6 +15,7 @@ use crate::verdict::{Level, verdict};
 use crate::{ClusterView, Process};
 
 mod checkups;
+mod serving;
 mod standbys;
 
 const LIST: ListVersion = ListVersion(7);

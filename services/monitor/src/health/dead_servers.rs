@@ -1,0 +1,38 @@
+//! Names the crashed servers that nothing has replaced, and says what each of them needs.
+
+use std::collections::BTreeSet;
+
+use ramkeep_wire::coordinator::ClusterStatus;
+
+use super::capacity::is_small;
+use super::evidence::Evidence;
+use super::finding::Severity::Warning;
+use super::finding::{Concern, Finding};
+use crate::failures::{named, without_successor};
+
+/// Runs after the other checks, because its advice depends on their findings.
+pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    // A caller that names the number of servers knows better.
+    let absent = evidence.checkups.and_then(|report| report.absent);
+    let absent = absent.filter(|_| evidence.expected.servers.is_none());
+    // A drain only makes the leader forget a dead server. It restores no copy, and makes no room.
+    let drain_suffices = !found.iter().any(|finding| finding.concern.prevents_whole());
+    let recovering = BTreeSet::from_iter(status.recoveries.iter().map(|report| report.master));
+    let dead = without_successor(status).map(|server| server.entry.server);
+    let dead = dead.filter(|id| recovering.contains(id));
+    for id in BTreeSet::from_iter(dead.chain(absent)) {
+        let remedy = if recovering.contains(&id) && status.settings.replicas > 0 {
+            "start it with its directory, or another server if that is lost".to_owned()
+        } else if drain_suffices {
+            format!("start it, or run `ramkeep drain {id}` if it is gone for good")
+        } else {
+            "start it, or another server in its place".to_owned()
+        };
+        let text = format!("{} is down", named(status, id));
+        found.push(Finding::new(Concern::DeadServer, Warning, text).remedy(&remedy));
+    }
+    if let Some(id) = absent.filter(|_| is_small(status) && !status.shortages.is_empty()) {
+        let text = format!("without server {id}, the cluster cannot lose a further one");
+        found.push(Finding::new(Concern::ShortageAfterCrash, Warning, text));
+    }
+}

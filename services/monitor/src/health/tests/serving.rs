@@ -1,0 +1,144 @@
+//! Clusters that lack servers: what they serve, and what the operator is told to do.
+
+use ramkeep_wire::checkup::{CheckupReport, DiskVitals};
+use ramkeep_wire::disk::DiskState;
+
+use super::*;
+use crate::availability::UnservedCause::{NoAnswer, NoBackup, SilentBackup};
+use crate::availability::{Availability, MasterService};
+use crate::domains::Domains;
+
+const READ_ONLY: MasterService = MasterService::ReadOnly { working: 1, required: 2 };
+
+/// A cluster on one machine, whose only tablet is on server 1. Each letter is a server: `a` has both
+/// roles, `m` only a master, `b` only a backup, and `x` has crashed and is recovered.
+fn cluster(servers: &str, min_replicas: u8) -> ClusterView {
+    let mut status = whole();
+    let model = status.servers[0].clone();
+    let server = |(letter, id): (char, u64)| {
+        let mut server = model.clone();
+        server.entry.server = ServerId(id);
+        server.entry.addresses = vec![format!("s{id}")];
+        server.entry.roles = Roles { master: letter != 'b', backup: letter != 'm' };
+        if letter == 'x' {
+            server.entry.state = ServerState::Crashed;
+            server.entry.recovered = true;
+            server.heartbeat = None;
+        }
+        server
+    };
+    status.servers = servers.chars().zip(1..).map(server).collect();
+    let up = crate::figures::up_servers(&status);
+    let each = Vec::from_iter(up.map(|it| (it.entry.server, Domain::Named("here".to_owned()))));
+    let domains = Some(Domains::of(&status, &each, &[], &[]));
+    let absent = servers.find('x').map(|at| ServerId(at as u64 + 1));
+    let checkups = Some(CheckupReport { absent, ..CheckupReport::default() });
+    let mut view = ClusterView { domains, checkups, ..view_of(status) };
+    let others = servers[1..].matches(['a', 'b']).count() as u8;
+    view.redundancy.min_replicas = min_replicas;
+    view.redundancy.of_new_writes = others.clamp(min_replicas, 2);
+    view
+}
+
+fn silent(id: u64) -> [Process; 1] {
+    let address = String::new();
+    [Process { role: "server", id, address, version: None, report: None, refuses: false }]
+}
+
+fn service(view: &ClusterView, processes: &[Process]) -> MasterService {
+    Availability::of_view(view, processes).of_master(ServerId(1)).unwrap()
+}
+
+/// The findings of one check, as the doctor prints them.
+fn told(view: &ClusterView, check: HealthCheck) -> String {
+    let findings = evaluate(&Evidence::of_view(view, &[])).findings;
+    let own = findings.iter().filter(|finding| finding.concern.check() == check);
+    Vec::from_iter(own.map(Finding::to_string)).join("\n")
+}
+
+#[test]
+fn reads_need_one_backup_and_writes_the_minimum() {
+    for (servers, min_replicas, wanted) in [
+        ("aaa", 2, MasterService::Full),
+        ("aax", 1, MasterService::Full),
+        ("mbx", 1, MasterService::Full),
+        ("aax", 2, READ_ONLY),
+        ("axx", 1, MasterService::Unserved(NoBackup)),
+        ("amm", 1, MasterService::Unserved(NoBackup)),
+    ] {
+        assert_eq!(service(&cluster(servers, min_replicas), &[]), wanted, "{servers}");
+    }
+    let mut alone = cluster("a", 0);
+    alone.status.settings.replicas = 0;
+    assert_eq!(service(&alone, &[]), MasterService::Full);
+}
+
+#[test]
+fn a_silent_backup_ends_the_lease_unless_another_can_replace_it() {
+    let waits = MasterService::Unserved(SilentBackup(ServerId(2)));
+    assert_eq!(service(&cluster("aaa", 1), &silent(1)), MasterService::Unserved(NoAnswer));
+    for (servers, wanted) in [("aaa", waits), ("aaaa", MasterService::Full)] {
+        let mut view = cluster(servers, 1);
+        assert_eq!(service(&view, &silent(2)), wanted);
+        let link = FailingLink { from: Some(ServerId(1)), to: ServerId(2), for_us: 1 };
+        view.failures.links.push(link);
+        assert_eq!(service(&view, &[]), wanted);
+    }
+}
+
+#[test]
+fn a_backup_on_probation_or_with_a_failed_disk_grants_no_lease() {
+    let mut view = cluster("aax", 1);
+    view.failures.probation.push(ServerId(2));
+    assert_eq!(service(&view, &[]), MasterService::Unserved(NoBackup));
+    for (servers, wanted) in [("aax", MasterService::Unserved(NoBackup)), ("aaa", READ_ONLY)] {
+        let mut view = cluster(servers, 1);
+        let failed = DiskVitals { state: DiskState::Failed, ..DiskVitals::default() };
+        view.checkups.as_mut().unwrap().disks.push((ServerId(2), failed));
+        assert_eq!(service(&view, &[]), wanted);
+        assert!(!told(&view, HealthCheck::Copies).contains("min-replicas"));
+    }
+}
+
+#[test]
+fn every_output_says_that_a_last_server_serves_nothing() {
+    let view = cluster("axx", 1);
+    let copies = told(&view, HealthCheck::Copies);
+    assert!(copies.contains("server 1 serves no reads and no writes"), "{copies}");
+    assert!(!copies.contains("writes get"), "{copies}");
+    assert_eq!(told(&view, HealthCheck::Domains), "", "one server cannot be spread");
+    assert_eq!(verdict(&view, &[]).level, Level::Down);
+    let metrics = crate::prometheus::status(&view, &[], &[]).unwrap();
+    assert!(metrics.contains("ramkeep_tablets{state=\"down\"} 1"), "{metrics}");
+    assert!(metrics.contains("ramkeep_tablets{state=\"normal\"} 0"), "{metrics}");
+}
+
+#[test]
+fn a_master_that_only_reads_names_the_minimum_that_would_let_it_write() {
+    let view = cluster("aax", 2);
+    assert!(told(&view, HealthCheck::Copies).contains("`ramkeep min-replicas 1`"));
+    assert_eq!(verdict(&view, &[]).level, Level::Down);
+}
+
+#[test]
+fn a_dead_server_is_named_and_a_drain_is_advised_only_if_that_makes_the_cluster_whole() {
+    let degraded = told(&cluster("aax", 1), HealthCheck::Processes);
+    assert_eq!(degraded, "server 3 (s3) is down: start it, or another server in its place");
+
+    let mut view = cluster("aaax", 2);
+    let missing = |view: &ClusterView| evaluate(&Evidence::of_view(view, &[])).missing();
+    assert_eq!(missing(&view), None);
+    view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
+    assert!(missing(&view).unwrap().starts_with("without server 4"));
+    assert!(told(&view, HealthCheck::Processes).contains("`ramkeep drain 4`"));
+    view.checkups.as_mut().unwrap().absent = None;
+    assert_eq!(missing(&view), None);
+}
+
+#[test]
+fn backups_alone_are_no_whole_cluster() {
+    let view = cluster("bbb", 1);
+    let missing = evaluate(&Evidence::of_view(&view, &[])).missing();
+    assert_eq!(missing.unwrap(), "no master is up: start a server without --no-master");
+    assert_eq!(told(&view, HealthCheck::Domains), "");
+}

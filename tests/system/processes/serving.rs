@@ -1,0 +1,262 @@
+//! `status` calls a tablet served exactly when a new client can read it, and its advice works.
+
+use std::time::Duration;
+
+use ramkeep_client::blocking::BlockingClient;
+use ramkeep_cluster::blocking::eventually;
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use self::Access::{Nothing, ReadOnly, ReadWrite};
+use super::backups::restart;
+use crate::harness::{Apart, Cluster, arguments_of, await_that, send, suspend};
+use crate::support::add_server;
+
+/// New tables go to different masters, so each of three servers gets one.
+const TABLES: [&str; 3] = ["a", "b", "c"];
+/// How long a client tries an operation that should fail. It is longer than a lease.
+const FAILURE_DEADLINE: Duration = Duration::from_millis(300);
+/// The same for one that should succeed, on a busy machine.
+const SUCCESS_DEADLINE: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    Nothing,
+    ReadOnly,
+    ReadWrite,
+}
+
+/// A cluster with an object in each table, and the servers that the test has started.
+struct Trial {
+    started: Vec<Apart>,
+    cluster: Cluster,
+    /// The command line of each server of `up`.
+    commands: Vec<Vec<String>>,
+    data: TempDir,
+}
+
+impl Trial {
+    fn start(flags: &str) -> Self {
+        let flags = format!("--coordinators=1 --poll=never {flags}");
+        let cluster = Cluster::start(&Vec::from_iter(flags.split(' ')));
+        let client = BlockingClient::connect(&cluster.addresses).unwrap();
+        for name in TABLES {
+            client.create_table(name).unwrap().write("key", "value").unwrap();
+        }
+        let commands = cluster.of_role("server").iter().map(|it| arguments_of(it.pid)).collect();
+        Self { started: Vec::new(), cluster, commands, data: tempfile::tempdir().unwrap() }
+    }
+
+    fn pid(&self, server: usize) -> i32 {
+        self.cluster.of_role("server")[server].pid
+    }
+
+    fn kill(&self, server: usize) {
+        self.cluster.of_role("server")[server].kill();
+    }
+
+    fn restart(&mut self, server: usize) {
+        self.started.push(restart(&self.commands[server]));
+    }
+
+    fn add(&mut self, flags: &str) {
+        let directory = self.data.path().join(self.started.len().to_string());
+        let flags = format!("--memory 64MiB --poll never {flags}");
+        self.started.push(add_server(&self.cluster, &directory, flags.trim_end()));
+    }
+
+    /// What `status` says of each table. A recovery may have split its tablet.
+    fn claims(&self) -> [Access; 3] {
+        let status = self.cluster.json(&["status"]);
+        let access = |tablet: &Value| match tablet["state"] == "normal" {
+            false => Nothing,
+            true if tablet["writable"] == false => ReadOnly,
+            true => ReadWrite,
+        };
+        TABLES.map(|name| {
+            let tablets = status["tablets"].as_array().unwrap().iter();
+            tablets.filter(|tablet| tablet["name"] == name).map(access).min().unwrap()
+        })
+    }
+
+    /// Waits until `status` makes the `wanted` claims, in any order, and tries each with a new client.
+    #[track_caller]
+    fn assert_serves(&self, wanted: [Access; 3]) {
+        let mut claims = [Nothing; 3];
+        let settled = eventually("the wanted claims", || {
+            claims = self.claims();
+            let mut sorted = claims;
+            sorted.sort();
+            (sorted == wanted).then_some(())
+        });
+        assert!(settled.is_ok(), "status claims {claims:?}, not {wanted:?}");
+        std::thread::scope(|scope| {
+            for (name, claim) in TABLES.into_iter().zip(claims) {
+                let addresses = &self.cluster.addresses;
+                scope.spawn(move || assert_client_finds(addresses, name, claim));
+            }
+        });
+        // On a busy machine, a server can miss one of the questions of `status`.
+        await_that("the claims still stand", || self.claims() == claims);
+    }
+
+    fn printed(&self, command: &str) -> String {
+        self.cluster.run(&[command]).stdout()
+    }
+
+    /// Waits until `command` advises to run `ramkeep` with arguments that begin so, and does that.
+    fn follow(&self, command: &str, beginning: &str) {
+        let advice = eventually(beginning, || {
+            let text = self.printed(command);
+            let advice = &text[text.find(&format!("ramkeep {beginning}"))?..];
+            advice.split(['`', '\n']).next().map(str::to_owned)
+        });
+        self.cluster.json(&Vec::from_iter(advice.unwrap().split(' ').skip(1)));
+    }
+
+    fn await_whole(&self) {
+        self.cluster.json(&["status", "--wait-whole", "--deadline=60s"]);
+    }
+}
+
+fn assert_client_finds(coordinators: &[String], name: &str, claim: Access) {
+    let client = BlockingClient::connect(coordinators).unwrap().with_deadline(SUCCESS_DEADLINE);
+    let table = client.open_table(name).unwrap();
+    let hurried = table.with_deadline(FAILURE_DEADLINE);
+    if claim == Nothing {
+        // A lease outlasts the backup that has granted it, but not by this long.
+        assert!(hurried.write("other", "value").is_err(), "{name} takes writes");
+        assert!(hurried.read("key").is_err(), "{name} is served");
+        return;
+    }
+    table.read("key").unwrap();
+    if claim == ReadOnly {
+        // A master learns of a new minimum a heartbeat later than `status`.
+        await_that("writes fail", || hurried.write("other", "value").is_err());
+    } else {
+        table.write("other", "value").unwrap();
+    }
+}
+
+#[test]
+fn a_last_server_is_said_to_serve_nothing() {
+    let trial = Trial::start("--servers=1 --backups=1 --replicas=1");
+    trial.assert_serves([ReadWrite; 3]);
+    trial.cluster.members.last().unwrap().kill();
+    trial.assert_serves([Nothing; 3]);
+    let status = trial.printed("status");
+    assert!(status.contains("3 tablets are not served"), "{status}");
+    assert!(status.contains("no server takes writes"), "{status}");
+}
+
+#[test]
+#[ignore = "long"]
+fn status_is_true_through_kills_down_to_no_server_and_restarts() {
+    let mut trial = Trial::start("--servers=3");
+    trial.kill(2);
+    trial.assert_serves([ReadWrite; 3]);
+    let doctor = trial.printed("doctor");
+    assert!(doctor.contains(") is down: start it, or another server"), "{doctor}");
+    assert!(!doctor.contains("drain"), "{doctor}");
+
+    trial.kill(1);
+    trial.assert_serves([Nothing; 3]);
+    for text in ["status", "doctor"].map(|command| trial.printed(command)) {
+        assert!(text.contains("keep it running, and start another server"), "{text}");
+        assert!(!text.contains("writes get") && !text.contains("spread the servers"), "{text}");
+    }
+    trial.add("");
+    trial.assert_serves([ReadWrite; 3]);
+    trial.restart(1);
+    trial.await_whole();
+    trial.assert_serves([ReadWrite; 3]);
+
+    trial.kill(0);
+    let others = Vec::from_iter(trial.started.iter().map(|it| arguments_of(it.member.pid)));
+    trial.started.clear();
+    trial.assert_serves([Nothing; 3]);
+    trial.started.extend(others.iter().map(|command| restart(command)));
+    trial.restart(0);
+    trial.assert_serves([ReadWrite; 3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn status_is_true_while_a_frozen_server_is_not_declared_crashed() {
+    for (servers, wanted) in [(3, [Nothing; 3]), (4, [Nothing, ReadWrite, ReadWrite])] {
+        let trial = Trial::start(&format!("--servers={servers} --suspect-after=60s"));
+        let frozen = trial.cluster.owners_of("a")[0].pid;
+        suspend(frozen);
+        trial.assert_serves(wanted);
+        send(frozen, Signal::CONT);
+        trial.assert_serves([ReadWrite; 3]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn status_is_true_while_frozen_servers_are_declared_crashed_and_return() {
+    let trial = Trial::start("--servers=3");
+    for (server, wanted) in [(2, ReadWrite), (1, Nothing)] {
+        suspend(trial.pid(server));
+        trial.assert_serves([wanted; 3]);
+    }
+    for server in [1, 2] {
+        send(trial.pid(server), Signal::CONT);
+    }
+    trial.assert_serves([ReadWrite; 3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_strict_cluster_only_reads_until_the_advised_minimum_is_set() {
+    let trial = Trial::start("--servers=3 --min-replicas=2");
+    trial.kill(2);
+    trial.assert_serves([Nothing, ReadOnly, ReadOnly]);
+    trial.follow("doctor", "min-replicas");
+    trial.assert_serves([ReadWrite; 3]);
+    trial.cluster.json(&["min-replicas", "2"]);
+    trial.assert_serves([ReadOnly; 3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_advised_drain_makes_the_cluster_whole() {
+    let trial = Trial::start("--servers=4 --min-replicas=2");
+    trial.kill(3);
+    await_that("it is missed", || trial.printed("doctor").contains("cannot lose a further one"));
+    trial.follow("doctor", "drain");
+    trial.await_whole();
+    assert!(!trial.printed("doctor").contains(") is down"));
+}
+
+#[test]
+#[ignore = "long"]
+fn status_is_true_for_servers_with_one_role() {
+    let mut trial = Trial::start("--servers=1 --backups=1 --replicas=1");
+    trial.kill(0);
+    trial.assert_serves([Nothing; 3]);
+    await_that("a master is asked for", || trial.printed("doctor").contains("without --no-master"));
+    trial.add("--no-backup");
+    trial.assert_serves([ReadWrite; 3]);
+    trial.cluster.members.last().unwrap().kill();
+    trial.assert_serves([Nothing; 3]);
+    trial.add("--no-master");
+    trial.assert_serves([ReadWrite; 3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn without_replicas_a_last_server_serves_and_a_crash_is_called_a_loss() {
+    let trial = Trial::start("--servers=3 --replicas=0");
+    trial.kill(2);
+    trial.assert_serves([Nothing, ReadWrite, ReadWrite]);
+    await_that("the loss is told", || trial.printed("status").contains("is lost, because"));
+    assert!(!trial.printed("status").contains("First start"));
+    trial.follow("status", "recovery accept-loss");
+    trial.assert_serves([ReadWrite; 3]);
+    trial.kill(1);
+    trial.follow("status", "recovery accept-loss");
+    trial.assert_serves([ReadWrite; 3]);
+}
