@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PROGRAMS: [&str; 6] = [
+const PROGRAMS: [&str; 7] = [
     include_str!("frozen.rs"),
     include_str!("frozen_0_1_1.rs"),
     include_str!("frozen_0_1_2.rs"),
     include_str!("frozen_0_1_3.rs"),
     include_str!("frozen_0_1_4.rs"),
+    include_str!("frozen_0_1_5.rs"),
     include_str!("added.rs"),
 ];
 

@@ -22,6 +22,9 @@ mod frozen_0_1_3;
 #[allow(warnings, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]
 mod frozen_0_1_4;
+#[allow(warnings, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+mod frozen_0_1_5;
 mod help;
 mod items;
 mod names;

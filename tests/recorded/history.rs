@@ -27,6 +27,8 @@ pub(crate) const LEASE_US: u32 = 1_000_000;
 const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
 /// The time to live of objects that are alive when the cluster is killed, and overdue in the tests.
 const SHORT_LIFE: Duration = Duration::from_secs(20);
+/// Each round writes about 10 MB.
+const MAX_CLEANING_ROUNDS: usize = 25;
 /// A longer mirror is left out of the recording.
 const MAX_MIRROR_BYTES: u64 = 32 << 10;
 
@@ -71,6 +73,8 @@ pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
     write_objects(&testbed, "second", &mut gone);
     administer(&testbed, "second");
     assert!(!testbed.succeeds("table list --insecure"), "it is refused");
+    // The leader checks the other coordinators. What it finds depends on the machine.
+    testbed.run(&["doctor"], &[]);
 
     write_large_objects(&testbed);
     let mut expected = directories::observe(&testbed);
@@ -185,9 +189,15 @@ fn administer(testbed: &Testbed, name: &str) {
 /// Returns the server with the longest log, which may keep several recovery masters busy.
 fn cause_cleaning(testbed: &Testbed) -> &'static str {
     let keys: Vec<_> = (0..8).map(|number| format!("filler-{number}")).collect();
-    loop {
+    // The cleaner prefers segments without live objects, so each gets a few small ones.
+    testbed.create_spread_table("pins");
+    let mut pins = 0..;
+    for _ in 0..MAX_CLEANING_ROUNDS {
         for key in keys.iter().chain(&keys) {
             put(testbed, "both", key.as_bytes(), &vec![0; 600 << 10]);
+            let rows = pins.by_ref().take(8).map(|number| format!("{number},\n"));
+            let rows = format!("key,value\n{}", String::from_iter(rows));
+            testbed.lines(&["load", "-", "--format", "csv", "--table", "pins"], rows.as_bytes());
         }
         for key in &keys {
             testbed.json(&format!("rm both {key}"));
@@ -199,9 +209,11 @@ fn cause_cleaning(testbed: &Testbed) -> &'static str {
             let long = servers.max_by_key(|server| server["memory"]["segments"].as_u64());
             let long = long.unwrap();
             let is_it = |name: &&str| long["address"] == format!("unix:{name}.socket");
+            testbed.json("table drop pins");
             return SERVERS.into_iter().find(is_it).unwrap();
         }
     }
+    panic!("too few masters have moved objects: {}", testbed.json("status")["servers"]);
 }
 
 /// Has the leader decide useless commands until the first coordinator takes a snapshot. Returns

@@ -29,15 +29,16 @@ mod transcripts;
 mod version_14;
 mod version_15;
 mod version_16;
+mod version_17;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The commits of 0.1.0 to 0.1.4, which name their folders.
-const RELEASES: [&str; 5] = ["d219275", "0debb9e4", "e4e134cc", "f5169a81", "d43c553b"];
+/// The commits of 0.1.0 to 0.1.5, which name their folders.
+const RELEASES: [&str; 6] = ["d219275", "0debb9e4", "e4e134cc", "f5169a81", "d43c553b", "4d98b8e7"];
 /// The releases without the clusters of `second_history.rs` and `degraded.rs`, which take megabytes.
-/// 0.1.0 lacks their features, and 0.1.4 has all its new formats in the cluster of `version_16.rs`.
-const SMALL_RELEASES: [&str; 2] = ["d219275", "d43c553b"];
+/// 0.1.0 lacks their features, and the others have their new formats in `version_16.rs` and `version_17.rs`.
+const SMALL_RELEASES: [&str; 3] = ["d219275", "d43c553b", "4d98b8e7"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
@@ -74,7 +75,8 @@ fn record_a_release() {
     messages::record(draft.path());
     decisions::record(&binary, draft.path());
     transcripts::record_client(&binary, draft.path());
-    let mut further = version_16::record(&binary, draft.path());
+    let mut further = version_17::record(&binary, draft.path());
+    further.extend(version_16::record(&binary, draft.path()));
     if !is_small(&release) {
         further.extend(second_history::record(&binary, draft.path()));
         further.extend(degraded::record(&binary, draft.path()));

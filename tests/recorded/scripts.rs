@@ -9,6 +9,7 @@ use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
+use ramkeep_wire::placement::{Placement, SpreadCause};
 use ramkeep_wire::{
     CertificateKey, ClientId, ClientLease, ClusterId, KeyHash, LogPosition, MoveId,
     ProtocolVersion, ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
@@ -30,6 +31,7 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("eviction and replaced tables", eviction_and_replaced_tables),
     ("degraded writes and tables together", degraded_writes_and_tables_together),
     ("probation and retired servers", probation_and_retired_servers),
+    ("tables on one master", tables_on_one_master),
 ];
 
 #[derive(Default)]
@@ -455,4 +457,46 @@ fn probation_and_retired_servers(script: &mut Script) {
     script.must(Command::ServerDiverged { address: "unix:diverged".to_owned(), server: dead });
     script.must(Command::CheckJournals);
     (1..=3).for_each(|number| script.must(create(number)));
+}
+
+/// Tables begin on one master, spread for each cause, come back together, and are dropped.
+fn tables_on_one_master(script: &mut Script) {
+    (1..=6).for_each(|id| script.server(id));
+    script.must(create(1));
+    script.raise_to(ProtocolVersion::V17);
+    script.must(Command::SetBalancing(Balancing::On));
+    let name = |number: u32| format!("t{number}");
+    let by = Principal::default;
+    let on_one_master = |number| Command::CreateOnOneMaster { name: name(number), by: by() };
+    let spread = |number| Command::SpreadTable { name: name(number), by: by() };
+    let together =
+        |number| Command::SetTogether { name: name(number), is_together: true, by: by() };
+    (2..=12).for_each(|number| script.must(on_one_master(number)));
+    assert_eq!(script.state.table(TableId(12)).unwrap().table.tablets.len(), 1);
+
+    script.must(together(3));
+    let causes = [
+        SpreadCause::Requested,
+        SpreadCause::Size,
+        SpreadCause::Load,
+        SpreadCause::Eviction,
+        SpreadCause::Moved,
+        SpreadCause::Memory,
+    ];
+    for (table, cause) in (2..).zip(causes) {
+        let tables = vec![TableId(table), TableId(999)];
+        script.must(Command::SetPlacement { tables, placement: Placement::Spreading(cause) });
+    }
+    let placement = Placement::Spread(SpreadCause::Load);
+    script.must(Command::SetPlacement { tables: vec![TableId(4), TableId(8)], placement });
+    for command in [together(8), together(9), spread(9), spread(1), spread(10)] {
+        script.must(command);
+    }
+    script.must(Command::DropTable { name: name(10), by: by() });
+
+    // The oldest name of a table that does not exist gives way when the list is full.
+    (13..=4_109).for_each(|number| script.must(spread(number)));
+    (13..=14).for_each(|number| script.must(on_one_master(number)));
+    let tablets = |table| script.state.table(TableId(table)).unwrap().table.tablets.len();
+    assert_eq!([13, 14].map(tablets), [1, 5]);
 }

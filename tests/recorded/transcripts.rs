@@ -173,7 +173,7 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
         }
     }
     assert!(kinds.len() >= KINDS, "{kinds:?}");
-    for kind in [Kind::QuotaSurveyReply, Kind::MirrorResponse] {
+    for kind in [Kind::QuotaSurveyReply, Kind::MirrorResponse, Kind::MemberVitals] {
         assert!(kinds.contains(&(kind as u16)), "{kind:?}");
     }
 }
