@@ -89,6 +89,11 @@ fn a_cluster_of_version_16_is_upgraded_under_faults_and_transactions() {
     assert_upgrades_from(16, &[1_004, 1_009, 1_014, 1_019]);
 }
 
+#[test]
+fn a_cluster_of_version_17_is_upgraded_under_faults_and_transactions() {
+    assert_upgrades_from(17, &[1_005, 1_015, 1_025, 1_035]);
+}
+
 fn assert_upgrades_from(version: u16, seeds: &[u64]) {
     let mut has_gone_back = false;
     let mut has_risen = false;

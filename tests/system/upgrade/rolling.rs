@@ -90,6 +90,22 @@ ramkeep load before --table of-old --keep-versions
 ramkeep scan of-new --json | sort | cmp - before
 "#;
 
+/// A table that either client makes in the old cluster lies on one master, until it is spread. The
+/// placements outlive the upgrade.
+const AT_VERSION_17: &str = r#"
+placement() { "$OLD" table list --json | jq -r --arg name "$1" '.tables[] | select(.name == $name).placement'; }
+"$OLD" table create single
+ramkeep table create spread
+test "$(placement spread)" = one_master
+ramkeep table spread spread
+"$OLD" table quota spread 1MiB
+ramkeep load before --table spread --keep-versions
+"#;
+const FROM_VERSION_17: &str = r#"
+test "$(placement single)" = one_master
+test "$(placement spread)" = spread
+"#;
+
 /// Old and new clients find the same objects and versions. So they do after an old coordinator was
 /// started by mistake.
 const AFTER: &str = r#"
@@ -113,14 +129,14 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_0() {
 #[test]
 #[ignore = "builds 0.1.1 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
-    upgrade("0debb9e4", 14_000, AT_VERSION_13, FROM_VERSION_13);
+    upgrade("0debb9e4", 13_000, AT_VERSION_13, FROM_VERSION_13);
 }
 
 #[test]
 #[ignore = "builds 0.1.2 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_2() {
     let before = [AT_VERSION_13, AT_VERSION_14].concat();
-    upgrade("e4e134cc", 18_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
+    upgrade("e4e134cc", 16_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
 }
 
 #[test]
@@ -128,7 +144,7 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_2() {
 fn the_pages_commands_upgrade_a_cluster_of_0_1_3() {
     let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15].concat();
     let after = [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15].concat();
-    upgrade("f5169a81", 22_000, &before, &after);
+    upgrade("f5169a81", 19_000, &before, &after);
 }
 
 #[test]
@@ -136,14 +152,23 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_3() {
 fn the_pages_commands_upgrade_a_cluster_of_0_1_4() {
     let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15, AT_VERSION_16].concat();
     let after = [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15, FROM_VERSION_16].concat();
-    upgrade("d43c553b", 26_000, &before, &after);
+    upgrade("d43c553b", 22_000, &before, &after);
 }
 
-/// Each test takes its ports among the 4,000 from `first_port` on, so they run side by side.
+#[test]
+#[ignore = "builds 0.1.5 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_5() {
+    let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15, AT_VERSION_17].concat();
+    let after =
+        [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15, FROM_VERSION_16, FROM_VERSION_17];
+    upgrade("4d98b8e7", 25_000, &before, &after.concat());
+}
+
+/// Each test takes its ports among the 3,000 from `first_port` on, so they run side by side.
 fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
     let old = of_commit(commit);
     // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
-    let ports = first_port + std::process::id() % 3_000..first_port + 4_000;
+    let ports = first_port + std::process::id() % 2_000..first_port + 3_000;
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());

@@ -49,12 +49,13 @@ impl Releases {
     /// Lets the next machines get the release that this seed upgrades from.
     pub(crate) fn begin_old(&mut self, seed: u64) {
         if seed >= FIRST_SEED_OF_LATER_RELEASES {
-            self.old = match seed % 5 {
+            self.old = match seed % 10 {
                 0 => ProtocolVersion::V12,
-                1 => ProtocolVersion::V13,
-                2 => ProtocolVersion::V14,
-                3 => ProtocolVersion::V15,
-                _ => ProtocolVersion::V16,
+                1 | 6 => ProtocolVersion::V13,
+                2 | 7 => ProtocolVersion::V14,
+                3 | 8 => ProtocolVersion::V15,
+                4 | 9 => ProtocolVersion::V16,
+                _ => ProtocolVersion::V17,
             };
         }
         self.usual = self.old;
