@@ -174,10 +174,23 @@ impl Prepares {
         key: &Bytes,
         version: &RenewedVersion,
     ) {
-        let is_lock = |planned: &&mut PlannedKey| planned.table == table && planned.key == key;
-        if let Some(planned) = Arc::make_mut(&mut self.keys).iter_mut().find(is_lock) {
+        if let Some(planned) = self.key_mut(table, key) {
             planned.renewed = Some(version.clone());
         }
+    }
+
+    /// Requires a lock at a later version than the plan has.
+    #[cfg(feature = "shell")]
+    pub(crate) fn require_version(&mut self, table: TableId, key: &Bytes, version: Version) {
+        if let Some(planned) = self.key_mut(table, key) {
+            planned.rules.unless_version = Some(version);
+        }
+    }
+
+    #[cfg(feature = "shell")]
+    fn key_mut(&mut self, table: TableId, key: &Bytes) -> Option<&mut PlannedKey> {
+        let mut keys = Arc::make_mut(&mut self.keys).iter_mut();
+        keys.find(|planned| planned.table == table && planned.key == key)
     }
 
     /// The indexes of the keys in the order of their prepares. The primary is first, and its long list of

@@ -23,6 +23,7 @@ mod indexes;
 mod leases;
 mod loading;
 mod lock_command;
+mod lock_turns;
 mod locks;
 mod machines;
 mod memory;

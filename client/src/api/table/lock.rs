@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::Table;
 use crate::limits::{LEAST_LOCK_TTL, MAX_LOCK_KEY};
 use crate::runtime::call::sleep;
-use crate::runtime::keeper::{KeptListing, LockHandle, LockKeeper, LockState, ValueChange, unless};
+use crate::runtime::keeper::{KeptListing, LockHandle, LockKeeper, LockState, unless};
 use crate::session::MAYBE_APPLIED;
 use crate::waiting::{Contender, LockQueue, Tenure};
 use crate::{Error, Version};
@@ -186,7 +186,7 @@ impl LockGuard {
     }
 
     /// Changes the value of the lock's key, such as a leader's address. The lock and its token stay.
-    /// Transactions that require the lock wait meanwhile.
+    /// Values, and commits that require the lock, take turns in the order of their calls.
     ///
     /// # Errors
     /// As [`Table::write`], and [`Error::LockLost`]. A value that is refused does not cost the lock.
@@ -197,11 +197,10 @@ impl LockGuard {
         self.table.shard.check_process()?;
         let value = [self.value_prefix.as_bytes(), value.as_ref()].concat();
         let (reply, replied) = oneshot::channel();
-        if !self.is_held()
-            || self.handle.values.send(Box::new(ValueChange { value, reply })).is_err()
-        {
+        if !self.is_held() {
             return Err(Error::LockLost);
         }
+        self.handle.request_value(value, reply)?;
         self.await_keeper(replied).await
     }
 

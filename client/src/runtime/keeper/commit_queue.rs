@@ -1,4 +1,5 @@
-//! Commits the transactions that wait for a [permit](crate::runtime::required_lock) of their lock, in groups.
+//! Commits the transactions that wait for a [permit](crate::runtime::required_lock) of their lock or for their
+//! [turn](super::turns), in groups.
 //!
 //! A group commits or fails as a whole, and a failure does not tell whose fault it is. So the members of a
 //! failed group try again in smaller ones. If one of 256 has a stale read, 240 commit in the second round,
@@ -18,6 +19,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::{Micros, ServerId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
+use super::turns::Turn;
 use super::unless;
 use crate::Error;
 use crate::runtime::call::run_merged_commit;
@@ -33,17 +35,19 @@ const SMALL_GROUP: usize = 16;
 const DEADLINE_SLACK_DIVISOR: u32 = 8;
 /// The groups with the same masters that run at a time, if they take two phases.
 const GROUPS_PER_MASTERS: usize = 2;
-/// How often new commits are looked at while all others wait for such groups.
+/// How often new commits are looked at while all others wait for such groups, or for their turn.
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often deadlines are checked while no permit is free.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A commit that waits for a permit.
+/// A commit that waits for a permit, or for its turn.
 pub(in crate::runtime) struct QueuedCommit {
     pub(in crate::runtime) client: Arc<Shards>,
     pub(in crate::runtime) shard: Arc<Shard>,
     pub(in crate::runtime) prepares: Prepares,
-    pub(in crate::runtime) locks: Arc<[RequiredLock]>,
+    pub(in crate::runtime) locks: Vec<RequiredLock>,
+    /// One for each lock.
+    pub(in crate::runtime) turns: Vec<Turn>,
     pub(in crate::runtime) deadline: Micros,
     /// The masters of its keys, sorted. Empty if it takes one phase, on the master of its lock.
     pub(in crate::runtime) masters: Vec<ServerId>,
@@ -59,13 +63,31 @@ pub(in crate::runtime) enum CommitTry {
     Again {
         max_group: usize,
     },
+    /// It has had a conflict while the key of one of its locks was written, which may be the cause.
+    Overtaken,
+}
+
+impl CommitTry {
+    /// Judges a result at once, because a later write of a lock's key would hide a true conflict.
+    pub(in crate::runtime) fn of(result: Result<(), Error>, locks: &[RequiredLock]) -> Self {
+        match result {
+            Err(Error::Conflict) if locks.iter().any(RequiredLock::is_renewed) => Self::Overtaken,
+            result => Self::Ended(result),
+        }
+    }
 }
 
 impl QueuedCommit {
-    fn is_current(&self, now: Micros) -> bool {
+    fn is_due(&self) -> bool {
+        self.turns.iter().all(Turn::is_due)
+    }
+
+    /// Gives a commit whose turn has come the current versions of its locks. Returns false if it must go
+    /// back to its caller.
+    fn update(&mut self, now: Micros) -> bool {
         now < self.deadline
             && !self.reply.is_closed()
-            && self.locks.iter().all(RequiredLock::is_current)
+            && (!self.is_due() || self.locks.iter_mut().all(|lock| lock.update(&mut self.prepares)))
     }
 
     fn may_join(&self, first: &Self, now: Micros) -> bool {
@@ -122,8 +144,8 @@ impl CommitQueue {
                 tokio::time::timeout(CHECK_INTERVAL, self.permits.clone().acquire_owned()).await;
             let now = clock::now();
             let arrived = std::iter::from_fn(|| self.arrivals.try_recv().ok());
-            for commit in std::mem::take(&mut self.waiting).into_iter().chain(arrived) {
-                if commit.is_current(now) {
+            for mut commit in std::mem::take(&mut self.waiting).into_iter().chain(arrived) {
+                if commit.update(now) {
                     self.waiting.push_back(commit);
                 } else {
                     commit.send_back();
@@ -140,12 +162,12 @@ impl CommitQueue {
         }
     }
 
-    /// Takes the oldest commit whose masters may get a further group.
+    /// Takes the oldest commit whose turn has come, and whose masters may get a further group.
     fn take_first(&mut self) -> Option<QueuedCommit> {
         let running = self.running.borrow();
         let at = self.waiting.iter().position(|commit| {
             let same = running.iter().filter(|masters| **masters == commit.masters);
-            commit.masters.is_empty() || same.count() < GROUPS_PER_MASTERS
+            (commit.masters.is_empty() || same.count() < GROUPS_PER_MASTERS) && commit.is_due()
         })?;
         Some(*self.waiting.remove(at)?)
     }
@@ -166,6 +188,7 @@ impl CommitQueue {
         for mut next in std::mem::take(&mut self.waiting) {
             if members.len() < next.max_group
                 && next.may_join(&members[0], now)
+                && next.is_due()
                 && try_permits(&next.locks, 0, &mut permits)
             {
                 match merged.add(&next.prepares) {
@@ -194,16 +217,18 @@ async fn commit_group(members: Vec<QueuedCommit>, prepares: Prepares) {
     let deadline = members.iter().map(|member| member.deadline).fold(Micros::NEVER, Micros::min);
     let result =
         run_merged_commit(&members[0].shard, &prepares, deadline.since(clock::now())).await;
-    let tried = match (&result, members.len()) {
-        // A group that may have committed must not run again.
-        (Ok(()) | Err(Error::Timeout { maybe_applied: true }), _) | (_, 1) => {
-            CommitTry::Ended(result)
-        }
-        (_, ..=SMALL_GROUP) => CommitTry::Again { max_group: 1 },
-        _ => CommitTry::Again { max_group: SMALL_GROUP },
-    };
-    let replies = Vec::from_iter(members.into_iter().map(|member| member.reply));
-    for reply in replies {
-        drop(reply.send(tried.clone()));
+    let size = members.len();
+    let is_renewed = members.iter().flat_map(|member| &member.locks).any(RequiredLock::is_renewed);
+    for QueuedCommit { locks, max_group, reply, .. } in members {
+        let tried = match (&result, size) {
+            // A group that may have committed must not run again.
+            (Ok(()) | Err(Error::Timeout { maybe_applied: true }), _) | (_, 1) => {
+                CommitTry::of(result.clone(), &locks)
+            }
+            _ if is_renewed => CommitTry::Again { max_group },
+            (_, ..=SMALL_GROUP) => CommitTry::Again { max_group: 1 },
+            _ => CommitTry::Again { max_group: SMALL_GROUP },
+        };
+        drop(reply.send(tried));
     }
 }

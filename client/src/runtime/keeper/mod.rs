@@ -10,10 +10,12 @@ mod commit_queue;
 mod host;
 mod listing;
 mod request;
+mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ramkeep_rpc::clock;
 use ramkeep_wire::TableId;
 use ramkeep_wire::limits::MAX_WAITS;
@@ -28,8 +30,9 @@ pub(super) use self::commit_queue::{CommitTry, LARGE_GROUP, QueuedCommit};
 use self::host::KeeperHost;
 pub(crate) use self::host::unless;
 pub(crate) use self::listing::{KeeperReply, KeptListing};
-use self::request::{LockDuties, LockRequest};
-pub(crate) use self::request::{LockState, ValueChange};
+pub(crate) use self::request::LockState;
+use self::request::{LockDuties, LockRequest, ValueChange};
+pub(super) use self::turns::{TurnKind, TurnTicket, Turns};
 use super::driver::drive_on_runtime;
 use super::required_lock::LockView;
 use super::shard::Shard;
@@ -50,8 +53,19 @@ const _: () = assert!(MAX_LOCKS.is_multiple_of(LOCKS_PER_SHARD));
 #[derive(Debug)]
 pub(crate) struct LockHandle {
     pub(crate) view: Arc<LockView>,
-    pub(crate) values: mpsc::UnboundedSender<Box<ValueChange>>,
+    /// Locked, so that values reach the keeper in the order of their tickets. The first could otherwise wait
+    /// for a commit that waits for the second.
+    values: Mutex<mpsc::UnboundedSender<Box<ValueChange>>>,
     _interest: watch::Receiver<()>,
+}
+
+impl LockHandle {
+    /// Asks the keeper to change the value, after the calls that came before.
+    pub(crate) fn request_value(&self, value: Vec<u8>, reply: KeeperReply) -> Result<(), Error> {
+        let values = self.values.lock();
+        let turn = self.view.turns.enter(TurnKind::Value, TurnTicket::draw());
+        values.send(Box::new(ValueChange { value, reply, turn })).map_err(|_| Error::LockLost)
+    }
 }
 
 enum KeeperTask {
@@ -165,9 +179,11 @@ impl LockKeeper {
             gate: gate.clone(),
             version: version.clone(),
             queue: commits,
+            turns: Turns::default(),
         });
         let (values, changes) = mpsc::unbounded_channel();
-        let handle = LockHandle { view, values, _interest: interest.subscribe() };
+        let handle =
+            LockHandle { view, values: Mutex::new(values), _interest: interest.subscribe() };
         let commits = CommitQueue::new(gate.permits.clone(), arrivals);
         let request = LockRequest { host, contender, waits, state, interest, gate, version };
         let duties = LockDuties { queue, commits, changes, listing };

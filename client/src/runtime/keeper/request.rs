@@ -19,6 +19,7 @@ use super::commit_gate::CommitGate;
 use super::commit_queue::CommitQueue;
 use super::host::{KeeperHost, unless};
 use super::listing::{KeeperReply, KeptListing};
+use super::turns::Turn;
 use crate::error::Error;
 use crate::transaction::RenewedVersion;
 use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
@@ -52,9 +53,39 @@ impl LockState {
 }
 
 /// A holder's request for another value.
-pub(crate) struct ValueChange {
-    pub(crate) value: Vec<u8>,
-    pub(crate) reply: KeeperReply,
+pub(super) struct ValueChange {
+    pub(super) value: Vec<u8>,
+    pub(super) reply: KeeperReply,
+    pub(super) turn: Turn,
+}
+
+/// The values that wait for their turn, oldest first.
+struct ValueQueue {
+    /// It stays here while a renewal interrupts its wait.
+    first: Option<Box<ValueChange>>,
+    arrivals: mpsc::UnboundedReceiver<Box<ValueChange>>,
+}
+
+impl ValueQueue {
+    /// Waits for a value whose turn has come, or whose caller has given up. It is cancel safe.
+    async fn next(&mut self) -> Option<Box<ValueChange>> {
+        if self.first.is_none() {
+            self.first = self.arrivals.recv().await;
+        }
+        let first = self.first.as_mut()?;
+        unless(first.reply.closed(), first.turn.wait_until_due()).await;
+        self.first.take()
+    }
+
+    async fn refuse_all(mut self) {
+        self.arrivals.close();
+        while let Some(unsent) = match self.first.take() {
+            None => self.arrivals.recv().await,
+            first => first,
+        } {
+            drop(unsent.reply.send(Err(Error::LockLost)));
+        }
+    }
 }
 
 /// What the task of a lock serves besides its key.
@@ -80,17 +111,15 @@ pub(super) struct LockRequest {
 
 impl LockRequest {
     pub(super) async fn run(self, duties: LockDuties) {
-        let LockDuties { mut queue, commits, mut changes, listing } = duties;
+        let LockDuties { mut queue, commits, changes, listing } = duties;
+        let mut values = ValueQueue { first: None, arrivals: changes };
         let taken = self.acquire(&mut queue).await;
         let holding = pin!(async {
             self.finish(match taken {
-                Ok(Some(tenure)) => self.hold(tenure, &mut changes).await,
+                Ok(Some(tenure)) => self.hold(tenure, &mut values).await,
                 failed => failed.map(|_| false),
             });
-            changes.close();
-            while let Some(unsent) = changes.recv().await {
-                drop(unsent.reply.send(Err(Error::LockLost)));
-            }
+            values.refuse_all().await;
         });
         match listing {
             Some(listing) => Box::pin(listing.keep_during(&self.host, holding)).await,
@@ -179,13 +208,13 @@ impl LockRequest {
     }
 
     /// Returns the tenure that follows the change, or `None` if the lock is lost.
-    async fn set_value(&self, tenure: Tenure, change: ValueChange) -> Option<Tenure> {
-        if change.reply.is_closed() {
+    async fn set_value(&self, tenure: Tenure, value: &[u8], reply: KeeperReply) -> Option<Tenure> {
+        if reply.is_closed() {
             return Some(tenure);
         }
-        let set = self.contender.set_value(&self.host, tenure, &change.value).await;
+        let set = self.contender.set_value(&self.host, tenure, value).await;
         let set = set.and_then(|renewed| renewed.ok_or(Error::LockLost));
-        drop(change.reply.send(set.clone().map(drop)));
+        drop(reply.send(set.clone().map(drop)));
         match set {
             Ok(renewed) => Some(renewed),
             // A renewal needs the key's version, which is unknown after such a timeout.
@@ -198,11 +227,7 @@ impl LockRequest {
     }
 
     /// Renews the lock for as long as it is wanted, and releases it. Returns whether it was held until then.
-    async fn hold(
-        &self,
-        mut tenure: Tenure,
-        changes: &mut mpsc::UnboundedReceiver<Box<ValueChange>>,
-    ) -> Result<bool, Error> {
+    async fn hold(&self, mut tenure: Tenure, values: &mut ValueQueue) -> Result<bool, Error> {
         let Self { host, contender, interest, .. } = self;
         loop {
             if !self.publish(tenure) {
@@ -212,15 +237,22 @@ impl LockRequest {
             let idle =
                 unless(host.sleep_until(tenure.renews), contender.wait_for_renewal(host, tenure));
             // A renewal that is due goes first, so values that are refused cannot starve it.
-            let change = match unless(interest.closed(), unless(idle, changes.recv())).await {
+            let change = match unless(interest.closed(), unless(idle, values.next())).await {
                 None | Some(Some(None)) => break,
                 Some(change) => change.flatten(),
             };
             let renewal = self.gate.close_for(async {
-                Ok(match change {
-                    Some(change) => Box::pin(self.set_value(tenure, *change)).await,
-                    None => contender.renew(host, tenure).await,
-                })
+                let (renewed, _turn) = match change.map(|change| *change) {
+                    Some(ValueChange { value, reply, turn }) => {
+                        (Box::pin(self.set_value(tenure, &value, reply)).await, Some(turn))
+                    }
+                    None => (contender.renew(host, tenure).await, None),
+                };
+                // The next commit must know the version as soon as the turn ends and the gate opens.
+                if let Some(renewed) = renewed {
+                    self.publish(renewed);
+                }
+                Ok(renewed)
             });
             match host.with_grace_period(tenure.ends, renewal, |_| self.finish(Ok(false))).await {
                 Ok(Some(renewed)) => tenure = renewed,
