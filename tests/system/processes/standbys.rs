@@ -1,9 +1,11 @@
 //! A standby takes over from a real process, and `status` tells of it before, meanwhile and afterwards.
 
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use ramkeep_backup::layout::{FRAME_FILE, FrameHeader, HEADER, SUPERBLOCK_AREA, Superblock};
 use ramkeep_client::{Client, PollMode, Table};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -15,6 +17,7 @@ use crate::support::add_server;
 /// The master that fails.
 const VICTIM: u64 = 1;
 const VALUE_BYTES: usize = 16 << 10;
+const PAGE: usize = 4 << 10;
 const MEMORY: u64 = 32 << 20;
 /// Values that close two segments of a master, and fit into another one beside its own.
 const FEW_PER_MASTER: usize = 320;
@@ -192,6 +195,45 @@ async fn a_standby_that_is_killed_before_it_has_copied_loses_nothing() {
     let data = prepared.directory.path().join("spare");
     let _spare = add_server(&prepared.cluster, &data, "--no-backup --memory 128MiB --poll never");
     let status = prepared.cluster.up.until_whole(5).unwrap();
+    assert!(status["adoptions"] == json!([]) && status["losses"] == json!([]), "{status}");
+    prepared.assert_all_is_there().await;
+}
+
+/// Turns a page in the middle of each closed replica of the victim into zeros, in the file that a server
+/// has mapped. Returns their number.
+fn erase_pages(server: &Member) -> usize {
+    let maps = fs::read_to_string(format!("/proc/{}/maps", server.pid)).unwrap();
+    let mapping = maps.lines().find(|line| line.ends_with(&format!("/{FRAME_FILE}"))).unwrap();
+    let path = &mapping[mapping.find('/').unwrap()..];
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let read = |at: usize, len: usize| {
+        let mut bytes = vec![0; len];
+        file.read_exact_at(&mut bytes, at as u64).unwrap();
+        bytes
+    };
+    let geometry = Superblock::choose(&read(0, SUPERBLOCK_AREA)).unwrap().0.geometry;
+    let mut erased = 0;
+    for start in (0..geometry.frames()).map(|frame| geometry.frame_at(frame)) {
+        let state = FrameHeader::read(&read(start, HEADER), geometry.segment_size()).state;
+        if let Some((slot, _)) = state.filter(|(slot, _)| slot.master.0 == VICTIM && slot.closed) {
+            let page = start + HEADER + slot.length as usize / 2 / PAGE * PAGE;
+            file.write_all_at(&[0; PAGE], page as u64).unwrap();
+            erased += 1;
+        }
+    }
+    erased
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_standby_whose_adopted_pages_become_zeros_fetches_other_replicas() {
+    let prepared = Prepared::start(4, MANY_PER_MASTER).await;
+    let (roomy, status) = prepared.kill_and_hold();
+    assert!(erase_pages(prepared.server(status["adoptions"][0]["standby"].as_u64().unwrap())) > 0);
+    prepared.assert_all_is_there().await;
+    assert!(prepared.log().contains("an adopted replica is damaged"));
+    send(roomy.member.pid, Signal::CONT);
+    let status = prepared.cluster.up.until_whole(4).unwrap();
     assert!(status["adoptions"] == json!([]) && status["losses"] == json!([]), "{status}");
     prepared.assert_all_is_there().await;
 }
