@@ -20,8 +20,9 @@
 //!    `recovered`, or no longer names it, which happens later.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use ramkeep_memory::LentBytes;
 use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::checkup::DiskVitals;
 use ramkeep_wire::coordinator::{BackupStats, ServerEntry, ServerList, ServerState};
@@ -379,7 +380,11 @@ impl<S: FrameStore> Backup<S> {
     ///
     /// The bytes pin their frame, and may outlive the backup. They are not checked against their
     /// certificate. Reading an inherited replica may wait for the disk.
-    pub fn lend(&mut self, master: ServerId, segment: SegmentId) -> Option<(ReplicaInfo, Bytes)> {
+    pub fn lend(
+        &mut self,
+        master: ServerId,
+        segment: SegmentId,
+    ) -> Option<(ReplicaInfo, Arc<dyn LentBytes>)> {
         let (frame, replica) = self.replicas.complete((master, segment))?;
         // The borrower reads without the lock, so the bytes must never change.
         let is_lendable = replica.closed && self.can_lend();

@@ -190,7 +190,7 @@ impl<S: FrameStore> Frames<S> {
     /// # Errors
     /// [`LayoutError`] if the store is not empty.
     pub fn format(store: &mut S, boot: BootId) -> Result<(), FramesError> {
-        match Superblock::choose(store.bytes(Area::Superblock)) {
+        match read_superblock(store) {
             Err(LayoutError::Empty) => {}
             Ok(_) => return Err(LayoutError::Impossible("superblock in a new file").into()),
             Err(error) => return Err(error.into()),
@@ -213,7 +213,7 @@ impl<S: FrameStore> Frames<S> {
     /// # Errors
     /// [`FramesError`] if the superblock is invalid or does not match the store's geometry.
     pub fn open(store: S, boot: BootId) -> Result<(Self, InheritedFrames), FramesError> {
-        let (superblock, superblock_slot) = Superblock::choose(store.bytes(Area::Superblock))?;
+        let (superblock, superblock_slot) = read_superblock(&store)?;
         let wanted = store.geometry();
         check_growth(superblock.geometry, wanted)?;
         let mut frames = Self {
@@ -466,7 +466,7 @@ impl<S: FrameStore> Frames<S> {
 
     /// Whether the replica in a frame got checkpoints from its start.
     pub(crate) fn is_stamped(&self, frame: FrameId, replica: &CertificateSlot) -> bool {
-        checkpoint::is_stamped(self.store.bytes(Area::Frame(frame.0)), replica)
+        checkpoint::is_stamped(&self.header_of(frame), replica)
     }
 
     /// Writes the checkpoint of a state whose bytes are synced. The last one must be synced too.
@@ -498,8 +498,12 @@ impl<S: FrameStore> Frames<S> {
 
     /// The newest checkpoint of a frame.
     pub(crate) fn checkpoint_of(&self, frame: FrameId) -> Option<CertificateSlot> {
-        let page = &self.store.bytes(Area::Frame(frame.0))[..HEADER];
-        Some(checkpoint::newest(page, self.geometry().segment_size())?.0)
+        Some(checkpoint::newest(&self.header_of(frame), self.geometry().segment_size())?.0)
+    }
+
+    /// A copy of a header page, which cannot fail between the checksum of a slot and its fields.
+    fn header_of(&self, frame: FrameId) -> Vec<u8> {
+        self.store.bytes(Area::Frame(frame.0))[..HEADER].to_vec()
     }
 
     #[inline]
@@ -625,6 +629,13 @@ pub(crate) fn check_growth(found: Geometry, wanted: Geometry) -> Result<(), Fram
     } else {
         Err(FramesError::Geometry { found, wanted })
     }
+}
+
+/// The newest superblock and its slot. The pages are copied first, because they may fail between a
+/// checksum and its fields.
+fn read_superblock<S: FrameStore>(store: &S) -> Result<(Superblock, usize), LayoutError> {
+    let copy = store.bytes(Area::Superblock).to_vec();
+    Superblock::choose(&copy)
 }
 
 fn write_superblock<S: FrameStore>(store: &mut S, slot: usize, superblock: &Superblock) {

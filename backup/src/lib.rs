@@ -25,6 +25,7 @@ mod requests;
 #[cfg(feature = "shell")]
 pub mod shell;
 mod simulated_disk;
+mod simulated_loan;
 mod spares;
 mod storage;
 mod store;
@@ -38,5 +39,6 @@ pub use layout::Geometry;
 pub use mapped::{MappedStore, Spare};
 pub use memory_store::MemoryStore;
 pub use requests::BackupAnswer;
+pub use simulated_loan::{FailedPage, PageFailure};
 pub use spares::{FrameDemand, SpareTarget};
 pub use store::{Area, FrameStore};

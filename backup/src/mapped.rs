@@ -8,9 +8,9 @@
 //!   Writes of 16 KiB or more are system calls, which take none.
 
 use std::io;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use ramkeep_memory::{Region, RegionTaken, SharedFile};
+use ramkeep_memory::{LentBytes, Region, RegionTaken, SharedFile};
 
 use crate::free_frames::FrameMemory;
 use crate::layout::{Geometry, HEADER, SUPERBLOCK_AREA};
@@ -220,8 +220,8 @@ impl FrameStore for MappedStore {
         self.is_on_disk
     }
 
-    fn lend(&mut self, frame: u32, length: usize) -> Bytes {
-        Bytes::from_owner(self.region(Area::Frame(frame)).lend(HEADER..HEADER + length))
+    fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes> {
+        Arc::new(self.region(Area::Frame(frame)).lend(HEADER..HEADER + length))
     }
 
     fn is_lent(&self, frame: u32) -> bool {

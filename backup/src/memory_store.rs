@@ -1,12 +1,14 @@
 //! A store of frames on the heap, which can simulate kills, power failures and damage.
 
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
+use ramkeep_memory::LentBytes;
 
 use crate::layout::{Geometry, HEADER, SUPERBLOCK_AREA};
 use crate::simulated_disk::{SimulatedDisk, range_of};
+use crate::simulated_loan::{FailedPage, PageFailure, PageFailures, SimulatedLoan};
 use crate::store::{Area, FrameStore};
 
 /// Frames on the heap, for the simulator and for tests. To simulate a kill, keep the store and open
@@ -24,20 +26,9 @@ pub struct MemoryStore {
     /// Frames that may still be reserved; `None` for no limit.
     frames_left: Option<u32>,
     disk: Option<SimulatedDisk>,
-    /// The frames that were lent, each with the pin that its copy holds.
-    loans: Vec<(u32, Weak<()>)>,
-}
-
-/// A copy of a frame's contents. It pins the frame, as a loan of a mapped frame does.
-struct LentCopy {
-    bytes: Vec<u8>,
-    _pin: Arc<()>,
-}
-
-impl AsRef<[u8]> for LentCopy {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
+    /// The frames that were lent, each with its loan.
+    loans: Vec<(u32, Weak<SimulatedLoan>)>,
+    page_failures: PageFailures,
 }
 
 impl MemoryStore {
@@ -53,6 +44,7 @@ impl MemoryStore {
             frames_left: None,
             disk: None,
             loans: Vec::new(),
+            page_failures: PageFailures::default(),
         }
     }
 
@@ -112,6 +104,7 @@ impl MemoryStore {
     pub fn revive(&mut self) {
         self.left = None;
         self.loans.clear();
+        self.page_failures = PageFailures::default();
     }
 
     /// Limits the file system to `frames` more frames.
@@ -132,6 +125,22 @@ impl MemoryStore {
     /// Flips one bit of an area that was stored to.
     pub fn flip(&mut self, area: Area, offset: usize, bit: u8) {
         self.area_mut(area)[offset] ^= 1 << (bit % 8);
+    }
+
+    /// Turns bytes of an area into zeros.
+    pub fn erase(&mut self, area: Area, range: Range<usize>) {
+        self.area_mut(area)[range].fill(0);
+    }
+
+    /// Makes a page of a loan fail between two reads, in place of a failure that is still to come.
+    /// Its frame stays intact.
+    pub fn fail_lent_page(&self, failure: PageFailure) {
+        self.page_failures.plan(failure);
+    }
+
+    /// The page that has failed since the last call.
+    pub fn take_failed_page(&self) -> Option<FailedPage> {
+        self.page_failures.take_failed()
     }
 
     fn area_mut(&mut self, area: Area) -> &mut [u8] {
@@ -226,15 +235,15 @@ impl FrameStore for MemoryStore {
         self.disk.is_some()
     }
 
-    fn lend(&mut self, frame: u32, length: usize) -> Bytes {
-        let pin = Arc::new(());
-        self.loans.retain(|(_, pin)| pin.strong_count() > 0);
-        self.loans.push((frame, Arc::downgrade(&pin)));
+    fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes> {
         let bytes = self.bytes(Area::Frame(frame))[HEADER..HEADER + length].to_vec();
-        Bytes::from_owner(LentCopy { bytes, _pin: pin })
+        let loan = Arc::new(SimulatedLoan::new(bytes, self.page_failures.clone()));
+        self.loans.retain(|(_, loan)| loan.strong_count() > 0);
+        self.loans.push((frame, Arc::downgrade(&loan)));
+        loan
     }
 
     fn is_lent(&self, frame: u32) -> bool {
-        self.loans.iter().any(|(lent, pin)| *lent == frame && pin.strong_count() > 0)
+        self.loans.iter().any(|(lent, loan)| *lent == frame && loan.strong_count() > 0)
     }
 }

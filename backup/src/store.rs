@@ -5,10 +5,13 @@
 //!    [`store_release`](FrameStore::store_release) is there only if every write before it is.
 //! 2. Areas never move or change size, and start at multiples of 8 bytes.
 //! 3. The contents of a frame are not written while they are lent. Its header page may be.
+//! 4. A page that the disk cannot read becomes zeros, also between two reads. So only a copy is
+//!    verified, here or by the receiver of the bytes (SAFETY 101).
 
 use std::io;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use ramkeep_memory::LentBytes;
 
 use crate::layout::{Geometry, HEADER};
 
@@ -70,7 +73,7 @@ pub trait FrameStore {
     fn is_on_disk(&self) -> bool;
 
     /// Lends the first `length` bytes of a frame's contents, until the last clone is dropped.
-    fn lend(&mut self, frame: u32, length: usize) -> Bytes;
+    fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes>;
 
     /// Whether bytes that [`lend`](Self::lend) returned for this frame still live.
     fn is_lent(&self, frame: u32) -> bool;

@@ -1,5 +1,7 @@
 //! Closed replicas are lent without a copy, and their frames stay pinned meanwhile.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use ramkeep_backup::{Backup, DiskOptions, FrameStore, MappedStore, MemoryStore, mutants};
@@ -42,7 +44,7 @@ fn a_lent_frame_is_reused_only_after_its_last_loan() {
         assert_eq!(backup.free_frames(), 0);
         assert_eq!(backup.stats().used, 1);
         assert_eq!(store_closed(&mut backup, &second), ReplicateStatus::NoFrame);
-        assert_eq!(again, first.bytes);
+        assert_eq!(again.copy_all(), first.bytes);
         drop(again);
         assert_eq!(store_closed(&mut backup, &second), ReplicateStatus::Done);
     }
@@ -55,12 +57,12 @@ fn a_lent_frame_is_reused_only_after_its_last_loan() {
 fn only_a_closed_replica_is_lent_and_also_after_a_restart() {
     let mut running = backup(2);
     let segment = filled(1);
-    assert_eq!(running.lend(MASTER, SEGMENT), None);
+    assert!(running.lend(MASTER, SEGMENT).is_none());
     send(&mut running, &segment, 0, OPEN);
-    assert_eq!(running.lend(MASTER, SEGMENT), None);
+    assert!(running.lend(MASTER, SEGMENT).is_none());
     send(&mut running, &segment, 500, CLOSE);
     let (info, bytes) = restart(running).lend(MASTER, SEGMENT).unwrap();
-    assert!(info.inherited && segment.verifies(&info, &bytes));
+    assert!(info.inherited && segment.verifies(&info, &bytes.copy_all()));
 }
 
 #[test]
@@ -79,12 +81,15 @@ fn lent_bytes_are_the_frames_own_and_outlive_the_backup() {
     let mut segment = filled(1);
     store_closed(&mut running, &segment);
     let (_, bytes) = running.lend(MASTER, SEGMENT).unwrap();
-    assert_eq!(bytes.as_ptr(), running.peek(MASTER, SEGMENT).unwrap().as_ptr());
     // A new epoch is written to the header page.
     segment.epoch = ReplicationEpoch(2);
     assert_eq!(store_closed(&mut running, &segment), ReplicateStatus::Done);
     drop(running);
-    assert_eq!(bytes, segment.bytes);
+    assert_eq!(bytes.copy_all(), segment.bytes);
+    let file = File::options().write(true).open(folder.path().join("frames")).unwrap();
+    let length = segment.bytes.len();
+    file.write_all_at(&vec![0; geometry(1).file_len()], 0).unwrap();
+    assert_eq!(bytes.copy_all(), vec![0; length]);
 }
 
 #[test]
@@ -108,6 +113,6 @@ fn a_backup_that_evicts_or_seals_or_has_lost_its_disk_lends_nothing() {
         assert!(running.lend(MASTER, SEGMENT).is_some());
         change(&mut running);
         assert!(!running.can_lend());
-        assert_eq!(running.lend(MASTER, SEGMENT), None);
+        assert!(running.lend(MASTER, SEGMENT).is_none());
     }
 }

@@ -123,7 +123,7 @@ fn a_lent_frame_keeps_its_memory_until_the_loan_ends() {
     let (_, bytes) = sparing.backup.lend(MASTER, SEGMENT).unwrap();
     sparing.backup.free_master(MASTER);
     assert_eq!([0, 1, 2].map(|second| sparing.review(second)), [1; 3]);
-    assert!(bytes == segment.bytes);
+    assert!(bytes.copy_all() == segment.bytes);
     drop(bytes);
     assert_eq!([3, 4, 5, 6].map(|second| sparing.review(second))[3], 0);
 }

@@ -23,6 +23,8 @@ planted::mutants! {
     ADOPT_FORGETS_QUOTA = "adopt-forgets-quota",
     /// Standby: uses an entry of a replica without its checksum.
     ADOPTED_UNVERIFIED = "adopted-unverified",
+    /// Standby: verifies an entry, and then uses the bytes that its frame has.
+    ADOPTED_READ_AGAIN = "adopted-read-again",
     /// Standby: the removal of an adopted object has only the usual tombstone.
     NO_ADOPTED_TOMBSTONE = "no-adopted-tombstone",
     /// Standby: the cleaner drops the tombstones of adopted objects.

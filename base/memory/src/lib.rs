@@ -7,7 +7,7 @@
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.
 //! - [`AtomicArray`]: a reservation of atomic words that costs memory only where it is touched.
 //! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never
-//!   overlap. A [`Loan`] lets other threads read a part of a region.
+//!   overlap. A [`Loan`] lets other threads copy a part of a region.
 //! - [`Rings`]: a stream of bytes each way between two processes that do not trust each other.
 //!
 //! # Invariants
@@ -23,6 +23,7 @@ mod epoch;
 mod fork;
 mod guard;
 mod heap;
+mod lent;
 mod mapping;
 mod pages;
 mod peak;
@@ -40,6 +41,7 @@ pub use epoch::reuse_under_readers;
 pub use fork::{count_forks, fork_generation, run_forked};
 pub use guard::Guard;
 pub use heap::{release_large_buffers_on_free, reserve_huge};
+pub use lent::LentBytes;
 pub use mapping::prefetch_start;
 pub use peak::{RecentPeak, slack_under_writes};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};

@@ -2,8 +2,8 @@
 //! process.
 //!
 //! Several threads use one mapping, and Rust must know that none writes what another reads. So the
-//! file is divided into *regions* with one owner each. An owner can *lend* bytes to readers without
-//! a copy, and still change the bytes before them:
+//! file is divided into *regions* with one owner each. An owner can *lend* bytes to readers, which
+//! copy what they need, and still change the bytes before them:
 //!
 //! ```text
 //!  0            4,096                   65,536
@@ -16,7 +16,7 @@
 //!    unmapping. Meanwhile the file is never shorter than the mapping.
 //! 2. Regions do not overlap: each byte belongs to at most one [`Region`], and is written only
 //!    through `&mut` of it.
-//! 3. While a [`Loan`] lives, its bytes do not change, and no other region can take them.
+//! 3. While a [`Loan`] lives, its bytes are not written, and no other region can take them.
 //!
 //! The lock is advisory. A program that writes or truncates the file without the lock breaks
 //! invariant 1 from outside, as a write to `/proc/PID/mem` would. Only the owner can access the
@@ -39,7 +39,10 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
+use crate::array::CacheLine;
 use crate::copy::copy_cold;
+use crate::lent::LentBytes;
+use crate::mapping::prefetch;
 use crate::pages::{self, HUGE_PAGE};
 use crate::sigbus::{self, Detachable};
 
@@ -326,7 +329,7 @@ impl Drop for RangeClaim {
     }
 }
 
-/// Bytes of a [`Region`] that any thread may read. A loan may outlive its region, and keeps the
+/// Bytes of a [`Region`] that any thread may copy. A loan may outlive its region, and keeps the
 /// file mapped and locked.
 #[derive(Debug)]
 pub struct Loan {
@@ -335,13 +338,30 @@ pub struct Loan {
     in_map: Range<usize>,
 }
 
-impl AsRef<[u8]> for Loan {
-    fn as_ref(&self) -> &[u8] {
-        let start = self.claim.file.map.as_ptr().wrapping_add(self.in_map.start);
-        // SAFETY: `Region::lend` checked that the range lies in the mapping, which lives as long as
-        // the claim. The claim keeps other regions away, and `Region::check_writable` keeps its own
-        // region from changing these bytes (invariant 3).
-        unsafe { std::slice::from_raw_parts(start, self.in_map.len()) }
+impl Loan {
+    fn address_of(&self, offset: usize) -> *const u8 {
+        self.claim.file.map.as_ptr().wrapping_add(self.in_map.start + offset)
+    }
+}
+
+impl LentBytes for Loan {
+    fn size(&self) -> usize {
+        self.in_map.len()
+    }
+
+    fn copy_to(&self, offset: usize, copy: &mut [u8]) {
+        let left = self.size().checked_sub(offset);
+        assert!(left.is_some_and(|left| copy.len() <= left), "the copy reaches past the loan");
+        // SAFETY: the bytes lie in the loan, and `Region::lend` checked that the loan lies in the
+        // mapping, which lives as long as the claim. The claim keeps other regions away, and
+        // `Region::check_writable` keeps its own region from writing these bytes (invariant 3). So
+        // `copy` is elsewhere.
+        unsafe { self.address_of(offset).copy_to_nonoverlapping(copy.as_mut_ptr(), copy.len()) };
+    }
+
+    fn prefetch(&self, range: Range<usize>) {
+        let lines = range.clone().step_by(size_of::<CacheLine>()).chain(range.last());
+        lines.for_each(|offset| prefetch(self.address_of(offset)));
     }
 }
 

@@ -8,7 +8,7 @@
 //! # Invariants
 //! 1. The handler makes only system calls and atomic accesses, and does not read the mapped file.
 //! 2. Only bytes that nobody can read are lost, and only in a file whose every sync fails from then
-//!    on. A replica that lacks them fails its certificate.
+//!    on. A replica that lacks them fails its certificate, if a copy is verified (see `lent`).
 
 #![allow(unsafe_code)]
 

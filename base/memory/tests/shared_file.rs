@@ -3,7 +3,7 @@
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ramkeep_memory::{Region, SharedFile, SharedFileError};
+use ramkeep_memory::{LentBytes, Region, SharedFile, SharedFileError};
 
 fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("a folder for the test")
@@ -188,7 +188,7 @@ fn lent_bytes_cannot_be_changed_or_taken_until_the_loan_ends() {
         let loan = region.lend(4096..4100);
         region.write(4090, b"header");
         assert!(catch_unwind(AssertUnwindSafe(|| change(&mut region))).is_err());
-        assert_eq!(loan.as_ref(), b"lent");
+        assert_eq!(loan.copy_all(), b"lent");
         drop(loan);
         change(&mut region);
     }

@@ -228,8 +228,9 @@ fn seeds_with_standbys_reach_second_crashes_reliefs_and_repairs() {
     let has_reached_all = (0..60).any(|seed| {
         let report = run_clean(Options { standbys: true, ..Options::of(seed) });
         all.add(&report.standbys);
-        let StandbyCounts { takeovers, second_crashes, reliefs, repairs, leaves } = all;
-        ![takeovers, second_crashes, reliefs, repairs, leaves].contains(&0)
+        let StandbyCounts { takeovers, second_crashes, reliefs, repairs, failed_pages, leaves } =
+            all;
+        ![takeovers, second_crashes, reliefs, repairs, failed_pages, leaves].contains(&0)
     });
     assert!(has_reached_all, "{all}");
 }

@@ -129,9 +129,14 @@ impl ScrubRead {
         if !self.fits(replica) || bytes.len() != self.wanted() as usize {
             return ScrubVerdict::Mismatch;
         }
-        self.certifier.update(bytes);
-        if let Some(copy) = &mut self.copy {
-            copy.extend_from_slice(bytes);
+        match &mut self.copy {
+            // `bytes` may lie in a frame, so a repair verifies the copy that it will use (SAFETY 101).
+            Some(copy) => {
+                let start = copy.len();
+                copy.extend_from_slice(bytes);
+                self.certifier.update(&copy[start..]);
+            }
+            None => self.certifier.update(bytes),
         }
         if self.certifier.length() < self.claim.length {
             return ScrubVerdict::Continue;

@@ -190,7 +190,7 @@ impl Master {
         }
         let fetched = self.repair.lock().take_fetched();
         if let Some(FetchedRepair { segment, kind, contents }) = fetched {
-            let is_intact = self.store.repair_adopted(segment, kind, contents.into());
+            let is_intact = self.store.repair_adopted(segment, kind, contents);
             self.repair.lock().handle_verified(is_intact);
         }
         match self.store.absorb(now) {

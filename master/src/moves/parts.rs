@@ -173,9 +173,9 @@ impl PartBuilder<'_> {
 
     /// Adds an adopted object if the part has room for it.
     fn put_adopted(&mut self, adopted: &AdoptedObject) -> bool {
-        let fits = self.fits(adopted.entry.len());
+        let fits = self.fits(adopted.entry().len());
         if fits {
-            extract::append(self.part, 0, &adopted.entry);
+            extract::append(self.part, 0, adopted.entry());
         }
         fits
     }

@@ -22,14 +22,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ramkeep_memory::Slot;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{self, Entry, object_in_memory};
-use ramkeep_wire::{KeyHash, Micros, SegmentId};
+use ramkeep_wire::{Micros, SegmentId};
 
 use crate::index::Reference;
-use crate::state::{DamagedLoan, Owned, RefusedOp};
+use crate::state::{AdoptedObject, CopyBuffer, DamagedLoan, LentReplica, Owned, RefusedOp};
 use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_with_indexes};
 use crate::store::replay::{IndexGrowth, Replay, ReplayLead};
 
@@ -50,14 +48,14 @@ pub(crate) struct Absorber {
     slots: VecDeque<Slot>,
     at: usize,
     lead: ReplayLead,
+    buffer: CopyBuffer,
 }
 
 /// An object of the segment that is being copied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Candidate {
     at: usize,
-    len: usize,
-    hash: KeyHash,
+    adopted: AdoptedObject,
 }
 
 impl Absorber {
@@ -85,7 +83,13 @@ impl Absorber {
         let mut reservation = store.reserve(need).ok()?;
         reservation.expect(store, objects);
         store.writer().adoptions.active.as_mut()?.reservation = Some(reservation.id());
-        Some(Self { reservation, slots, at: 0, lead: ReplayLead::new() })
+        Some(Self {
+            reservation,
+            slots,
+            at: 0,
+            lead: ReplayLead::new(),
+            buffer: CopyBuffer::default(),
+        })
     }
 
     /// Copies a batch. Returns false if it must wait.
@@ -101,22 +105,22 @@ impl Absorber {
             Ok(IndexGrowth::Waits) => return false,
             Ok(IndexGrowth::Done) | Err(_) => {}
         }
-        let Some((slot, id, contents)) = self.intact_segment(store) else {
+        let Some((slot, id, replica)) = self.intact_segment(store) else {
             return false;
         };
-        let Some((batch, next)) = collect(store, &contents, self.at) else {
+        let Some((batch, next)) = collect(store, &replica, self.at, &mut self.buffer) else {
             if let Some(adoption) = &mut store.writer().adoptions.active {
                 adoption.record_damage(DamagedLoan(id));
             }
             return true;
         };
         let mut writer = store.writer();
-        let copied = absorb_batch(&mut writer, store, slot, &contents, &batch);
+        let copied = absorb_batch(&mut writer, store, slot, &batch);
         parking_lot::MutexGuard::unlock_fair(writer);
         let reached = copied.err().unwrap_or(next);
         self.lead.replayed(reached - self.at);
         self.at = reached;
-        if self.at == contents.len() {
+        if self.at == replica.len() {
             self.slots.pop_front();
             self.at = 0;
         }
@@ -124,14 +128,14 @@ impl Absorber {
     }
 
     /// The next segment to copy. Segments that wait for a repair come last.
-    fn intact_segment(&mut self, store: &Store) -> Option<(Slot, SegmentId, Bytes)> {
+    fn intact_segment(&mut self, store: &Store) -> Option<(Slot, SegmentId, LentReplica)> {
         let writer = store.writer();
         let adoption = writer.adoptions.active.as_ref()?;
         for _ in 0..self.slots.len() {
             let slot = *self.slots.front()?;
             let indexed = adoption.replicas.slots.at(slot)?;
             if !adoption.damaged.contains(&indexed.id) {
-                return Some((slot, indexed.id, indexed.replica.contents.clone()));
+                return Some((slot, indexed.id, indexed.replica.clone()));
             }
             // The damaged segment starts over later. Objects that were copied already are skipped
             // then.
@@ -142,17 +146,22 @@ impl Absorber {
     }
 }
 
-/// Verifies the next entries from `first` on, without a lock. Returns their objects and where they
+/// Reads the next entries from `first` on, without a lock. Returns their objects and where they
 /// end; `None` if one is damaged.
-fn collect(store: &Store, contents: &[u8], first: usize) -> Option<(Vec<Candidate>, usize)> {
+fn collect(
+    store: &Store,
+    replica: &LentReplica,
+    first: usize,
+    buffer: &mut CopyBuffer,
+) -> Option<(Vec<Candidate>, usize)> {
     let mut batch = Vec::with_capacity(BATCH_ENTRIES);
     let mut at = first;
-    while at < contents.len().min(first + BATCH_BYTES) && batch.len() < BATCH_ENTRIES {
-        let (entry, len) = entry::read(&contents[at..]).ok()?;
-        if let Entry::Object(object) = entry {
-            let hash = store.hasher().hash(object.table, object.key);
-            store.index().prefetch(hash);
-            batch.push(Candidate { at, len, hash });
+    while at < replica.len().min(first + BATCH_BYTES) && batch.len() < BATCH_ENTRIES {
+        let copy = replica.entry_at(at, buffer)?;
+        let len = copy.bytes().len();
+        if let Some(adopted) = AdoptedObject::of(copy, store.hasher()) {
+            store.index().prefetch(adopted.hash);
+            batch.push(Candidate { at, adopted });
         }
         at += len;
     }
@@ -165,16 +174,16 @@ fn absorb_batch(
     writer: &mut Writer,
     store: &Store,
     slot: Slot,
-    contents: &[u8],
     batch: &[Candidate],
 ) -> Result<(), usize> {
     let guard = store.pin();
     if let Some(adoption) = &writer.adoptions.active {
-        batch.iter().for_each(|candidate| adoption.replicas.index().prefetch(candidate.hash));
+        let index = adoption.replicas.index();
+        batch.iter().for_each(|candidate| index.prefetch(candidate.adopted.hash));
     }
-    for &Candidate { at, len, hash } in batch {
-        let entry = &contents[at..at + len];
-        let object = object_in_memory(entry).ok_or(at)?;
+    for &Candidate { at, ref adopted } in batch {
+        let object = adopted.object();
+        let hash = adopted.hash;
         // A move may have begun since the last check.
         let may_copy = !writer.moves_mut().is_active() && !writer.indexes.free_unused();
         let adoption = writer.adoptions.active.as_ref().filter(|_| may_copy).ok_or(at)?;
@@ -186,7 +195,7 @@ fn absorb_batch(
         if !is_wanted {
             continue;
         }
-        let copied = copy_adopted(writer, &guard, entry, hash, false);
+        let copied = copy_adopted(writer, &guard, adopted, false);
         let lacks_room = copied == Err(RefusedOp(Status::OutOfMemory));
         let segment = writer.log().segment_size() as u64;
         // The estimate was too low, so moves must make room for the rest.

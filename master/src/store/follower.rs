@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use ramkeep_memory::Slot;
-use ramkeep_wire::entry::{self, DigestItem, Entry};
+use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_TABLETS;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
@@ -36,8 +36,8 @@ use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
 use crate::index::Reference;
 use crate::mutants;
 use crate::state::{
-    Completions, DamagedLoan, IndexedReplica, KeyEntry, LentReplica, Remainder, Removals,
-    ReplicaIndex, Tablets,
+    Completions, CopyBuffer, DamagedLoan, IndexedReplica, KeyEntry, LentReplica, Remainder,
+    Removals, ReplicaIndex, Tablets,
 };
 use crate::store::engine::Store;
 
@@ -100,6 +100,7 @@ pub struct Follower {
     /// The highest segment whose indexing has begun.
     highest: SegmentId,
     walk: Option<Walk>,
+    buffer: CopyBuffer,
     /// Whether the follower is idle until the next update.
     is_caught_up: bool,
     /// Results of calls that clients may still retry.
@@ -129,6 +130,7 @@ impl Follower {
             pending: BTreeSet::new(),
             highest: SegmentId(0),
             walk: None,
+            buffer: CopyBuffer::default(),
             is_caught_up: false,
             calls,
             removals: Removals::default(),
@@ -164,11 +166,10 @@ impl Follower {
         for (id, slot) in &self.slots {
             if let Some(Some(new)) = log.segments.get(id)
                 && let Some(IndexedReplica { replica, .. }) = self.replicas.slots.at_mut(*slot)
-                && replica.contents.as_ptr() != new.contents.as_ptr()
                 && replica.certificate == new.certificate
-                && replica.contents.len() == new.contents.len()
+                && replica.len() == new.len()
             {
-                replica.contents = new.contents.clone();
+                *replica = new.clone();
             }
         }
         self.pending = log.segments.keys().copied().filter(|id| !self.is_indexed(*id)).collect();
@@ -292,11 +293,13 @@ impl Follower {
     fn index_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
         let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
         let id = indexed.id;
-        let contents = indexed.replica.contents.clone();
+        let replica = indexed.replica.clone();
         let mut batch = Vec::with_capacity(STEP_ENTRIES);
         let mut at = walk.at;
-        while at < contents.len().min(walk.at + STEP_BYTES) && batch.len() < STEP_ENTRIES {
-            let (entry, len) = entry::read(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+        while at < replica.len().min(walk.at + STEP_BYTES) && batch.len() < STEP_ENTRIES {
+            let copy = replica.entry_at(at, &mut self.buffer).ok_or(DamagedLoan(id))?;
+            let entry = copy.entry();
+            let len = copy.bytes().len();
             let is_own_header = matches!(&entry, Entry::SegmentHeader(header)
                 if header.master == self.master && header.segment == id);
             // Checksums show that entries are intact. Only the header shows that the frame holds
@@ -306,7 +309,7 @@ impl Follower {
             }
             if let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32)) {
                 self.replicas.index().prefetch(hash);
-                let keyed = KeyEntry::of(&entry, Reference::new(walk.slot, at), len);
+                let keyed = KeyEntry::of(copy, Reference::new(walk.slot, at));
                 batch.extend(keyed.map(|keyed| (keyed, hash)));
             }
             at += len;
@@ -317,7 +320,7 @@ impl Follower {
             }
             self.is_invalidated |= !self.replicas.record(entry, *hash)?;
         }
-        if at < contents.len() {
+        if at < replica.len() {
             self.walk = Some(Walk { at, ..walk });
         } else {
             self.unfinished.remove(&id);
@@ -369,13 +372,15 @@ impl Follower {
             self.unfinished.remove(&id);
             return Ok(());
         }
-        let contents = &indexed.replica.contents;
+        let replica = &indexed.replica;
         let mut batch = Vec::with_capacity(STEP_ENTRIES);
         let mut at = walk.at;
-        // After the last entry the read fails: a damaged key has hidden an entry from this walk.
-        while batch.len() < STEP_ENTRIES && (at == walk.at || at < contents.len()) {
-            let (entry, len) =
-                entry::read_unchecked(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+        let end = replica.len().min(walk.at + STEP_BYTES);
+        // If references remain after the last entry, the replica is not what was indexed, and the read
+        // at its end fails.
+        while batch.len() < STEP_ENTRIES && (at == walk.at || at < end) {
+            let copy = replica.entry_at(at, &mut self.buffer).ok_or(DamagedLoan(id))?;
+            let entry = copy.entry();
             if matches!(entry, Entry::Object(_) | Entry::Tombstone(_))
                 && let Some((_, hash)) =
                     entry.table_and_hash(self.tablets.hasher()).filter(|_| at > 0)
@@ -383,7 +388,7 @@ impl Follower {
                 self.replicas.index().prefetch(hash);
                 batch.push((hash, Reference::new(walk.slot, at)));
             }
-            at += len;
+            at += copy.bytes().len();
         }
         batch.into_iter().for_each(|(hash, reference)| self.replicas.forget(hash, reference));
         self.walk = Some(Walk { at, ..walk });
@@ -407,7 +412,7 @@ impl Follower {
             self.is_indexed(item.segment)
                 && held.is_some_and(|held| {
                     held.replica.certificate == item.certificate
-                        && held.replica.contents.len() == item.length as usize
+                        && held.replica.len() == item.length as usize
                 })
         };
         if self.is_invalidated || indexed.is_empty() || !indexed.iter().all(fits) {

@@ -60,6 +60,7 @@ impl Default for Connection {
     }
 }
 
+#[derive(Clone, Copy)]
 pub(crate) struct Ask<'a> {
     pub(crate) op: Op,
     pub(crate) key: &'a [u8],

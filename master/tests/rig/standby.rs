@@ -1,5 +1,7 @@
 //! What the cores around two stores do: listings, crashes, takeovers and recoveries.
 
+use std::sync::Arc;
+
 use ramkeep_master::store::{
     FollowedLog, Follower, LentReplica, Replay, ReplayError, StandbyStep, Store,
 };
@@ -29,7 +31,7 @@ pub(crate) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool)
     let ids = Vec::from_iter(store.writer().log().listed_segments());
     let lend = |id| {
         let certificate = store.writer().log().info(id).unwrap().sealed.unwrap();
-        LentReplica { certificate, contents: contents(store, id).into() }
+        LentReplica::new(certificate, Arc::new(contents(store, id)))
     };
     let segments = ids.into_iter().map(|id| (id, is_lent(id).then(|| lend(id)))).collect();
     FollowedLog {
@@ -100,7 +102,11 @@ impl CrashedLog {
         follower: Follower,
     ) -> Result<Option<LogPosition>, ReplayError> {
         let replay = self.replay_tail(standby, follower)?;
-        Ok(replay.map(|mut replay| self.serve(&mut replay, standby)))
+        let Some(mut replay) = replay else { return Ok(None) };
+        while replay.finish(standby)?.is_none() {
+            make_durable(standby);
+        }
+        Ok(Some(self.serve(&mut replay, standby)))
     }
 
     /// The same, up to the finish of its replay.

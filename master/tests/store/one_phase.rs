@@ -18,7 +18,7 @@ use crate::rig::{
 
 const OTHER: TableId = TableId(2);
 
-fn write<'a>(key: &'a [u8], value: &'a [u8]) -> CommitPart<'a> {
+pub(crate) fn write<'a>(key: &'a [u8], value: &'a [u8]) -> CommitPart<'a> {
     let item = Item {
         op: Op::Write,
         id: 0,
@@ -32,7 +32,7 @@ fn write<'a>(key: &'a [u8], value: &'a [u8]) -> CommitPart<'a> {
     CommitPart { change: Change::Write, item }
 }
 
-fn encoded(parts: &[CommitPart<'_>], is_fast: bool) -> Vec<u8> {
+pub(crate) fn encoded(parts: &[CommitPart<'_>], is_fast: bool) -> Vec<u8> {
     let mut value = Vec::new();
     Commit { priority: Priority::default(), is_fast, parts: parts.to_vec() }.write(&mut value);
     value

@@ -1,5 +1,5 @@
-//! Faults of frames: flipped bits, old pages, and damage to all but one replica of each segment of
-//! a dead master.
+//! Faults of frames: flipped bits, old pages, lent pages that fail between two reads, and damage to all
+//! but one replica of each segment of a dead master.
 //!
 //! # Invariants
 //! 1. A machine with damaged frames counts as lost from then on.
@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_backup::layout::HEADER;
-use ramkeep_backup::{Area, FrameStore};
+use ramkeep_backup::{Area, FailedPage, FrameStore, PageFailure};
 use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::{SegmentId, ServerId};
 
@@ -18,7 +18,56 @@ use crate::rng::Rng;
 use crate::world::{Death, Disk, World};
 use crate::{inspect, promise};
 
+/// Bounds of the reads before a lent page fails. A lookup makes two, and a segment takes dozens.
+const EARLIER_READS: [u64; 4] = [2, 8, 40, 200];
+
 impl Faults {
+    /// Plans the failure of a page of the replicas that a standby has adopted, or else of those that it
+    /// follows. The draws come from `rng`.
+    pub(crate) fn fail_lent_page(
+        &self,
+        world: &mut World,
+        rng: &mut Rng,
+        machine: usize,
+    ) -> Option<()> {
+        // Beyond the promise, no intact replica may be left.
+        let standby = world.master(machine).filter(|_| !self.beyond)?;
+        let master = if let Some((crashed, _)) = standby.store().absorbing() {
+            crashed
+        } else {
+            let (followed, _) = rng.pick(&standby.standby_claims())?;
+            // A living master frees the damaged replica, so that copy is lost.
+            self.may_damage_frame(world, machine).then(|| world.damaged.insert(machine))?;
+            followed
+        };
+        let most = *rng.choose(&EARLIER_READS);
+        let earlier_reads = rng.below(0..most);
+        let failure = PageFailure { master, earlier_reads, byte: rng.bits() as usize };
+        world.backup(machine)?.store().fail_lent_page(failure);
+        Some(())
+    }
+
+    /// Returns whether a lent page of a machine has failed. A loan is a copy here, so its frame loses the
+    /// page too, if the promise allows. Otherwise the repair may read that frame.
+    pub(crate) fn observe_failed_page(&self, world: &mut World, machine: usize) -> bool {
+        let failed = world.backup(machine).and_then(|backup| backup.store().take_failed_page());
+        let Some(page) = failed else {
+            return false;
+        };
+        let address = world.machines[machine].address.clone();
+        world.log(format_args!("-- a lent page of {address} has become zeros: {page:?}"));
+        if self.may_damage_frame(world, machine) {
+            world.damaged.insert(machine);
+            erase(world, machine, &page);
+        }
+        true
+    }
+
+    /// In a run with disks, only the plan of power failures takes copies.
+    fn may_damage_frame(&self, world: &World, machine: usize) -> bool {
+        world.frame_disks.is_empty() && self.may_damage(world, machine)
+    }
+
     /// Flips bits in one backup's frames. Beyond the promise, certificates are spared: the previous
     /// certificate is valid too, so the last replica of a head would get shorter undetectably (seed
     /// 3523).
@@ -158,6 +207,14 @@ fn flip_replica(
     });
     let flips: Vec<(usize, u8)> = flips.collect();
     flip(world, machine, info.master, info.segment, &flips)
+}
+
+/// Erases the page of a loan from the replica on a machine, if that is still there.
+pub fn erase(world: &World, machine: usize, page: &FailedPage) -> Option<()> {
+    let mut backup = world.backup(machine)?;
+    let area = backup.area_of(page.master, page.segment)?;
+    backup.store_mut().erase(area, HEADER + page.bytes.start..HEADER + page.bytes.end);
+    Some(())
 }
 
 /// Flips bits of the replica of a segment on a machine, if there is one: offset in the segment, and

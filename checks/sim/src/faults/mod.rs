@@ -38,7 +38,7 @@ pub(crate) use self::sick_trial::{SickPlan, SickTrial};
 pub use self::sickness::Sickness;
 pub(crate) use self::sickness::{SickMachine, set_free_frames};
 pub use cuts::{CutKind, CutOutcome};
-pub use frames::{flip, spoil};
+pub use frames::{erase, flip, spoil};
 pub use kinds::{Fault, VictimRole};
 
 use std::collections::{BTreeMap, BTreeSet};

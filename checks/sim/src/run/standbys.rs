@@ -15,7 +15,8 @@
 //!
 //! - The standby, the leader or a backup crashes.
 //! - Ranges move away from the standby.
-//! - Bits flip in its adopted replicas.
+//! - Bits flip in its adopted replicas, or one of their pages becomes zeros between two reads. Such a
+//!   page also strikes standbys that only follow.
 //! - With `--power`, the power fails. An orderly stop also makes each server leave.
 //!
 //! The check of durability replays both logs of a standby, each under its own name and key. The
@@ -57,6 +58,11 @@ const COLD_STEPS: u64 = 8;
 /// A master has room for a relief if this many segments are free.
 const RELIEF_SEGMENTS: u64 = 3;
 
+/// The chance that a lent page will fail, in percent: at a stage of a takeover, and for a follower at
+/// each attempt to end a master.
+const ADOPTED_PAGE_CHANCE: u64 = 40;
+const FOLLOWED_PAGE_CHANCE: u64 = 5;
+
 /// What standbys have done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StandbyCounts {
@@ -68,6 +74,8 @@ pub struct StandbyCounts {
     pub reliefs: usize,
     /// Damaged adopted segments that were fetched again.
     pub repairs: usize,
+    /// Lent pages that became zeros between two reads.
+    pub failed_pages: usize,
     /// Servers that began to leave.
     pub leaves: usize,
 }
@@ -79,17 +87,19 @@ impl StandbyCounts {
         self.second_crashes += other.second_crashes;
         self.reliefs += other.reliefs;
         self.repairs += other.repairs;
+        self.failed_pages += other.failed_pages;
         self.leaves += other.leaves;
     }
 }
 
 impl fmt::Display for StandbyCounts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { takeovers, second_crashes, reliefs, repairs, leaves } = self;
+        let Self { takeovers, second_crashes, reliefs, repairs, failed_pages, leaves } = self;
         write!(
             out,
             "{takeovers} takeovers, {second_crashes} second crashes during an adoption, \
-             {reliefs} relief moves, {repairs} repairs; {leaves} servers left"
+             {reliefs} relief moves, {repairs} repairs, {failed_pages} failed pages; \
+             {leaves} servers left"
         )
     }
 }
@@ -109,6 +119,8 @@ pub(super) enum TakeoverStage {
 #[derive(Debug)]
 pub(super) struct RunStandbys {
     rng: Rng,
+    /// The stream of failing pages.
+    pages: Rng,
     failovers_left: u64,
     second_crashes_left: u32,
     /// The machine of the client with the cold objects, and their number.
@@ -140,6 +152,7 @@ impl RunStandbys {
             adoptions: BTreeMap::new(),
             reliefs: BTreeSet::new(),
             damaged: BTreeMap::new(),
+            pages: Rng::new(options.seed).fork(101),
             rng,
         })
     }
@@ -239,6 +252,10 @@ impl Run {
             return;
         };
         let counts = &mut self.report.standbys;
+        for machine in Vec::from_iter(self.world.server_machines()) {
+            let has_failed = self.faults.observe_failed_page(&mut self.world, machine);
+            counts.failed_pages += usize::from(has_failed);
+        }
         for (by, adoption) in state.adoptions() {
             let has_crashed = state.servers().by_id(by).is_some_and(|server| server.is_crashed());
             plan.adoptions.insert((by, adoption.master), has_crashed);
@@ -254,6 +271,9 @@ impl Run {
         }
         for (machine, stage) in &reached {
             plan.access_cold_objects(&mut self.world);
+            if *stage != TakeoverStage::Copied && plan.pages.percent(ADOPTED_PAGE_CHANCE) {
+                self.faults.fail_lent_page(&mut self.world, &mut plan.pages, *machine);
+            }
             for _ in 0..plan.rng.index(if *stage == TakeoverStage::Copying { 4 } else { 2 }) {
                 let most = *plan.rng.choose(&[1, 3_000, 30_000, 300_000]);
                 let at = self.world.events.now() + plan.rng.micros(0..most);
@@ -270,6 +290,11 @@ impl Run {
         };
         let world = &mut self.world;
         faults::record_recovered(world);
+        if plan.pages.percent(FOLLOWED_PAGE_CHANCE)
+            && let Some(machine) = plan.pages.pick(&Vec::from_iter(world.server_machines()))
+        {
+            self.faults.fail_lent_page(world, &mut plan.pages, machine);
+        }
         let leaves = plan.rng.percent(35);
         let ended = self.faults.pick_for_failover(world).and_then(|machine| match leaves {
             true => self.faults.stop_server(world, machine),

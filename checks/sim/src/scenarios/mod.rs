@@ -260,6 +260,7 @@ macro_rules! with_scenarios {
         standbys::safety_99_a_rescue_waits_for_no_log_that_was_freed,
         standbys::safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby,
         standbys::safety_101_a_damaged_adopted_replica_is_fetched_again,
+        standbys::safety_101_a_page_that_fails_after_a_read_changes_no_value,
         standbys::safety_102_a_master_that_leaves_answers_nothing,
         standbys::safety_102_nobody_waits_for_a_lease_that_was_returned,
         standbys::standby_that_lacks_memory_serves_at_once_and_is_relieved,

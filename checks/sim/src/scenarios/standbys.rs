@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ramkeep_backup::PageFailure;
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::segment::entries;
 
@@ -317,6 +318,37 @@ pub(super) fn safety_101_a_damaged_adopted_replica_is_fetched_again(lines: Lines
     stage.resume_copying(standby)?;
     stage.has_keys(KEYS)?;
     stage.close()
+}
+
+/// *A page in the middle of a value becomes zeros just after a client's read or the copying has read it.
+/// Later the standby crashes, so its log must be intact too.*
+pub(super) fn safety_101_a_page_that_fails_after_a_read_changes_no_value(lines: Lines) -> Played {
+    // An entry takes two reads. The copying first passes some entries that are no objects.
+    for (is_read_first, earlier_reads) in
+        [(true, 0), (true, 1), (false, 20), (false, 21), (false, 23)]
+    {
+        let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
+        let failure = PageFailure { master: stage.master_id(), earlier_reads, byte: 400 };
+        stage.fail_over(standby)?;
+        stage.world.backup(standby).ok_or("the standby runs")?.store().fail_lent_page(failure);
+        let take_page =
+            |stage: &ScenarioStage| stage.world.backup(standby)?.store().take_failed_page();
+        if is_read_first {
+            stage.begin(1, "k7", Invocation::Read);
+            stage.pass(100);
+        }
+        stage.world.with_server(standby, |node, _| node.standing_by.stalls_copying = false);
+        stage.until("the page fails", |stage| {
+            take_page(stage)
+                .is_some_and(|page| faults::erase(&stage.world, standby, &page).is_some())
+        })?;
+        stage.resume_copying(standby)?;
+        stage.has_keys(KEYS)?;
+        stage.crash_again(standby)?;
+        stage.has_keys(KEYS)?;
+        stage.close()?;
+    }
+    Ok(())
 }
 
 /// *The master that leaves hears nothing more from the cluster, but a client still reaches it.*

@@ -1,10 +1,10 @@
 //! Finds the entries of a key in the adopted segments.
 
-use bytes::Bytes;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{Object, object_in_memory};
-use ramkeep_wire::{KeyHash, SegmentId, Spot, Version};
+use ramkeep_wire::entry::Object;
+use ramkeep_wire::{KeyHash, KeyHasher, SegmentId, Spot, Version};
 
+use super::lent::VerifiedEntry;
 use super::replicas::{DamagedLoan, KeyEntry};
 use super::{Adoption, Adoptions};
 use crate::index::Reference;
@@ -16,17 +16,28 @@ use crate::state::tablets::Owned;
 /// other backups may have freed the damaged segment.
 pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
 
-/// A verified object in an adopted segment.
+/// A verified copy of an object in an adopted segment.
 #[derive(Clone, Debug)]
 pub(crate) struct AdoptedObject {
-    /// The encoded log entry.
-    pub(crate) entry: Bytes,
+    copy: VerifiedEntry,
     pub(crate) hash: KeyHash,
 }
 
 impl AdoptedObject {
+    /// Returns `None` if the entry is no object.
+    pub(crate) fn of(copy: VerifiedEntry, hasher: &KeyHasher) -> Option<Self> {
+        let object = copy.object()?;
+        let hash = hasher.hash(object.table, object.key);
+        Some(Self { copy, hash })
+    }
+
+    /// The encoded log entry.
+    pub(crate) fn entry(&self) -> &[u8] {
+        self.copy.bytes()
+    }
+
     pub(crate) fn object(&self) -> Object<'_> {
-        object_in_memory(&self.entry).expect("it was verified as an object")
+        self.copy.object().expect("it was verified as an object")
     }
 }
 
@@ -36,7 +47,7 @@ pub(crate) struct AdoptedVictim(Reference);
 
 impl Adoption {
     /// The newest entry of a key in the replicas, if its tablet is adopted.
-    fn newest(&self, owned: Owned<'_>) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+    fn newest(&self, owned: Owned<'_>) -> Result<Option<KeyEntry>, DamagedLoan> {
         if self.covers(owned.table(), owned.hash()) {
             self.replicas.find(owned.table(), owned.key(), owned.hash())
         } else {
@@ -44,13 +55,13 @@ impl Adoption {
         }
     }
 
-    fn is_adopted(&self, entry: &KeyEntry<'_>) -> bool {
+    fn is_adopted(&self, entry: &KeyEntry) -> bool {
         let indexed = self.replicas.slots.at(entry.reference.slot());
         indexed.is_some_and(|indexed| self.segments.contains(&indexed.id))
     }
 
     /// The object that a key has in the adopted segments.
-    pub(crate) fn object_of(&self, owned: Owned<'_>) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+    pub(crate) fn object_of(&self, owned: Owned<'_>) -> Result<Option<KeyEntry>, DamagedLoan> {
         Ok(self.newest(owned)?.filter(|entry| !entry.is_tombstone && self.is_adopted(entry)))
     }
 }
@@ -131,11 +142,14 @@ impl Adoptions {
         adoption.tombstones += len as u64;
     }
 
-    /// The entry of the object that a key has in the adopted segments.
-    pub(crate) fn entry_of(&mut self, owned: Owned<'_>) -> Result<Option<Bytes>, RefusedOp> {
+    /// The object that a key has in the adopted segments.
+    pub(crate) fn object_of(
+        &mut self,
+        owned: Owned<'_>,
+    ) -> Result<Option<AdoptedObject>, RefusedOp> {
         self.query(|adoption| {
             let found = adoption.object_of(owned)?;
-            Ok(found.map(|entry| adoption.replicas.slots.bytes_of(&entry)))
+            Ok(found.map(|entry| AdoptedObject { copy: entry.copy, hash: owned.hash() }))
         })
     }
 
@@ -151,10 +165,9 @@ impl Adoptions {
             let mut objects = Vec::with_capacity(bucket.len());
             for reference in bucket {
                 let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
-                let hash = adoption.tablets.hasher().hash(entry.table, entry.key);
+                let hash = entry.hash(adoption.tablets.hasher());
                 if !entry.is_tombstone && hash.spot() >= at && adoption.covers(entry.table, hash) {
-                    let entry = adoption.replicas.slots.bytes_of(&entry);
-                    objects.push(AdoptedObject { entry, hash });
+                    objects.push(AdoptedObject { copy: entry.copy, hash });
                 }
             }
             Ok(Some((objects, *spots.end())))

@@ -26,6 +26,7 @@
 //!    every prefix of the log is complete (SAFETY 98).
 //! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
 
+mod lent;
 mod lookup;
 mod remainder;
 mod replicas;
@@ -46,9 +47,11 @@ use crate::state::quotas::Quotas;
 use crate::state::replays::{ReplayId, Replays};
 use crate::state::tablets::{Tablets, whole, width};
 
+pub(crate) use lent::CopyBuffer;
+pub use lent::LentReplica;
 pub(crate) use lookup::{AdoptedObject, AdoptedVictim, DAMAGED};
 pub(crate) use remainder::Remainder;
-pub use replicas::{DamagedLoan, LentReplica};
+pub use replicas::DamagedLoan;
 pub(crate) use replicas::{IndexedReplica, KeyEntry, ReplicaIndex};
 pub(crate) use sort_keys::{adopted_set, forget_adopted_sort_key};
 
@@ -306,7 +309,7 @@ impl Adoptions {
         let later = adoption.damaged.iter().find(|id| **id > last);
         let segment = *later.or(adoption.damaged.first())?;
         let (_, held) = adoption.replicas.slots.iter().find(|(_, held)| held.id == segment)?;
-        let length = held.replica.contents.len();
+        let length = held.replica.len();
         Some(DamagedSegment { master: adoption.master, segment, length })
     }
 

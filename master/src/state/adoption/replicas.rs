@@ -3,18 +3,19 @@
 //! # Invariants
 //! 1. The index names at most one entry of a key: that of the highest version. At equal versions a
 //!    tombstone wins, and then the later copy. So the order of indexing does not matter.
-//! 2. No entry is used before its checksum is verified, not even to compare its key (SAFETY 101).
+//! 2. Only verified copies of entries are used, even to compare or hash a key (SAFETY 101).
 //! 3. The sorted indexes follow the objects that the index names.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 
-use bytes::Bytes;
 use ramkeep_memory::Slot;
-use ramkeep_wire::entry::{self, Entry, Object, object_in_memory};
+use ramkeep_wire::entry::{Entry, Object};
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::{Certificate, KeyHash, KeyHasher, SegmentId, TableId, Version};
+use ramkeep_wire::{KeyHash, KeyHasher, SegmentId, TableId, Version};
 
+use super::lent::{CopyBuffer, LentReplica, VerifiedEntry};
 use crate::index::{EntryHashes, Index, IndexWriter, Reference};
 use crate::state::entries::{LINE, PREFETCHED_LINES};
 use crate::state::sorted::SortedIndexes;
@@ -23,14 +24,6 @@ use crate::state::sorted::SortedIndexes;
 const MERGES: usize = 64;
 /// Buckets that one step adds to a new sorted index.
 const SORTED_BUCKETS: usize = 16;
-
-/// A closed replica that this server's backup has lent. Its frame is not reused while this lives.
-#[derive(Clone, Debug)]
-pub struct LentReplica {
-    /// The certificate that its master has sent.
-    pub certificate: Certificate,
-    pub contents: Bytes,
-}
 
 /// The lent replica of this segment is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,31 +38,49 @@ pub(crate) struct IndexedReplica {
     pub(crate) references: u32,
 }
 
-/// The fields of an object or tombstone that the index needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyEntry<'a> {
+/// A copy of an object or tombstone, with the fields that the index needs.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyEntry {
     pub(crate) table: TableId,
-    pub(crate) key: &'a [u8],
     pub(crate) version: Version,
     pub(crate) is_tombstone: bool,
     pub(super) reference: Reference,
-    pub(super) len: usize,
+    pub(crate) copy: VerifiedEntry,
 }
 
-impl<'a> KeyEntry<'a> {
-    /// Converts a log entry. Returns `None` if it has no key.
-    pub(crate) fn of(entry: &Entry<'a>, reference: Reference, len: usize) -> Option<Self> {
-        let (table, key, version) = match entry {
-            Entry::Object(object) => (object.table, object.key, object.version),
-            Entry::Tombstone(dead) => (dead.table, dead.key, dead.version),
-            Entry::Completion(_)
-            | Entry::SafeVersion(_)
-            | Entry::SegmentHeader(_)
-            | Entry::Digest(_)
-            | Entry::Active(_) => return None,
-        };
+impl KeyEntry {
+    /// Returns `None` if the entry has no key.
+    pub(crate) fn of(copy: VerifiedEntry, reference: Reference) -> Option<Self> {
+        let entry = copy.entry();
+        let (table, _, version) = keyed(&entry)?;
         let is_tombstone = matches!(entry, Entry::Tombstone(_));
-        Some(Self { table, key, version, is_tombstone, reference, len })
+        Some(Self { table, version, is_tombstone, reference, copy })
+    }
+
+    fn key(&self) -> &[u8] {
+        keyed(&self.copy.entry()).expect("it was made of an entry with a key").1
+    }
+
+    pub(super) fn hash(&self, hasher: &KeyHasher) -> KeyHash {
+        hasher.hash(self.table, self.key())
+    }
+
+    /// `None` for a tombstone.
+    fn object(&self) -> Option<Object<'_>> {
+        self.copy.object()
+    }
+}
+
+/// The table, key and version of an object or tombstone.
+fn keyed<'a>(entry: &Entry<'a>) -> Option<(TableId, &'a [u8], Version)> {
+    match entry {
+        Entry::Object(object) => Some((object.table, object.key, object.version)),
+        Entry::Tombstone(dead) => Some((dead.table, dead.key, dead.version)),
+        Entry::Completion(_)
+        | Entry::SafeVersion(_)
+        | Entry::SegmentHeader(_)
+        | Entry::Digest(_)
+        | Entry::Active(_) => None,
     }
 }
 
@@ -78,6 +89,7 @@ impl<'a> KeyEntry<'a> {
 pub(crate) struct ReplicaSlots {
     hasher: KeyHasher,
     slots: Vec<Option<IndexedReplica>>,
+    buffer: RefCell<CopyBuffer>,
 }
 
 impl ReplicaSlots {
@@ -109,66 +121,43 @@ impl ReplicaSlots {
         self.slots[slot.0 as usize] = None;
     }
 
-    /// The verified entry at `reference`. `None` if its replica was released.
-    pub(crate) fn entry(&self, reference: Reference) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+    /// The entry at `reference`. `None` if its replica was released.
+    pub(crate) fn entry(&self, reference: Reference) -> Result<Option<KeyEntry>, DamagedLoan> {
         let Some(indexed) = self.at(reference.slot()) else {
             return Ok(None);
         };
-        let bytes = &indexed.replica.contents[reference.offset()..];
-        let mut read = entry::read(bytes);
-        planted::hook!(ADOPTED_UNVERIFIED => read = entry::read_unchecked(bytes));
-        let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
+        let copy = indexed.replica.entry_at(reference.offset(), &mut self.buffer.borrow_mut());
+        let found = copy.and_then(|copy| KeyEntry::of(copy, reference));
         found.map(Some).ok_or(DamagedLoan(indexed.id))
     }
 
     /// Prefetches all of a small entry.
     pub(crate) fn prefetch(&self, reference: Reference) {
-        let lines = self.bytes_from(reference).unwrap_or_default().chunks(LINE);
-        lines.take(PREFETCHED_LINES).for_each(ramkeep_memory::prefetch_start);
-    }
-
-    /// The bytes of an entry of these replicas.
-    pub(crate) fn bytes_of(&self, entry: &KeyEntry<'_>) -> Bytes {
-        let indexed = self.at(entry.reference.slot()).expect("the entry borrows its replica");
-        let start = entry.reference.offset();
-        indexed.replica.contents.slice(start..start + entry.len)
-    }
-
-    /// The object of an entry that was verified; `None` for a tombstone.
-    fn object(&self, verified: Reference) -> Option<Object<'_>> {
-        object_in_memory(self.bytes_from(verified)?)
+        if let Some(indexed) = self.at(reference.slot()) {
+            indexed.replica.prefetch(reference.offset(), PREFETCHED_LINES * LINE);
+        }
     }
 
     fn segment_of(&self, reference: Reference) -> SegmentId {
         self.at(reference.slot()).map(|indexed| indexed.id).unwrap_or_default()
     }
 
-    fn bytes_from(&self, reference: Reference) -> Option<&[u8]> {
-        self.at(reference.slot())?.replica.contents.get(reference.offset()..)
-    }
-
-    /// Corrupts a replica for tests. There it is a copy, which damage to its frame does not reach.
+    /// Corrupts a replica for tests.
     pub(crate) fn flip(&mut self, segment: SegmentId, offset: usize) -> Option<()> {
         let (slot, _) = self.iter().find(|(_, indexed)| indexed.id == segment)?;
-        let contents = &mut self.at_mut(slot)?.replica.contents;
-        let mut damaged = contents.to_vec();
-        *damaged.get_mut(offset)? ^= 1;
-        *contents = damaged.into();
-        Some(())
+        self.at_mut(slot)?.replica.flip(offset)
     }
 }
 
 impl EntryHashes for ReplicaSlots {
-    /// The index itself notices a hash that does not belong to the entry's bucket.
+    /// The index refuses only a hash of another bucket. A damaged key that hashes to the same bucket
+    /// would get a wrong tag, and be absent even after the repair. So the whole entry is verified.
     fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
-        let (entry, _) = entry::read_unchecked(self.bytes_from(reference)?).ok()?;
-        entry.table_and_hash(&self.hasher).map(|(_, hash)| hash)
+        Some(self.entry(reference).ok()??.hash(&self.hasher))
     }
 
     fn prefetch_key(&self, reference: Reference) {
-        if let Some(bytes) = self.bytes_from(reference) {
-            ramkeep_memory::prefetch_start(bytes);
-        }
+        self.prefetch(reference);
     }
 }
 
@@ -188,7 +177,7 @@ pub(crate) struct ReplicaIndex {
 impl ReplicaIndex {
     pub(crate) fn new(hasher: KeyHasher, max_buckets: usize) -> io::Result<Self> {
         let (_, index) = Index::new(max_buckets)?;
-        let slots = ReplicaSlots { hasher, slots: Vec::new() };
+        let slots = ReplicaSlots { hasher, slots: Vec::new(), buffer: RefCell::default() };
         Ok(Self {
             index,
             slots,
@@ -220,10 +209,10 @@ impl ReplicaIndex {
         table: TableId,
         key: &[u8],
         hash: KeyHash,
-    ) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+    ) -> Result<Option<KeyEntry>, DamagedLoan> {
         let mut found = Ok(None);
         self.index().lookup(hash, |reference| match self.slots.entry(reference) {
-            Ok(Some(entry)) if entry.table == table && entry.key == key => {
+            Ok(Some(entry)) if entry.table == table && entry.key() == key => {
                 found = Ok(Some(entry));
                 true
             }
@@ -239,23 +228,18 @@ impl ReplicaIndex {
     }
 
     /// Indexes `new`, unless its key has a newer entry. Returns false if the index is full.
-    pub(crate) fn record(
-        &mut self,
-        new: &KeyEntry<'_>,
-        hash: KeyHash,
-    ) -> Result<bool, DamagedLoan> {
+    pub(crate) fn record(&mut self, new: &KeyEntry, hash: KeyHash) -> Result<bool, DamagedLoan> {
         // At equal versions a survivor's copy wins, so its source loses its references and can be
         // dropped.
-        let rank = |entry: &KeyEntry<'_>| {
+        let rank = |entry: &KeyEntry| {
             let segment = self.slots.segment_of(entry.reference);
             (entry.version, entry.is_tombstone, segment, entry.reference.offset())
         };
-        let old = self.find(new.table, new.key, hash)?;
-        if old.is_some_and(|old| rank(&old) >= rank(new)) {
+        let old = self.find(new.table, new.key(), hash)?;
+        if old.as_ref().is_some_and(|old| rank(old) >= rank(new)) {
             return Ok(true);
         }
-        let old = old.map(|old| old.reference);
-        match old {
+        match old.as_ref().map(|old| old.reference) {
             Some(old) => {
                 let replaced = self.index.replace(hash, old, new.reference);
                 assert!(replaced, "the index lost the entry that was found in it");
@@ -270,8 +254,8 @@ impl ReplicaIndex {
             }
         }
         if self.sorted.covers(new.table) {
-            let old = old.and_then(|old| self.slots.object(old));
-            self.sorted.changed(new.table, old.as_ref(), self.slots.object(new.reference).as_ref());
+            let old = old.as_ref().and_then(KeyEntry::object);
+            self.sorted.changed(new.table, old.as_ref(), new.object().as_ref());
         }
         if let Some(indexed) = self.slots.at_mut(new.reference.slot()) {
             indexed.references += 1;
@@ -290,8 +274,8 @@ impl ReplicaIndex {
         self.drop_reference(reference);
         // A damaged entry leaves its sort keys behind, which does no harm.
         if self.sorted.bytes > 0
-            && self.slots.entry(reference).is_ok()
-            && let Some(object) = self.slots.object(reference)
+            && let Ok(Some(entry)) = self.slots.entry(reference)
+            && let Some(object) = entry.object()
         {
             self.sorted.changed(object.table, Some(&object), None);
         }
@@ -312,8 +296,8 @@ impl ReplicaIndex {
             let spots = self.index().bucket_at(from, &mut bucket);
             bucket.iter().for_each(|reference| self.slots.prefetch_key(*reference));
             for &reference in &bucket {
-                if self.slots.entry(reference)?.is_some_and(|entry| entry.table == table)
-                    && let Some(object) = self.slots.object(reference)
+                if let Some(entry) = self.slots.entry(reference)?
+                    && let Some(object) = entry.object().filter(|object| object.table == table)
                 {
                     let spot = self.slots.hasher.hash(table, object.key).spot();
                     self.sorted.add_walked(&object, spot);

@@ -1,6 +1,7 @@
 //! Connects an adoption (`state/adoption/`) with the log, the account, the quotas and the tablets.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::entry::{DigestItem, NewEntry, Object, Tombstone};
 use ramkeep_wire::segment::UnverifiedSegment;
@@ -12,8 +13,8 @@ use crate::index::Reference;
 use crate::log::Appended;
 use crate::mutants;
 use crate::state::{
-    AdoptedVictim, Adoption, DAMAGED, DamagedSegment, EndedAdoption, MemoryNeed, Owned, RefusedOp,
-    Remainder, ReplayId, work,
+    AdoptedVictim, Adoption, DAMAGED, DamagedSegment, EndedAdoption, LentReplica, MemoryNeed,
+    Owned, RefusedOp, Remainder, ReplayId, work,
 };
 
 /// Adopted data is copied only if `1 / HEADROOM_DIVISOR` of the memory stays free for clients.
@@ -158,7 +159,7 @@ impl Store {
 
     /// Replaces the damaged replica of an adopted segment. Returns false if `contents` do not match
     /// its certificate. Verification takes milliseconds, and holds no lock.
-    pub fn repair_adopted(&self, segment: SegmentId, kind: SegmentKind, contents: Bytes) -> bool {
+    pub fn repair_adopted(&self, segment: SegmentId, kind: SegmentKind, contents: Vec<u8>) -> bool {
         let writer = self.writer();
         let cluster = writer.log().config().cluster;
         let Some(adoption) = &writer.adoptions.active else {
@@ -170,7 +171,7 @@ impl Store {
             return true;
         };
         let Adoption { master, key, replay, .. } = **adoption;
-        let length = held.replica.contents.len() as u32;
+        let length = held.replica.len() as u32;
         let claim = Claim::closed(cluster, master, segment, kind, length);
         let unverified = UnverifiedSegment::new(claim, held.replica.certificate, &contents);
         drop(writer);
@@ -183,7 +184,7 @@ impl Store {
             writer.adoptions.active.as_mut().filter(|adoption| adoption.replay == replay)
             && let Some(held) = adoption.replicas.slots.at_mut(slot)
         {
-            held.replica.contents = contents;
+            held.replica = LentReplica::new(held.replica.certificate, Arc::new(contents));
             adoption.damaged.remove(&segment);
         }
         true

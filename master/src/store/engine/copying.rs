@@ -8,8 +8,8 @@
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
-use ramkeep_wire::{KeyHash, Spot, TableId};
+use ramkeep_wire::entry::{NewEntry, Object};
+use ramkeep_wire::{Spot, TableId};
 
 use super::objects::PendingObject;
 use super::{Store, Writer};
@@ -30,9 +30,9 @@ pub(crate) fn uncopied(
     if !writer.adoptions.is_active() || writer.current(guard, owned).is_some() {
         return Ok(None);
     }
-    let found = writer.adoptions.entry_of(owned)?;
-    writer.charge(found.as_ref().map_or(0, |entry| entry.len() as u64));
-    Ok(found.map(|entry| AdoptedObject { entry, hash: owned.hash() }))
+    let found = writer.adoptions.object_of(owned)?;
+    writer.charge(found.as_ref().map_or(0, |adopted| adopted.entry().len() as u64));
+    Ok(found)
 }
 
 /// The objects that are only in the adopted segments, from the spot `at` to the end of its bucket.
@@ -44,7 +44,7 @@ pub(crate) fn uncopied_at(
 ) -> Result<Option<(Vec<AdoptedObject>, Spot)>, RefusedOp> {
     let mut found = writer.adoptions.objects_at(at)?;
     if let Some((objects, _)) = &mut found {
-        writer.charge(objects.iter().map(|adopted| adopted.entry.len() as u64).sum());
+        writer.charge(objects.iter().map(|adopted| adopted.entry().len() as u64).sum());
         objects.retain(|adopted| {
             let object = adopted.object();
             writer.current(guard, Owned::adopted(&object, adopted.hash)).is_none()
@@ -64,23 +64,21 @@ pub(crate) fn copy_if_adopted(
 ) -> Result<(), RefusedOp> {
     match uncopied(writer, guard, owned)? {
         // Moves will make room.
-        Some(found) => {
-            copy_adopted(writer, guard, &found.entry, found.hash, is_forced).or(Err(RETRY_LATER))
-        }
+        Some(found) => copy_adopted(writer, guard, &found, is_forced).or(Err(RETRY_LATER)),
         None => Ok(()),
     }
 }
 
-/// Appends a verified adopted object whose key has none in the log.
+/// Appends an adopted object whose key has none in the log.
 pub(crate) fn copy_adopted(
     writer: &mut Writer,
     guard: &Guard,
-    entry: &[u8],
-    hash: KeyHash,
+    adopted: &AdoptedObject,
     is_forced: bool,
 ) -> Result<(), RefusedOp> {
-    let object = object_in_memory(entry).expect("it was verified as an object");
-    let owned = Owned::adopted(&object, hash);
+    let entry = adopted.entry();
+    let object = adopted.object();
+    let owned = Owned::adopted(&object, adopted.hash);
     let takes = charged_len(object.key.len(), entry.len());
     let copy = without_replaces(entry, object);
     let append = |writer: &mut Writer| {
@@ -94,7 +92,7 @@ pub(crate) fn copy_adopted(
         Some(reservation) => writer.spend(reservation, takes, append)?,
         None => _ = append(writer)?,
     }
-    writer.count_copy(&object, hash);
+    writer.count_copy(&object, adopted.hash);
     // The append has put the sort keys into the master's own indexes.
     if let Some(adoption) = &mut writer.adoptions.active
         && adoption.replicas.sorted.covers(object.table)
@@ -126,14 +124,14 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
         && let Some(&reference) = adoption.replicas.records.first()
     {
         planted::hook!(ADOPT_FORGETS_RECORDS => break);
-        let slots = &adoption.replicas.slots;
-        let record = slots.entry(reference).or(Err(ReplayError::Damaged))?;
-        if let Some(record) = record.map(|record| slots.bytes_of(&record)) {
-            let object = object_in_memory(&record).ok_or(ReplayError::Damaged)?;
-            let hash = writer.hasher().hash(object.table, object.key);
-            let is_wanted = adoption.covers(object.table, hash)
-                && writer.current(guard, Owned::adopted(&object, hash)).is_none();
-            match is_wanted.then(|| copy_adopted(writer, guard, &record, hash, false)) {
+        let record = adoption.replicas.slots.entry(reference).or(Err(ReplayError::Damaged))?;
+        if let Some(record) = record {
+            let record =
+                AdoptedObject::of(record.copy, &writer.hasher()).ok_or(ReplayError::Damaged)?;
+            let object = record.object();
+            let is_wanted = adoption.covers(object.table, record.hash)
+                && writer.current(guard, Owned::adopted(&object, record.hash)).is_none();
+            match is_wanted.then(|| copy_adopted(writer, guard, &record, false)) {
                 Some(Err(RETRY_LATER)) => return Ok(false),
                 Some(Err(_)) => return Err(ReplayError::OutOfMemory),
                 Some(Ok(())) | None => {}
@@ -183,7 +181,7 @@ pub(crate) fn copy_for_scan(
         if store.write_refusal().is_some() || keeps_room_from_scans(writer) {
             return Err(RETRY_LATER);
         }
-        copy_adopted(writer, guard, &adopted.entry, adopted.hash, false).or(Err(RETRY_LATER))?;
+        copy_adopted(writer, guard, adopted, false).or(Err(RETRY_LATER))?;
     }
     Ok((end, writer.work() - before))
 }

@@ -1,5 +1,7 @@
 //! Rare orders of cleaning and indexing, with logs that are written entry by entry.
 
+use std::sync::Arc;
+
 use ramkeep_master::mutants;
 use ramkeep_master::store::{FollowedLog, Follower, LentReplica};
 use ramkeep_wire::certificate::Claim;
@@ -22,6 +24,7 @@ planted::caught! {
 /// A closed segment of the master.
 struct Written {
     claim: Claim,
+    contents: Vec<u8>,
     replica: LentReplica,
 }
 
@@ -36,7 +39,8 @@ impl Written {
         }
         let claim = Claim::closed(CLUSTER, MASTER, segment, kind, contents.len() as u32);
         let certificate = certify(&KEY, &claim, &contents);
-        Self { claim, replica: LentReplica { certificate, contents: contents.into() } }
+        let replica = LentReplica::new(certificate, Arc::new(contents.clone()));
+        Self { claim, contents, replica }
     }
 
     fn head(id: u64, entry: NewEntry<'_>) -> Self {
@@ -84,9 +88,8 @@ fn crash(closed: &[&Written]) -> CrashedLog {
         length: written.claim.length,
         certificate: written.replica.certificate,
     };
-    let verify = |Written { claim, replica }: &Written| {
-        let contents = replica.contents.to_vec();
-        OwnedSegment::verify(*claim, replica.certificate, contents, &KEY.into()).unwrap()
+    let verify = |Written { claim, contents, replica }: &Written| {
+        OwnedSegment::verify(*claim, replica.certificate, contents.clone(), &KEY.into()).unwrap()
     };
     let segments = closed.iter().copied().chain([&end]).map(verify).collect();
     CrashedLog::of_segments(segments, closed.iter().map(item).collect())

@@ -1,7 +1,9 @@
 //! A standby serves adopted segments as if their objects were in its log (SAFETY 91 to 101).
 
 mod late;
+mod mapped;
 mod model;
+mod pages;
 mod sorted;
 
 use std::time::Duration;
@@ -272,8 +274,8 @@ fn a_damaged_object_waits_for_a_replica_that_is_proved() {
     let intact = crashed.segment(segment).segment().contents().to_vec();
     let mut forged = intact.clone();
     forged[offset] ^= 2;
-    assert!(!standby.repair_adopted(segment, SegmentKind::Head, forged.into()));
-    assert!(standby.repair_adopted(segment, SegmentKind::Head, intact.into()));
+    assert!(!standby.repair_adopted(segment, SegmentKind::Head, forged));
+    assert!(standby.repair_adopted(segment, SegmentKind::Head, intact));
     assert!(absorb_all(&standby));
     assert_eq!(plain(&standby, Op::Read, b"k", b"").value, b"value");
 }

@@ -173,7 +173,7 @@ fn lend<S: FrameStore>(
     }
     let lent = wanted.into_iter().filter_map(|segment| {
         let (info, contents) = backup.lend(from, segment)?;
-        Some((segment, LentReplica { certificate: info.certificate, contents }))
+        Some((segment, LentReplica::new(info.certificate, contents)))
     });
     Ok(lent.collect())
 }

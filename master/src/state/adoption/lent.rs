@@ -1,0 +1,118 @@
+//! The only reader of lent replicas. It copies an entry out of its frame, and verifies the copy.
+//!
+//! A page of a frame becomes zeros when the disk cannot read it, at any moment. Say that a value is
+//! verified in its frame, and then appended to the log:
+//!
+//! ```text
+//!  in place   verify the frame   the page fails   append the frame    the log has zeros
+//!  here       copy, and verify   the page fails   append the copy     the log has the value
+//!             the page fails     copy, and verify                     another replica is fetched
+//! ```
+//!
+//! # Invariants
+//! 1. The bytes of a frame leave this file only as a [`VerifiedEntry`], which no other code can make
+//!    (SAFETY 101).
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use ramkeep_memory::LentBytes;
+use ramkeep_wire::Certificate;
+use ramkeep_wire::entry::{self, Entry, HEADER_LEN, Object, object_in_memory};
+
+/// Bytes of a [`CopyBuffer`], unless an entry needs more.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// A closed replica that this server's backup has lent. Its frame is not reused while this lives.
+#[derive(Clone, Debug)]
+pub struct LentReplica {
+    /// The certificate that its master has sent.
+    pub certificate: Certificate,
+    contents: Arc<dyn LentBytes>,
+}
+
+/// A copy of one entry, with a valid checksum. Damage to its frame cannot reach it.
+#[derive(Clone, Debug)]
+pub(crate) struct VerifiedEntry(Bytes);
+
+/// Memory for copies. It is used again once they are dropped, so a lookup allocates nothing.
+#[derive(Debug)]
+pub(crate) struct CopyBuffer(BytesMut);
+
+impl Default for CopyBuffer {
+    fn default() -> Self {
+        Self(BytesMut::with_capacity(BUFFER_BYTES))
+    }
+}
+
+impl LentReplica {
+    #[must_use]
+    pub fn new(certificate: Certificate, contents: Arc<dyn LentBytes>) -> Self {
+        Self { certificate, contents }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.contents.size()
+    }
+
+    /// The entry at the offset `at`. `None` if it is damaged, or if the replica ends there.
+    pub(crate) fn entry_at(&self, at: usize, buffer: &mut CopyBuffer) -> Option<VerifiedEntry> {
+        let left = self.len().checked_sub(at).filter(|left| *left >= HEADER_LEN)?;
+        let mut header = [0; HEADER_LEN];
+        self.contents.copy_to(at, &mut header);
+        let len = entry::entry_len(&header).ok().filter(|len| *len <= left)?;
+        // The header is not read again, so the checksum covers the length that was used.
+        buffer.0.extend_from_slice(&header);
+        buffer.0.resize(len, 0);
+        let mut copy = buffer.0.split();
+        self.contents.copy_to(at + HEADER_LEN, &mut copy[HEADER_LEN..]);
+        let mut is_intact = entry::verify(&copy).is_ok();
+        planted::hook!(ADOPTED_UNVERIFIED => is_intact = entry::read_unchecked(&copy).is_ok());
+        planted::hook!(ADOPTED_READ_AGAIN if is_intact => self.contents.copy_to(at, &mut copy));
+        is_intact.then(|| VerifiedEntry(copy.freeze()))
+    }
+
+    /// Hints that `bytes` bytes at the offset `at` will soon be copied.
+    pub(crate) fn prefetch(&self, at: usize, bytes: usize) {
+        self.contents.prefetch(at..at + bytes);
+    }
+
+    /// Corrupts this loan for tests, and leaves its frame intact.
+    pub(super) fn flip(&mut self, offset: usize) -> Option<()> {
+        let mut damaged = self.contents.copy_all();
+        *damaged.get_mut(offset)? ^= 1;
+        self.contents = Arc::new(damaged);
+        Some(())
+    }
+}
+
+impl VerifiedEntry {
+    /// The encoded entry.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(crate) fn entry(&self) -> Entry<'_> {
+        entry::read_unchecked(&self.0).expect("the copy was verified").0
+    }
+
+    /// `None` for an entry of another type.
+    pub(crate) fn object(&self) -> Option<Object<'_>> {
+        object_in_memory(&self.0)
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn copies_that_are_dropped_leave_their_memory_to_later_ones() {
+    let entry = entry::NewEntry::SafeVersion(ramkeep_wire::Version(7));
+    let mut contents = vec![0; entry.encoded_len()];
+    entry.write(&mut contents);
+    let replica = LentReplica::new(Certificate::NONE, Arc::new(contents));
+    let mut buffer = CopyBuffer::default();
+    let memory = buffer.0.spare_capacity_mut().as_ptr_range();
+    for _ in 0..3 * BUFFER_BYTES / replica.len() {
+        let copy = replica.entry_at(0, &mut buffer).unwrap();
+        assert!(memory.contains(&copy.bytes().as_ptr().cast()));
+    }
+}
