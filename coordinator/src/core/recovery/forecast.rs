@@ -195,7 +195,8 @@ impl<'a> AfterLoss<'a> {
         let copies = usize::from(self.view.copies);
         let backups = &self.view.backups;
         let left = |master| backups.len() - usize::from(backups.contains_key(master));
-        let left = self.masters.iter().map(left).max().unwrap_or(0);
+        // Without a master, it is memory that lacks, and a new master would have all backups.
+        let left = self.masters.iter().map(left).max().unwrap_or(backups.len());
         let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
         let mut text = format!(
             "the server that recovers its data needs {copies} other servers with backups, but \

@@ -133,7 +133,8 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
     }
     if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
         let mut why = why.clone() + &describe_damage(progress);
-        if progress.missing.is_some() && is_directory_absent(view, master) {
+        let may_have_saved = view.state.replicas() > 0 && is_directory_absent(view, master);
+        if progress.missing.is_some() && may_have_saved {
             why += &format!("; server {master} may have saved its log in its own directory");
         }
         return (why, true);
