@@ -26,6 +26,7 @@ use ramkeep_memory::LentBytes;
 use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::checkup::DiskVitals;
 use ramkeep_wire::coordinator::{BackupStats, ServerEntry, ServerList, ServerState};
+use ramkeep_wire::directory_check::DirectoryState;
 use ramkeep_wire::disk::{DiskReport, DiskState};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{BootId, ClusterId, Micros, ReplicationEpoch, SegmentId, ServerId, WallTime};
@@ -505,6 +506,27 @@ impl<S: FrameStore> Backup<S> {
     pub fn check_disk(&mut self, now: Micros, syncs: bool) -> DiskVitals {
         self.storage.check_space(now, syncs);
         self.disk_mut().map(|disk| disk.check(now, syncs)).unwrap_or_default()
+    }
+
+    /// Says whether the replicas will outlast this process (SAFETY 136). Only a new sync shows that a disk
+    /// still works, so the caller asks again with the `previous` answer until that sync has ended.
+    pub fn check_directory(
+        &mut self,
+        now: Micros,
+        previous: Option<DirectoryState>,
+    ) -> DirectoryState {
+        planted::hook!(VOUCH_FOR_ANY_DIRECTORY => return DirectoryState::Sound);
+        if !self.store().is_in_place() {
+            return DirectoryState::Lost;
+        }
+        let Some(disk) = self.disk_mut() else { return DirectoryState::Sound };
+        let Some(synced) = disk.synced_batch() else { return DirectoryState::Failed };
+        planted::hook!(VOUCH_WITHOUT_A_SYNC => return DirectoryState::Sound);
+        match previous.and_then(DirectoryState::awaited_batch) {
+            None => DirectoryState::Syncing(disk.begin_check(now)),
+            Some(batch) if synced < batch => DirectoryState::Syncing(batch),
+            Some(_) => DirectoryState::Sound,
+        }
     }
 
     /// The disk's state and statistics, for `status`.

@@ -8,6 +8,8 @@
 //!   Writes of 16 KiB or more are system calls, which take none.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ramkeep_memory::{LentBytes, Region, RegionTaken, SharedFile};
@@ -23,6 +25,16 @@ pub struct MappedStore {
     superblock: Region,
     frames: Vec<MappedFrame>,
     is_on_disk: bool,
+    /// Where the next process looks for the file.
+    pub(crate) place: Option<FilePlace>,
+}
+
+/// A path, and the file that it must name.
+#[derive(Debug)]
+pub(crate) struct FilePlace {
+    pub(crate) path: PathBuf,
+    /// The device and the inode. No other file gets them while this one is open.
+    pub(crate) file: (u64, u64),
 }
 
 #[derive(Debug)]
@@ -108,7 +120,7 @@ impl MappedStore {
                 })
             })
             .collect::<Result<_, RegionTaken>>()?;
-        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk() })
+        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk(), place: None })
     }
 
     #[inline]
@@ -218,6 +230,12 @@ impl FrameStore for MappedStore {
 
     fn is_on_disk(&self) -> bool {
         self.is_on_disk
+    }
+
+    fn is_in_place(&self) -> bool {
+        self.place.as_ref().is_none_or(|FilePlace { path, file }| {
+            path.metadata().is_ok_and(|found| (found.dev(), found.ino()) == *file)
+        })
     }
 
     fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes> {

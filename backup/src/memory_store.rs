@@ -26,6 +26,7 @@ pub struct MemoryStore {
     /// Frames that may still be reserved; `None` for no limit.
     frames_left: Option<u32>,
     disk: Option<SimulatedDisk>,
+    is_in_place: bool,
     /// The frames that were lent, each with its loan.
     loans: Vec<(u32, Weak<SimulatedLoan>)>,
     page_failures: PageFailures,
@@ -43,6 +44,7 @@ impl MemoryStore {
             left: None,
             frames_left: None,
             disk: None,
+            is_in_place: true,
             loans: Vec::new(),
             page_failures: PageFailures::default(),
         }
@@ -105,6 +107,11 @@ impl MemoryStore {
         self.left = None;
         self.loans.clear();
         self.page_failures = PageFailures::default();
+    }
+
+    /// Simulates that the directory is moved away from its process, or back.
+    pub fn set_in_place(&mut self, is_in_place: bool) {
+        self.is_in_place = is_in_place;
     }
 
     /// Limits the file system to `frames` more frames.
@@ -233,6 +240,10 @@ impl FrameStore for MemoryStore {
 
     fn is_on_disk(&self) -> bool {
         self.disk.is_some()
+    }
+
+    fn is_in_place(&self) -> bool {
+        self.is_in_place
     }
 
     fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes> {

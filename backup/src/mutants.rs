@@ -48,4 +48,8 @@ planted::mutants! {
     REATTACH_AFTER_REBOOT = "reattach-after-reboot",
     /// Backup: reports the end of a log as secured before it is synced.
     SECURED_UNSYNCED = "secured-unsynced",
+    /// Backup: tells a server that stops that it keeps the replicas, although its directory is lost.
+    VOUCH_FOR_ANY_DIRECTORY = "vouch-for-any-directory",
+    /// Backup: says so before a sync has shown that its disk still works.
+    VOUCH_WITHOUT_A_SYNC = "vouch-without-a-sync",
 }

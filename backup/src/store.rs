@@ -72,6 +72,9 @@ pub trait FrameStore {
     /// Whether a disk backs the store, so that synced bytes survive a reboot.
     fn is_on_disk(&self) -> bool;
 
+    /// Whether the next process would find this store, because nobody has moved or removed it.
+    fn is_in_place(&self) -> bool;
+
     /// Lends the first `length` bytes of a frame's contents, until the last clone is dropped.
     fn lend(&mut self, frame: u32, length: usize) -> Arc<dyn LentBytes>;
 

@@ -269,7 +269,14 @@ impl RunArgs {
             // The journal has all that was acknowledged.
             requests.answer(data_watch::stopped());
         };
-        running.run_until(stop).await.map_err(Failure::new)
+        let outcome = running.serve_until(stop).await;
+        if outcome.is_ok() && stopping::is_requested() {
+            requests.until_confirmed().await;
+            stopping::leave_to_exit(running);
+        } else {
+            running.stop().await;
+        }
+        outcome.map_err(Failure::new)
     }
 }
 

@@ -7,6 +7,7 @@
 //! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).
 //! 4. A server that is told to stop seals its directory, however far its start has come. It seals
 //!    while it still listens, so that it does not count as crashed meanwhile.
+//! 5. A server that cannot save its log fails, however it has ended, unless an operator discards the data.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -39,8 +40,6 @@ use crate::process::sealing::Sealer;
 use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
 
-/// How long a stopping server waits for backups, to finish its held replies.
-const STOP_GRACE: Duration = Duration::from_secs(2);
 /// The default number of frames for each segment of `--memory`. That is enough for two unevenly
 /// spread replicas, or for three, plus the quarter that is kept for recoveries.
 const FRAMES_PER_SEGMENT: u64 = 4;
@@ -232,14 +231,18 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     let pool = WorkerPool::start(args.resources.workers.into(), args.resources.poll)
         .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?;
     let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
+    if stopping::is_requested() {
+        stopping::leave_to_exit(pool);
+        return ended.map(drop);
+    }
     pool.shutdown();
-    let ServerExit::Crashed(end) = ended? else {
+    let ServerExit::Crashed { end, sealed } = ended? else {
         return Ok(());
     };
     signals.exit_at_once()?;
     // The new process would know nothing of a signal that has arrived already.
     if runtime.block_on(signals.pending()).is_some() {
-        return Ok(());
+        return sealed;
     }
     spool::log_line(format_args!("ramkeep: {end}; joining again as a new one"));
     spool::flush();
@@ -250,8 +253,9 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
 enum ServerExit {
     /// A signal or an operator stopped the server.
     Stopped(StopCause),
-    /// The coordinators declared the server crashed.
-    Crashed(ServerEnd),
+    /// The coordinators declared the server crashed. It joins again also if the seal has failed, because
+    /// its frames may still be read.
+    Crashed { end: ServerEnd, sealed: Result<(), Failure> },
 }
 
 #[derive(Default)]
@@ -279,49 +283,91 @@ async fn serve_and_seal(
             ended = serve(args, pool, &sealer, &mut progress, output) => ended,
         },
     };
-    let mut unsaved = progress.shell.clone();
-    let mut last_holdings = async || unsaved.take()?.begin_stop().await;
-    let mut saved = Ok(());
-    // A directory that the cluster has refused may be a copy, which must not establish a log's end.
-    if progress.has_joined && !matches!(ended, Ok(ServerExit::Stopped(_))) {
-        saved = sealer
-            .seal(last_holdings())
-            .await
-            .map(drop)
-            .inspect_err(|failure| tracing::error!("{failure}"));
-    }
-    let cause = match ended {
-        Ok(ServerExit::Stopped(cause)) => Some(cause),
-        _ => StopCause::pending(signals, sealer.requests).await,
+    let (cause, ended) = match ended {
+        Ok(ServerExit::Stopped(cause)) => (cause, Ok(())),
+        ended => {
+            let ended = seal_after_end(ended, &sealer, &mut progress).await;
+            match (StopCause::pending(signals).await, ended) {
+                (None, ended) => return ended,
+                (Some(cause), Ok(ServerExit::Crashed { sealed, .. })) => (cause, sealed),
+                (Some(cause), ended) => (cause, ended.map(drop)),
+            }
+        }
     };
-    let Some(cause) = cause else {
+    let stopped = stop(cause, &sealer, progress, ended).await;
+    match stopped {
+        // The operator has the failure in the answer. A service manager would undo the shutdown.
+        Err(failure) if sealer.requests.discards() => tracing::warn!("{failure}"),
+        stopped => stopped?,
+    }
+    Ok(ServerExit::Stopped(cause))
+}
+
+/// Seals a server that has ended by itself. It fails if its log is lost (invariant 5).
+async fn seal_after_end(
+    ended: Result<ServerExit, Failure>,
+    sealer: &Sealer,
+    progress: &mut StartProgress,
+) -> Result<ServerExit, Failure> {
+    // A directory that the cluster has refused may be a copy, which must not establish a log's end.
+    let Some(shell) = progress.shell.take_if(|_| progress.has_joined) else {
         return ended;
     };
+    let last = shell.begin_stop().await;
+    let must_save = last.as_ref().is_some_and(|last| last.unsaved_objects().is_some());
+    let sealed = sealer.seal(async { last }).await.map(drop);
+    match (ended, sealed) {
+        (_, Err(failure)) if must_save => Err(failure),
+        (ended, sealed) => {
+            let sealed = sealed.inspect_err(|failure| tracing::error!("{failure}"));
+            ended.map(|exit| match exit {
+                ServerExit::Crashed { end, .. } => ServerExit::Crashed { end, sealed },
+                stopped @ ServerExit::Stopped(_) => stopped,
+            })
+        }
+    }
+}
+
+/// Seals, saves the last copies, and leaves the cluster. `ended` says whether the server has failed already.
+async fn stop(
+    cause: StopCause,
+    sealer: &Sealer,
+    progress: StartProgress,
+    ended: Result<(), Failure>,
+) -> Result<(), Failure> {
+    let StartProgress { mut listening, shell, .. } = progress;
     process::systemd::status("sealing its replicas");
     // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
     let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
     // A sealed backup holds up the writes of other masters until its server has left.
-    if let Some(shell) = progress.shell.as_ref().filter(|_| stops_alone) {
+    if let Some(shell) = shell.as_ref().filter(|_| stops_alone) {
         shell.prepare_stop().await;
     }
     let (found, last) = tokio::sync::oneshot::channel();
     let leaving = async {
+        let Some(shell) = &shell else { return drop(found) };
         // This comes first, because a server that has left loses sight of its backups.
-        let _ = found.send(last_holdings().await);
-        if let Some(shell) = progress.shell.as_ref().filter(|shell| stops_alone && shell.leave()) {
-            // No pending write becomes durable any more, and its client must ask the next master.
-            for listener in progress.listening.drain(..) {
-                listener.stop(Duration::ZERO).await;
-            }
+        let _ = found.send(shell.begin_stop().await);
+        if stops_alone && shell.leave() {
+            close(&mut listening).await;
             shell.until_left().await;
         }
     };
-    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause, async { last.await.ok()? }));
-    // The server runs on meanwhile, until the pending writes are durable.
-    for listener in progress.listening {
-        listener.stop(STOP_GRACE).await;
+    let last = async { last.await.ok()? };
+    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause, last, ended));
+    if stopping::is_requested() {
+        sealer.requests.until_confirmed().await;
+    } else {
+        close(&mut listening).await;
     }
-    saved.and(sealed).and(ended).map(|_| ServerExit::Stopped(cause))
+    sealed
+}
+
+/// The master is fenced, so no pending write is worth waiting for. Its client asks the next master.
+async fn close(listening: &mut Vec<Serving>) {
+    for listener in listening.drain(..) {
+        listener.stop(Duration::ZERO).await;
+    }
 }
 
 /// Joins the cluster, and waits until the server ends by itself. It runs on if this is dropped.
@@ -395,7 +441,7 @@ async fn end_of(
     running: &mut JoinHandle<ServerEnd>,
 ) -> Result<ServerExit, Failure> {
     match running.await {
-        Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed(end)),
+        Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed { end, sealed: Ok(()) }),
         Ok(ServerEnd::Memory(error)) => {
             let memory = args.resources.memory;
             Err(Failure::usage(format_args!("--memory {memory}: {error}")))

@@ -12,7 +12,7 @@ use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::BackupService;
 use ramkeep_command_runtime::{Failure, StopSignal};
 use ramkeep_coordinator_client::shell::CrashHold;
-use ramkeep_rpc::{Address, Identity, ProcessHealth, StopRequests, clock};
+use ramkeep_rpc::{Address, Identity, StopRequests, clock};
 use ramkeep_server::core::LastHoldings;
 use ramkeep_wire::stop::{StopResponse, Storage};
 
@@ -38,17 +38,20 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// Seals because the server stops, and answers the requests to stop.
+    /// Seals because the server stops, and answers the requests to stop. They also learn if it has
+    /// `ended` with a failure before.
     pub(crate) async fn stop(
         &self,
         cause: StopCause,
         last: impl Future<Output = Option<Holdings>>,
+        ended: Result<(), Failure>,
     ) -> Result<(), Failure> {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
         let held = async { Some(hold.as_ref()?.is_granted_within(HOLD_TIMEOUT).await) };
         // Both at once: the power is failing, so the seal must not wait for a coordinator.
         let (sealed, _) = tokio::join!(self.seal(last), held);
+        let sealed = ended.and(sealed);
         let outcome = match (&sealed, self.storage) {
             (Err(failure), _) => failure.to_string(),
             (Ok(took), Storage::Disk) => format!("sealed in {} ms", took.as_millis()),
@@ -61,8 +64,10 @@ impl Sealer {
         if let Some(who) = who {
             tracing::info!(target: "audit", who, what = "stop", outcome);
         }
+        let is_in_place = self.backup.as_ref().is_none_or(BackupService::is_in_place);
         self.requests.answer(match sealed {
-            Ok(_) => super::data_watch::stopped(),
+            Ok(_) if is_in_place => StopResponse::Stopped,
+            Ok(_) => StopResponse::Failed(LOST_FILES.to_owned()),
             Err(_) => StopResponse::Failed(outcome),
         });
         sealed.map(drop)
@@ -75,20 +80,28 @@ impl Sealer {
     ) -> Result<Duration, Failure> {
         let began = Instant::now();
         let backup = self.backup.clone();
-        let sync = move || {
-            backup.as_ref().map_or(Ok(()), BackupService::seal).map_err(|error| error.to_string())
-        };
-        let (replicas, last) = tokio::join!(tokio::task::spawn_blocking(sync.clone()), last);
+        let replicas = tokio::task::spawn_blocking(move || sync(backup.as_ref()));
+        let (replicas, last) = tokio::join!(replicas, last);
         let replicas = replicas?;
+        let backup = self.backup.clone();
         let sealed = tokio::task::spawn_blocking(move || {
+            let backup = backup.as_ref();
             match last.filter(|last| !last.copies.is_empty()) {
-                Some(last) => replicas.and_then(|()| keep_last_copies(&last, sync)).map_err(|why| loss(&last, &why)),
-                None => replicas.map_err(|why| {
-                    format!(
-                        "cannot seal the replicas in --data: {why}; after a reboot the cluster needs \
-                         their other copies. Check that disk"
-                    )
-                }),
+                Some(last) => replicas
+                    .and_then(|()| save_log(&last, backup))
+                    .and_then(|()| restore_directory(backup))
+                    .map_err(|why| loss(&last, &why)),
+                None => {
+                    replicas.map_err(|why| {
+                        format!(
+                            "cannot seal the replicas in --data: {why}; after a reboot the cluster \
+                             needs their other copies. Check that disk"
+                        )
+                    })?;
+                    // Other servers have these replicas too.
+                    restore_directory(backup).unwrap_or_else(|why| tracing::warn!("{why}"));
+                    Ok(())
+                }
             }
         });
         sealed.await?.map_err(Failure::new)?;
@@ -96,21 +109,38 @@ impl Sealer {
     }
 }
 
-fn keep_last_copies(last: &Holdings, sync: impl Fn() -> Result<(), String>) -> Result<(), String> {
+fn sync(backup: Option<&BackupService>) -> Result<(), String> {
+    backup.map_or(Ok(()), BackupService::seal).map_err(|error| error.to_string())
+}
+
+fn save_log(last: &Holdings, backup: Option<&BackupService>) -> Result<(), String> {
     if let Some(objects) = last.unsaved_objects() {
         tracing::warn!(
             objects,
-            "no running backup has all of this server's data, so it saves its log in --data. Do not \
+            "no running backup has all of this server's data in a sound directory, so it saves its log in --data. Do not \
              kill it, and start it again with this directory"
         );
     }
-    let step = || sync().inspect(|()| systemd::extend_stop());
+    let step = || sync(backup).inspect(|()| systemd::extend_stop());
     last.save_log(clock::now, SAVED_PER_SYNC, step).map_err(|error| error.to_string())?;
-    sync()?;
-    match ProcessHealth::now().has_lost_files {
-        true => Err(format!("{LOST_FILES} (if it was moved, it has all data: move it back)")),
-        false => Ok(()),
-    }
+    sync(backup)
+}
+
+/// Makes a removed directory again. No server knows that its replicas are spare: the disk of their master
+/// may have failed, and its other backups may have lost their directories too.
+fn restore_directory(backup: Option<&BackupService>) -> Result<(), String> {
+    let Some(backup) = backup.filter(|backup| !backup.is_in_place() && backup.has_replicas())
+    else {
+        return Ok(());
+    };
+    backup.restore_directory(systemd::extend_stop).map_err(|error| {
+        format!("its data directory is lost, and cannot be made again ({error})")
+    })?;
+    tracing::warn!(
+        directory = ?backup.directory(),
+        "the data directory was removed, so it is made again with this server's replicas"
+    );
+    Ok(())
 }
 
 /// Says what is lost because the last copies cannot be kept.

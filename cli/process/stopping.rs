@@ -24,12 +24,23 @@ impl StopCause {
     }
 
     /// Returns a cause that is already pending, without waiting.
-    pub(crate) async fn pending(signals: &mut StopSignals, requests: StopRequests) -> Option<Self> {
-        match requests.requester() {
+    pub(crate) async fn pending(signals: &mut StopSignals) -> Option<Self> {
+        match StopRequests::requester() {
             Some(who) => Some(Self::Operator(who)),
             None => signals.pending().await.map(Self::Signal),
         }
     }
+}
+
+/// Whether `ramkeep shutdown` has asked this process to stop, even if a signal came first.
+pub(crate) fn is_requested() -> bool {
+    StopRequests::requester().is_some()
+}
+
+/// Leaves workers and their connections to the exit of the process. `ramkeep shutdown` takes the end of
+/// its connection for that exit, and freeing a large log takes a while.
+pub(crate) fn leave_to_exit<T>(workers: T) {
+    std::mem::forget(workers);
 }
 
 /// The kind of storage that holds `directory`.

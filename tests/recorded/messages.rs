@@ -64,6 +64,10 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::stop::StopRequest>("StopRequest");
     all.add::<ramkeep_wire::stop::StopResponse>("StopResponse");
     all.add::<ramkeep_wire::stop::Storage>("Storage");
+    all.add::<ramkeep_wire::stop::StopForecast>("StopForecast");
+    all.add::<ramkeep_wire::stop::StopObstacle>("StopObstacle");
+    all.add::<ramkeep_wire::directory_check::DirectoryCheck>("DirectoryCheck");
+    all.add::<ramkeep_wire::directory_check::DirectoryState>("DirectoryState");
     all.add::<ramkeep_wire::coordinator::Domain>("Domain");
     all.add::<ramkeep_wire::copies::DrainObstacle>("DrainObstacle");
     all.add::<ramkeep_wire::moves::MoveStage>("MoveStage");

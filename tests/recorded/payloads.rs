@@ -20,7 +20,7 @@ use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::snapshot::{SnapshotRequest, SnapshotResponse};
 use ramkeep_wire::standby::{FollowReply, Listing};
-use ramkeep_wire::stop::{StopRequest, StopResponse};
+use ramkeep_wire::stop::{StopForecast, StopRequest, StopResponse};
 use ramkeep_wire::transaction::{Participant, Votes};
 use ramkeep_wire::{ProtocolVersion, TableId, postcards};
 use serde::Serialize;
@@ -80,6 +80,8 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::SnapshotResponse => postcard_and_bytes::<SnapshotResponse>(payload),
         Kind::StopRequest => postcard::<StopRequest>(payload, first_word),
         Kind::StopResponse => postcard::<StopResponse>(payload, first_word),
+        Kind::StopForecastRequest => postcard::<bool>(payload, first_word),
+        Kind::StopForecastResponse => postcard::<Option<StopForecast>>(payload, first_word),
         Kind::Pull => {
             let pull = Pull::read(payload).unwrap();
             (pull.to_bytes(), first_word(&pull))

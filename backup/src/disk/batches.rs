@@ -86,7 +86,7 @@ pub(super) struct Batches {
     /// The batch whose checkpoints are being synced.
     checkpoints: Batch,
     /// The number of the open batch.
-    number: u64,
+    pub(super) number: u64,
     /// All batches up to this number are on the disk.
     pub(super) synced: u64,
     /// Total bytes of the synced batches.

@@ -177,15 +177,21 @@ impl Disk {
         // A probe without writes has no age, so a disk that hangs in one would never count as slow.
         let has_no_age = self.batches.backlog(now).is_some_and(|backlog| backlog.lag.is_zero());
         if syncs || is_idle || has_no_age {
-            self.batches.record_write(now, 0);
-            self.is_check_due = true;
-            self.probe();
+            self.begin_check(now);
         }
         DiskVitals {
             state: self.state(now),
             lag_us: self.batches.backlog(now).map(|backlog| backlog.lag.as_micros() as u64),
             holds_acks: self.holds_acks(),
         }
+    }
+
+    /// Asks for a sync that writes something, also on an idle disk. Returns the number of its batch.
+    pub(crate) fn begin_check(&mut self, now: Micros) -> u64 {
+        self.batches.record_write(now, 0);
+        self.is_check_due = true;
+        self.probe();
+        self.batches.number
     }
 
     /// Whether the sync that has just begun is a check, which may have nothing to write.

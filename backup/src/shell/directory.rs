@@ -26,7 +26,7 @@ use crate::layout::{
 use crate::mapped::MappedStore;
 use crate::store::{Area, FrameStore};
 
-const NEW_FRAME_FILE: &str = "frames.new";
+pub(super) const NEW_FRAME_FILE: &str = "frames.new";
 
 /// Why a frame directory cannot be used. The messages suggest a remedy where one exists.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +183,7 @@ fn check_role(directory: &Path, frames: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
+pub(super) fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
     take_directory(directory).map_err(at(directory))?;
     let opened = File::open(directory).map_err(at(directory))?;
     match opened.try_lock() {
@@ -215,7 +215,7 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<SharedFi
 }
 
 /// Syncs a directory and those above it, which may be new too.
-fn sync_names(directory: &Path) -> io::Result<()> {
+pub(super) fn sync_names(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()?;
     for above in fs::canonicalize(directory)?.ancestors().skip(1) {
         // A directory that this user cannot open or sync was not made by this process.

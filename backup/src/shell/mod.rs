@@ -2,6 +2,7 @@
 
 mod directory;
 mod disk_threads;
+mod frame_file;
 mod prefaulter;
 mod service;
 

@@ -1,7 +1,8 @@
 //! The backup as an RPC service. It takes its lock for each envelope, after the envelope's
 //! checksum is verified.
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,14 @@ use ramkeep_wire::limits::MAX_UNSENT;
 
 use super::directory::{self, DirectoryLock, OpenError};
 use super::disk_threads::DiskThreads;
+use super::frame_file::FrameFile;
 use super::prefaulter::{Prefaulter, Stock};
 use crate::core::Backup;
 use crate::disk::DiskOptions;
 use crate::held::BackupConnection;
 use crate::layout::Geometry;
 use crate::mapped::MappedStore;
+use crate::store::FrameStore;
 
 /// A seal times out this long after the battery time has passed.
 const SEAL_GRACE: Duration = Duration::from_secs(10);
@@ -54,7 +57,7 @@ struct BackupState {
     prefaulter: Prefaulter,
     disk: Option<DiskThreads>,
     core: Arc<Mutex<Backup<MappedStore>>>,
-    directory: PathBuf,
+    file: FrameFile,
     _lock: DirectoryLock,
 }
 
@@ -73,6 +76,9 @@ impl BackupService {
     ) -> Result<Self, OpenError> {
         let (mut core, file, lock) = directory::open(directory, geometry, now)?;
         core.set_disk_options(options);
+        let (frame_file, place) = FrameFile::open(directory)
+            .map_err(|error| OpenError::Io { path: directory.to_owned(), error })?;
+        core.store_mut().place = Some(place);
         let stats = core.stats();
         tracing::info!(
             directory = %directory.display(),
@@ -90,7 +96,7 @@ impl BackupService {
                 prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Threads)?,
                 disk: DiskThreads::start(&core, file, geometry).map_err(OpenError::Threads)?,
                 core,
-                directory: directory.to_owned(),
+                file: frame_file,
                 _lock: lock,
             }),
         })
@@ -135,7 +141,29 @@ impl BackupService {
     /// The directory of the frames, which this process has locked.
     #[must_use]
     pub fn directory(&self) -> &Path {
-        &self.shared.directory
+        &self.shared.file.directory
+    }
+
+    /// Whether the next process would find the frames.
+    #[must_use]
+    pub fn is_in_place(&self) -> bool {
+        self.shared.core.lock().store().is_in_place()
+    }
+
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        self.shared.core.lock().masters_of_replicas().next().is_some()
+    }
+
+    /// Makes a removed directory again, with all frames. Call it after the seal. `progress` is called
+    /// from time to time.
+    ///
+    /// # Errors
+    /// If the directory was moved or replaced instead, or the frames cannot be written.
+    pub fn restore_directory(&self, progress: impl Fn()) -> io::Result<()> {
+        let place = self.shared.file.restore(progress)?;
+        self.shared.core.lock().store_mut().place = Some(place);
+        Ok(())
     }
 
     /// The disk under the frames, for `status`.

@@ -106,9 +106,9 @@ kinds! {
     StatusRequest = 40 by ALL_ROLES,
     /// Its answer.
     StatusResponse = 41 by SERVERS,
-    /// A probe of a peer. Empty, the padding of a path test, or [`crate::last_copy::STOP_NOTICE`].
+    /// A probe of a peer. Empty, the padding of a path test, or one of [`crate::directory_check`].
     Probe = 42 by CLUSTER,
-    /// Answers a probe, and repeats its padding.
+    /// Answers a probe. It repeats the padding, or answers the question.
     ProbeReply = 43 by CLUSTER,
     /// Asks a server or coordinator for its [`crate::report::ProcessReport`]. Empty, or a `bool`: whether to
     /// describe its machine too.
@@ -151,6 +151,10 @@ kinds! {
     MemberCheckup = 62 by COORDINATORS,
     /// The answer, on the follower's own connection: [`crate::checkup::MemberVitals`].
     MemberVitals = 63 by COORDINATORS,
+    /// Asks a server what a stop would do.
+    StopForecastRequest = 64 by OPERATORS,
+    /// Its answer: [`crate::stop::StopForecast`].
+    StopForecastResponse = 65 by SERVERS,
 }
 
 impl Kind {
@@ -176,6 +180,7 @@ impl Kind {
             | Self::MirrorRequest
             | Self::MirrorResponse => ProtocolVersion::V16,
             Self::MemberCheckup | Self::MemberVitals => ProtocolVersion::V17,
+            Self::StopForecastRequest | Self::StopForecastResponse => ProtocolVersion::V18,
             _ => ProtocolVersion::V12,
         }
     }
@@ -201,6 +206,7 @@ impl Kind {
             Self::QuotaSurveyReply => Some(Self::QuotaSurvey),
             Self::MirrorResponse => Some(Self::MirrorRequest),
             Self::StopResponse => Some(Self::StopRequest),
+            Self::StopForecastResponse => Some(Self::StopForecastRequest),
             _ => None,
         }
     }

@@ -13,11 +13,10 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::coordinator::{ServerEntry, ServerState};
 use crate::ids::ServerId;
-
-/// The payload of a probe with which a server says that it stops in order, and keeps its replicas.
-pub const STOP_NOTICE: &[u8] = b"stopping";
 
 /// The copies of a log that has data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +39,7 @@ impl LogCopies {
 }
 
 /// The logs that may have no copy outside some servers, each named by its master.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastCopies {
     /// These end with the processes, unless those save them.
     pub in_memory: Vec<ServerId>,

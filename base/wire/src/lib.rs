@@ -20,6 +20,7 @@ pub mod coordinator;
 pub mod copies;
 pub mod data;
 pub mod directory;
+pub mod directory_check;
 pub mod disk;
 pub mod entry;
 pub mod envelope;

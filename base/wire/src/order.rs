@@ -317,6 +317,8 @@ pub enum OrderReply {
     Load(MasterLoad),
     /// To `Checkup`, if real work does not get through to these peers, each with the reason.
     VitalsWithFaults(Box<Vitals>, Vec<(ServerId, String)>),
+    /// The same, with or without faults, from a backup whose directory is lost. Since version 18.
+    VitalsWithoutDirectory(Box<Vitals>, Vec<(ServerId, String)>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -3,8 +3,11 @@
 //! # Invariants
 //! 1. One request both seals and ends a process. So an operator's command that dies leaves no
 //!    process that is sealed and goes on.
+//! 2. From version 18 on, the connection of that request closes only when the process exits.
 
 use serde::{Deserialize, Serialize};
+
+use crate::last_copy::LastCopies;
 
 /// The payload of `Kind::StopRequest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +16,9 @@ pub enum StopRequest {
     Check,
     /// Seal, answer and exit. Each repetition gets the same answer.
     Stop,
+    /// As `Stop`, but the process exits with 0 whatever it loses, so that no service manager starts it
+    /// again. Since version 18.
+    Discard,
 }
 
 /// The payload of `Kind::StopResponse`.
@@ -44,4 +50,36 @@ pub enum Storage {
     Memory,
     /// Nowhere: a server without a backup.
     Nothing,
+}
+
+/// What a stop would do to a server's last copies, by the checks of the stop itself.
+///
+/// The payload of `Kind::StopForecastResponse` is an `Option` of this, which is `None` while the server
+/// waits for answers. That of the request is a `bool`: whether to begin anew.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopForecast {
+    /// The logs that may have no other copy after the stop.
+    pub copies: LastCopies,
+    /// The segments that the server would write into its own frames.
+    pub segments: u32,
+    /// Why those copies would not outlast the stop.
+    pub obstacle: Option<StopObstacle>,
+}
+
+/// Why a server cannot keep a last copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum StopObstacle {
+    #[error("it has --no-backup")]
+    NoBackup,
+    #[error("it has lost its directory")]
+    LostDirectory,
+    #[error("its disk has failed")]
+    FailedDisk,
+    #[error("its disk hangs")]
+    HungDisk,
+    #[error("it has too few free frames")]
+    NoRoom,
+    /// Only the command says this, of a server that makes no forecast.
+    #[error("its version cannot do that")]
+    TooOld,
 }

@@ -27,7 +27,7 @@ impl ProtocolVersion {
     pub const V16: Self = Self(16);
     /// Adds tables that begin on one master, and the reports of load by which they spread.
     pub const V17: Self = Self(17);
-    /// Adds what a backup says about its directory to the servers that stop.
+    /// Adds the forecast of a stop, the stop that discards data, and the leader's knowledge of lost directories.
     pub const V18: Self = Self(18);
 
     /// The oldest version that this build speaks.

@@ -1,64 +1,125 @@
-//! Checks that each server without backups can save its log, before anything is stopped.
+//! Checks that each server can keep its last copies, before anything is stopped (SAFETY 136).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, query};
-use ramkeep_command_runtime::{Failure, FailureKind, Printer};
+use ramkeep_command_runtime::survey::survey_servers;
+use ramkeep_command_runtime::{CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_monitor::Process;
-use ramkeep_monitor::last_copies::without_backups;
-use ramkeep_rpc::Identity;
-use ramkeep_wire::coordinator::{ClusterStatus, Heartbeat};
+use ramkeep_monitor::last_copies::{last_copies, will_lose_replicas};
+use ramkeep_rpc::{Caller, Identity};
+use ramkeep_wire::coordinator::{ClusterStatus, ServerReport};
 use ramkeep_wire::copies::CopyCount;
-use ramkeep_wire::disk::DiskState;
-use ramkeep_wire::{Party, ProtocolVersion, ServerId};
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::stop::{StopForecast, StopObstacle};
+use ramkeep_wire::{ProtocolVersion, ServerId};
+use tokio::task::JoinSet;
+
+use super::CHECK_TIMEOUT;
+use super::target::{StopTarget, forecast};
 
 /// The time that a slow disk gets to save one segment.
 const TIME_PER_SEGMENT: Duration = Duration::from_millis(200);
 
-/// Returns the time that the servers may need to save their logs. Fails if one cannot, unless the operator
-/// `discards` its data.
-pub(super) async fn check(
+type Forecasts = BTreeMap<ServerId, StopForecast>;
+
+/// What a stop would do to each server that has answered. The servers find that out as their stop will,
+/// unless one is below version 18.
+pub(super) async fn forecasts(
+    leader: &CoordinatorClient,
+    status: &ClusterStatus,
+    targets: &[StopTarget],
+    identity: &Identity,
+) -> Result<Forecasts, Failure> {
+    let servers =
+        targets.iter().filter_map(|it| Some((it.party.as_server()?, it.caller()?.clone())));
+    let servers: Vec<(ServerId, Caller)> = servers.collect();
+    if servers.iter().any(|(_, it)| it.link().version() < Kind::StopForecastRequest.since()) {
+        let copies = leader.copies().await?;
+        let processes = survey_servers(status, identity).await;
+        let estimate = |server| estimate(server, status, &copies, &processes);
+        return Ok(status.servers.iter().filter_map(estimate).collect());
+    }
+    let ask = |(server, caller)| async move {
+        let found = forecast(caller, CHECK_TIMEOUT).await.map_err(|why| {
+            Failure::new(format_args!("server {server} does not say what a stop would do ({why})"))
+        });
+        Ok((server, found?))
+    };
+    let asking: JoinSet<_> = servers.into_iter().map(ask).collect();
+    asking.join_all().await.into_iter().collect()
+}
+
+/// Judges a server by the leader's counts and the reports of all servers.
+fn estimate(
+    server: &ServerReport,
     status: &ClusterStatus,
     copies: &[(ServerId, CopyCount)],
-    identity: &Identity,
+    processes: &[Process],
+) -> Option<(ServerId, StopForecast)> {
+    let id = server.entry.server;
+    let process = processes.iter().find(|process| process.id == id.0)?;
+    let counted = last_copies(id, status, copies);
+    // Any of these may be a backup of this server. Below version 18 it does not say so when it is asked.
+    let unsound = processes.iter().filter(|it| it.id != id.0 && will_lose_replicas(it)).count();
+    let without_unsound = |&(master, count): &(ServerId, CopyCount)| {
+        let backups = count.backups.saturating_sub(u8::try_from(unsound).unwrap_or(u8::MAX));
+        (master, CopyCount { backups, ..count })
+    };
+    let copies = last_copies(id, status, &Vec::from_iter(copies.iter().map(without_unsound)));
+    let heartbeat = server.heartbeat.as_ref();
+    let saves = !copies.in_memory.is_empty();
+    let segments = heartbeat.and_then(|it| it.master).filter(|_| saves).map_or(0, |it| it.segments);
+    let frames = heartbeat.and_then(|it| it.backup).unwrap_or_default();
+    let cannot_save = process.version.is_some_and(|version| version < ProtocolVersion::V17);
+    let obstacle = if copies.is_empty() {
+        None
+    } else if saves && (cannot_save || counted.in_memory.is_empty()) {
+        Some(StopObstacle::TooOld)
+    } else if process.report.as_ref().is_some_and(|report| report.has_lost_files) {
+        Some(StopObstacle::LostDirectory)
+    } else if will_lose_replicas(process) {
+        Some(StopObstacle::FailedDisk)
+    } else {
+        (frames.frames.saturating_sub(frames.used) < segments).then_some(StopObstacle::NoRoom)
+    };
+    Some((id, StopForecast { copies, segments, obstacle }))
+}
+
+/// Returns the time that the servers may need to save their logs. Fails if one cannot keep a last copy,
+/// unless the operator `discards` that data.
+pub(super) fn check(
+    forecasts: &Forecasts,
     discards: bool,
     output: Printer,
 ) -> Result<Duration, Failure> {
-    let endangered = without_backups(status, copies);
-    let mut longest = Duration::ZERO;
-    for server in status.servers.iter().filter(|it| endangered.contains(&it.entry.server)) {
-        let id = server.entry.server;
-        let address = server.entry.addresses.first().cloned().unwrap_or_default();
-        let process = query(Party::server(id), address, identity.clone(), REPORT_TIMEOUT).await;
-        let heartbeat = server.heartbeat.clone().unwrap_or(Heartbeat::of(id));
-        let segments = heartbeat.master.map_or(0, |master| master.segments);
-        let what = format!("no running backup has all data of server {id}");
-        match obstacle(&process, &heartbeat, segments) {
-            None => {
-                output.warn("last_copy", &format!("{what}, so it saves its log in its directory"));
-            }
-            Some(_) if discards => {}
-            Some(why) => {
-                return Err(FailureKind::Rejected.with_message(format_args!(
-                    "{what}, and it cannot save its log, because {why}; nothing was stopped. Start \
-                     another server or make room first, or pass --discard-data"
-                )));
-            }
-        }
-        longest = longest.max(TIME_PER_SEGMENT * segments);
+    let refusal = forecasts.iter().find_map(|(server, forecast)| refusal(*server, forecast));
+    if let Some(refusal) = refusal.filter(|_| !discards) {
+        return Err(FailureKind::Rejected.with_message(refusal));
     }
-    Ok(longest)
+    let saving = forecasts.iter().filter(|(_, it)| !it.copies.in_memory.is_empty());
+    for (server, _) in saving.filter(|(_, forecast)| forecast.obstacle.is_none()) {
+        let text = format!(
+            "no running backup has all data of server {server} in a sound directory, so it saves its log in its directory"
+        );
+        output.warn("last_copy", &text);
+    }
+    let segments = forecasts.values().map(|forecast| forecast.segments).max();
+    Ok(TIME_PER_SEGMENT * segments.unwrap_or(0))
 }
 
-fn obstacle(process: &Process, heartbeat: &Heartbeat, segments: u32) -> Option<&'static str> {
-    let free = heartbeat.backup.map_or(0, |backup| backup.frames.saturating_sub(backup.used));
-    if process.version.is_some_and(|version| version < ProtocolVersion::V17) {
-        Some("its version cannot do that")
-    } else if process.report.as_ref().is_some_and(|report| report.has_lost_files) {
-        Some("it has lost its directory")
-    } else if process.disk().is_some_and(|disk| disk.state == DiskState::Failed) {
-        Some("its disk has failed")
-    } else {
-        (free < segments).then_some("it has too few free frames")
-    }
+fn refusal(server: ServerId, forecast: &StopForecast) -> Option<String> {
+    let why = forecast.obstacle?;
+    Some(match forecast.copies.in_memory.is_empty() {
+        false => format!(
+            "no running backup has all data of server {server} in a sound directory, and it cannot save its log, because {why}; \
+             nothing was stopped. Start another server or make room, and wait until the data is copied. \
+             Or pass --discard-data"
+        ),
+        true => format!(
+            "server {server} may have the last copy of {}, and {why}; nothing was stopped. Wait until \
+             `ramkeep recovery list` is empty, or pass --discard-data",
+            forecast.copies
+        ),
+    })
 }

@@ -5,6 +5,7 @@
 //! 2. The leader declares no crash from before the first server stops until it stops itself.
 //! 3. The cluster keeps nothing of this command. If it is killed, the hold ends by itself, and the
 //!    servers that have stopped count as crashed.
+//! 4. A process is reported as stopped only when it has exited.
 
 mod last_copies;
 mod target;
@@ -55,8 +56,9 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     let targets = connect_all(&status, &identity, time_limit).await;
     let targets = targets.map_err(|failure| failure.because("nothing was stopped"))?;
     check_cluster(args, &status, &targets)?;
-    let copies = leader.copies().await.map_err(|failure| failure.because(advice))?;
-    let saving = last_copies::check(&status, &copies, &identity, args.discard_data, output).await?;
+    let forecasts = last_copies::forecasts(&leader, &status, &targets, &identity).await;
+    let forecasts = forecasts.map_err(|failure| failure.because(advice))?;
+    let saving = last_copies::check(&forecasts, args.discard_data, output)?;
     warn_of_memory(&targets, output);
 
     let mut addresses = parse(&args.connect.addresses())?;
@@ -72,10 +74,9 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     }
     // The coordinators stop last, so that the leader keeps the hold while servers seal.
     let (servers, coordinators) = targets.into_iter().partition(StopTarget::is_server);
-    let mut stopped =
-        stop_all("servers have sealed", servers, args.connect.deadline + saving).await;
-    stopped
-        .extend(stop_all("coordinators have stopped", coordinators, args.connect.deadline).await);
+    let deadline = args.connect.deadline;
+    let mut stopped = stop_all("servers have sealed", servers, deadline + saving, args).await;
+    stopped.extend(stop_all("coordinators have stopped", coordinators, deadline, args).await);
     drop(hold);
     report(&stopped, output)
 }
@@ -135,6 +136,7 @@ async fn stop_all(
     what: &str,
     targets: Vec<StopTarget>,
     time_limit: Duration,
+    args: &ShutdownArgs,
 ) -> Vec<StoppedProcess> {
     let style = ProgressStyle::with_template("{pos} of {len} {msg} ({elapsed})");
     let bar = ProgressBar::new(targets.len() as u64)
@@ -142,7 +144,7 @@ async fn stop_all(
         .with_message(what.to_owned());
     bar.enable_steady_tick(Duration::from_millis(250));
     let mut stopping: JoinSet<_> =
-        targets.into_iter().map(|target| target.stop(time_limit)).collect();
+        targets.into_iter().map(|target| target.stop(time_limit, args.discard_data)).collect();
     let mut stopped = Vec::new();
     while let Some(result) = stopping.join_next().await {
         stopped.push(result.expect("no task is cancelled or panics"));

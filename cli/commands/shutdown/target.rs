@@ -9,9 +9,12 @@ use ramkeep_command_runtime::{Failure, FailureKind, one_line};
 use ramkeep_rpc::{Address, CallError, Caller, Closed, ConnectError, HandshakeError, Identity};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::stop::{StopRequest, StopResponse, StopTerms, Storage};
+use ramkeep_wire::stop::{StopForecast, StopRequest, StopResponse, StopTerms, Storage};
 use ramkeep_wire::{Party, ProtocolVersion, postcards};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+/// The interval between two questions to a process that is not done yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A coordinator or a server, before its stop.
 pub(super) struct StopTarget {
@@ -89,15 +92,26 @@ impl StopTarget {
         Some(self.reached.as_ref().ok()?.1.storage)
     }
 
-    /// Stops the process. The timeout is `time_limit` plus its maximum time to seal.
-    pub(super) async fn stop(self, time_limit: Duration) -> StoppedProcess {
+    /// The connection, if the process has answered.
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        Some(&self.reached.as_ref().ok()?.0)
+    }
+
+    /// Stops the process, and waits for its exit. The timeout is `time_limit` plus its maximum time to seal.
+    pub(super) async fn stop(self, time_limit: Duration, discards: bool) -> StoppedProcess {
         let is_server = self.is_server();
         let outcome = match self.reached {
             Err(outcome) => outcome,
             Ok((caller, terms)) => {
-                let time_limit =
-                    time_limit.saturating_add(Duration::from_micros(terms.longest_seal_us));
-                match call(&caller, StopRequest::Stop, time_limit).await {
+                let discards = discards && caller.link().version() >= ProtocolVersion::V18;
+                let request = if discards { StopRequest::Discard } else { StopRequest::Stop };
+                let longest_seal = Duration::from_micros(terms.longest_seal_us);
+                let answer = call(&caller, request, time_limit.saturating_add(longest_seal)).await;
+                let has_exited = answer.is_ok() && until_exit(&caller, time_limit).await;
+                match answer {
+                    Ok(StopResponse::Stopped) if !has_exited => StopOutcome::Unreachable(format!(
+                        "it has written its files, but has not exited within {time_limit:?}"
+                    )),
                     Ok(StopResponse::Stopped) => match terms.storage {
                         Storage::Disk if is_server => StopOutcome::Sealed,
                         Storage::Disk | Storage::Nothing => StopOutcome::Stopped,
@@ -110,6 +124,31 @@ impl StopTarget {
         };
         StoppedProcess { party: self.party, address: self.address, outcome }
     }
+}
+
+/// Asks a server what a stop would do, until it has heard from its backups.
+pub(super) async fn forecast(caller: Caller, time_limit: Duration) -> Result<StopForecast, String> {
+    let mut anew = true;
+    loop {
+        let payload = postcards::encode(&std::mem::take(&mut anew));
+        let answer = caller.call(Kind::StopForecastRequest, &payload, time_limit).await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        match postcards::decode(&answer).map_err(|error| error.to_string())? {
+            Some(forecast) => return Ok(forecast),
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Confirms the answer to the stop. Returns whether the connection has ended in time, as it does with its
+/// process.
+async fn until_exit(caller: &Caller, time_limit: Duration) -> bool {
+    let ended = async {
+        while call(caller, StopRequest::Check, 2 * time_limit).await.is_ok() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(time_limit, ended).await.is_ok()
 }
 
 async fn check(

@@ -143,17 +143,30 @@ impl Running {
     /// # Errors
     /// When the journal can't be written any more; the process must end.
     pub async fn run_until(self, stop: impl Future<Output = ()>) -> Result<(), ShellError> {
-        let outcome = tokio::select! {
+        let outcome = self.serve_until(stop).await;
+        self.stop().await;
+        outcome
+    }
+
+    /// Waits until `stop` is ready. The coordinator serves on.
+    ///
+    /// # Errors
+    /// As [`Self::run_until`].
+    pub async fn serve_until(&self, stop: impl Future<Output = ()>) -> Result<(), ShellError> {
+        tokio::select! {
             () = stop => Ok(()),
             error = self.hub.failed() => Err(error),
-        };
+        }
+    }
+
+    /// Shuts down gracefully.
+    pub async fn stop(self) {
         self.serving.stop(STOP_GRACE).await;
         self.hub.close_journal();
         self.pool.shutdown();
         if self.journal.join().is_err() {
             tracing::error!("the journal thread had panicked");
         }
-        outcome
     }
 }
 

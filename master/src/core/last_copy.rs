@@ -5,6 +5,8 @@
 //! 2. The replicas are those of a backup that has received every byte. So a recovery treats them like
 //!    any others, also if the real backups return.
 
+use std::collections::BTreeSet;
+
 use ramkeep_memory::{Guard, Slot};
 use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::last_copy::LogCopies;
@@ -12,7 +14,7 @@ use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, ServerId};
 
 use super::Master;
-use crate::replication::count_trusted;
+use crate::replication::{all_holders, count_trusted};
 
 /// All segments of a fenced master.
 pub struct FinalLog<'a> {
@@ -31,6 +33,11 @@ impl Master {
             is_running: true,
             backups: count_trusted(&self.control.lock().replication.map, trusts),
         })
+    }
+
+    /// The backups that [`Self::log_copies`] could count.
+    pub fn holders(&self) -> BTreeSet<ServerId> {
+        all_holders(&self.control.lock().replication.map)
     }
 
     /// Fences this master, and returns its log.

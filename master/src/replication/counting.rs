@@ -4,6 +4,8 @@
 //! 1. A replica counts only if its backup has acknowledged all that is durable in the segment
 //!    (SAFETY 76).
 
+use std::collections::BTreeSet;
+
 use ramkeep_wire::coordinator::ServerList;
 use ramkeep_wire::copies::{CopyCount, DrainObstacle};
 use ramkeep_wire::disk::DiskState;
@@ -49,6 +51,12 @@ pub(crate) fn count_trusted(map: &ReplicaMap, trusts: &dyn Fn(ServerId) -> bool)
         holders.into_iter().filter(|backup| trusts(*backup)).count()
     });
     counts.min().unwrap_or(0)
+}
+
+/// The present and former backups of all segments.
+pub(crate) fn all_holders(map: &ReplicaMap) -> BTreeSet<ServerId> {
+    let replicas = map.segments.values().flat_map(|it| it.replicas.iter().chain(&it.former));
+    replicas.map(|replica| replica.backup).collect()
 }
 
 /// Whether a recovery could need a segment. It needs no new survivor, and no new head until a

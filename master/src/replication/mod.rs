@@ -75,7 +75,7 @@ mod tasks;
 mod tests;
 
 pub use copyset::COPYSET_SIZE;
-pub(crate) use counting::{count_copies, count_trusted};
+pub(crate) use counting::{all_holders, count_copies, count_trusted};
 pub(crate) use interface::{LogSegment, ReplicatedLog, ReplicationConfig, ReplicationOutput};
 pub(crate) use lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 pub(crate) use paths::MIN_HEAD_WINDOW;

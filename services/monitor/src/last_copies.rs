@@ -3,7 +3,16 @@
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::copies::CopyCount;
+use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
+
+use crate::Process;
+
+/// Whether a backup reports that its directory is lost, or that its disk has failed.
+pub fn will_lose_replicas(process: &Process) -> bool {
+    let has_lost_files = process.report.as_ref().is_some_and(|report| report.has_lost_files);
+    process.disk().is_some_and(|disk| has_lost_files || disk.state == DiskState::Failed)
+}
 
 /// The last copies on a server. `copies` are the counts of the live masters.
 pub fn last_copies(

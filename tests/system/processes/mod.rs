@@ -25,6 +25,7 @@ mod loading;
 mod lock_command;
 mod lock_turns;
 mod locks;
+mod lost_directories;
 mod machines;
 mod memory;
 mod moves;

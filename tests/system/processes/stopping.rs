@@ -22,20 +22,20 @@ use crate::support::{exit_status, single_server, value_of};
 const SMALL: [&str; 4] = ["--servers", "3", "--poll", "never"];
 
 /// A directory for data, and a log in it.
-struct Place(TempDir);
+pub(super) struct Place(TempDir);
 
 impl Place {
-    fn on_disk() -> Self {
+    pub(super) fn on_disk() -> Self {
         let place = Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
         assert!(!is_in_memory(place.0.path()), "build on a disk");
         place
     }
 
-    fn in_memory() -> Self {
+    pub(super) fn in_memory() -> Self {
         Self(tempfile::tempdir_in("/dev/shm").unwrap())
     }
 
-    fn data(&self) -> String {
+    pub(super) fn data(&self) -> String {
         self.0.path().join("data").display().to_string()
     }
 
@@ -48,17 +48,17 @@ impl Place {
         File::create(self.log_path()).unwrap().into()
     }
 
-    fn log(&self) -> String {
+    pub(super) fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap()
     }
 
     /// The number of lines in the log that have all these words.
-    fn count(&self, words: &[&str]) -> usize {
+    pub(super) fn count(&self, words: &[&str]) -> usize {
         let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
         self.log().lines().filter(has_all).count()
     }
 
-    fn up(&self, flags: &[&str]) -> Cluster {
+    pub(super) fn up(&self, flags: &[&str]) -> Cluster {
         let data = self.data();
         let flags = [&SMALL[..], &["--data", &data], flags].concat();
         Cluster::start_logging(&flags, self.logging())
@@ -72,13 +72,13 @@ impl Place {
         words.chain([self.data()]).collect()
     }
 
-    fn join(&self, cluster: &Cluster, more: &str) -> Apart {
+    pub(super) fn join(&self, cluster: &Cluster, more: &str) -> Apart {
         let flags = self.server(&cluster.coordinators, more);
         Apart::start_logging(&Vec::from_iter(flags.iter().map(String::as_str)), self.logging())
     }
 }
 
-fn outcomes(done: &CommandOutput) -> Vec<String> {
+pub(super) fn outcomes(done: &CommandOutput) -> Vec<String> {
     let report: Value = done.stdout().parse().unwrap();
     let all = report["processes"].as_array().unwrap().iter();
     all.map(|server| server["outcome"].as_str().unwrap().to_owned()).collect()
@@ -90,7 +90,7 @@ fn state_of(cluster: &Cluster, id: u64) -> Value {
     servers.find(|server| server["id"] == id).unwrap()["state"].clone()
 }
 
-fn fill(cluster: &Cluster) -> Vec<String> {
+pub(super) fn fill(cluster: &Cluster) -> Vec<String> {
     cluster.create_spread_table("t");
     let loaded = cluster.run_with(&["load", "-", "--table", "t"], &b"row\n".repeat(300));
     assert_eq!(loaded.code(), 0, "{loaded:?}");
@@ -98,7 +98,7 @@ fn fill(cluster: &Cluster) -> Vec<String> {
     objects(cluster)
 }
 
-fn objects(cluster: &Cluster) -> Vec<String> {
+pub(super) fn objects(cluster: &Cluster) -> Vec<String> {
     let scanned = cluster.run(&["scan", "t", "--json", "--deadline", "30s"]);
     let mut all = Vec::from_iter(scanned.stdout().lines().map(str::to_owned));
     assert_eq!(all.len(), 299, "{scanned:?}");
@@ -128,6 +128,23 @@ fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data()
     again.assert_failed(4, "no cluster answers");
 
     assert_eq!(objects(&place.up(&[])), before);
+}
+
+/// A client that waits for a change must not keep its server alive.
+#[test]
+fn all_processes_have_exited_when_shutdown_returns() {
+    let cluster = Cluster::start(&SMALL);
+    cluster.create_spread_table("t");
+    cluster.json(&["put", "t", "k", "v"]);
+    let mut watch = ramkeep();
+    watch.args(["watch", "t", "k", "--coordinators", &cluster.coordinators]);
+    let watching = Supervised::start(&mut watch).unwrap();
+    watching.line().unwrap();
+    assert_eq!(cluster.json(&["shutdown"])["stopped"], true);
+    // A process that exits has lost its memory before its connections end.
+    let has_memory = |pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| !it.is_empty());
+    let running = cluster.members.iter().filter(|member| has_memory(member.pid));
+    assert_eq!(Vec::from_iter(running.map(|member| (&member.role, member.id))), []);
 }
 
 #[test]
@@ -326,8 +343,6 @@ fn shutdown_saves_the_log_of_a_server_without_backups() {
         let before = fill(&cluster);
         let servers = cluster.of_role("server");
         lose_backups(&cluster, &servers[1..], signal);
-        // Servers that stop within half a second count as one stop of the whole cluster.
-        std::thread::sleep(Duration::from_millis(500));
         let done = cluster.run(&["shutdown"]);
         assert!(done.code() == 0 && done.stderr().contains("saves its log"), "{done:?}");
         exit_status(&mut cluster.up.process);
@@ -353,6 +368,41 @@ fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
         "{}",
         place.log()
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_that_discards_its_data_on_request_is_not_started_again() {
+    let cluster = Cluster::start(&SMALL);
+    let place = Place::in_memory();
+    let mut master = place.join(&cluster, "--no-backup");
+    cluster.up.until_whole(4).unwrap();
+    fill(&cluster);
+    lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
+    let done = cluster.run(&["shutdown", "--discard-data"]);
+    assert!(done.code() == 5 && done.stdout().contains("LOST"), "{done:?}");
+    // systemd and compose restart a process after any other exit code.
+    assert_eq!(exit_status(&mut master.process).code(), Some(0));
+    assert!(place.count(&["objects of this server are LOST"]) > 0, "{}", place.log());
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_that_is_declared_crashed_and_cannot_save_its_log_fails() {
+    let cluster = Cluster::start(&SMALL);
+    let place = Place::in_memory();
+    let mut master = place.join(&cluster, "--no-backup");
+    cluster.up.until_whole(4).unwrap();
+    fill(&cluster);
+    lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
+    suspend(master.member.pid);
+    // The leader never declares the only live server crashed.
+    let other = Place::in_memory();
+    let _other = other.join(&cluster, "");
+    await_that("the crash", || state_of(&cluster, master.member.id) == "crashed");
+    send(master.member.pid, Signal::CONT);
+    assert_eq!(exit_status(&mut master.process).code(), Some(5));
+    assert_eq!(place.count(&["objects of this server are LOST"]), 1, "{}", place.log());
 }
 
 #[test]

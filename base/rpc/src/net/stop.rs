@@ -1,7 +1,12 @@
 //! Lets an operator stop this process (`Kind::StopRequest`). The process's main task does the work,
 //! and the sessions hold their answers until it reports the outcome.
+//!
+//! The process then exits with these connections open, so that their end tells of its exit. Exiting must
+//! not overtake the answer. So an operator confirms the answer by any further request, or by closing.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_wire::envelope::{self, Header, Kind};
@@ -15,6 +20,9 @@ use crate::protocol::wake::Wake;
 
 /// The maximum number of answers that one connection may wait for.
 const MAX_HELD: usize = 16;
+/// How long the process waits for operators to confirm its answer, and how often it looks.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 static TERMS: OnceLock<StopTerms> = OnceLock::new();
 /// The sender of the first stop request.
@@ -22,6 +30,9 @@ static REQUESTER: SetOnce<String> = SetOnce::const_new();
 static OUTCOME: OnceLock<StopResponse> = OnceLock::new();
 /// The connections that wait for the outcome.
 static WAITING: Mutex<Vec<Wake>> = Mutex::new(Vec::new());
+/// The number of connections that have requested the stop, and not confirmed its outcome.
+static UNCONFIRMED: AtomicUsize = AtomicUsize::new(0);
+static DISCARDS: AtomicBool = AtomicBool::new(false);
 
 /// The requests to stop this process.
 #[derive(Clone, Copy, Debug)]
@@ -42,8 +53,25 @@ impl StopRequests {
 
     /// The sender of the first request, if one has arrived.
     #[must_use]
-    pub fn requester(self) -> Option<&'static str> {
+    pub fn requester() -> Option<&'static str> {
         REQUESTER.get().map(String::as_str)
+    }
+
+    /// Whether an operator has agreed to lose the data that this process cannot keep.
+    #[must_use]
+    pub fn discards(self) -> bool {
+        DISCARDS.load(Ordering::Acquire)
+    }
+
+    /// After [`Self::answer`], waits until the operators have the answer.
+    pub async fn until_confirmed(self) {
+        let confirmed = async {
+            while UNCONFIRMED.load(Ordering::Acquire) > 0 {
+                tokio::time::sleep(CONFIRM_POLL_INTERVAL).await;
+            }
+        };
+        // A command that hangs must not keep the process alive.
+        let _ = tokio::time::timeout(CONFIRM_TIMEOUT, confirmed).await;
     }
 
     /// Answers all requests, also later ones. The first outcome stays.
@@ -59,12 +87,29 @@ pub(super) struct StopSession {
     wake: Wake,
     /// The headers of the answers that wait for the outcome.
     held: Vec<Header>,
+    unconfirmed: Option<Unconfirmed>,
+}
+
+/// Counts in [`UNCONFIRMED`] until it is dropped.
+struct Unconfirmed(());
+
+impl Unconfirmed {
+    fn new() -> Self {
+        UNCONFIRMED.fetch_add(1, Ordering::AcqRel);
+        Self(())
+    }
+}
+
+impl Drop for Unconfirmed {
+    fn drop(&mut self) {
+        UNCONFIRMED.fetch_sub(1, Ordering::AcqRel);
+    }
 }
 
 impl StopSession {
     pub(super) fn new(principal: PeerPrincipal, wake: Wake) -> Self {
         let held = Vec::new();
-        Self { principal, wake, held }
+        Self { principal, wake, held, unconfirmed: None }
     }
 
     pub(super) fn handle(
@@ -75,10 +120,16 @@ impl StopSession {
         let header = request.header.reply(Kind::StopResponse);
         let request = postcards::decode(request.payload)
             .map_err(|error| Refusal::Malformed(error.to_string()))?;
+        if !self.holds() {
+            self.unconfirmed = None;
+        }
         let response = match (request, TERMS.get()) {
             (_, None) => StopResponse::Failed("it runs inside another program".to_owned()),
             (StopRequest::Check, Some(terms)) => StopResponse::Ready(*terms),
-            (StopRequest::Stop, Some(_)) => return self.stop(header, out),
+            (StopRequest::Stop | StopRequest::Discard, Some(_)) => {
+                DISCARDS.fetch_or(request == StopRequest::Discard, Ordering::AcqRel);
+                return self.stop(header, out);
+            }
         };
         envelope::append(out, header, &postcards::encode(&response));
         Ok(())
@@ -92,6 +143,7 @@ impl StopSession {
             _ => {}
         }
         self.held.push(header);
+        self.unconfirmed.get_or_insert_with(Unconfirmed::new);
         // Fails if another request came first.
         let _ = REQUESTER.set(match &self.principal {
             PeerPrincipal::Trusted => "the servers' own user".to_owned(),

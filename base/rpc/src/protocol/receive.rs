@@ -108,7 +108,7 @@ pub struct Batch<'a> {
 }
 
 /// The exclusive upper bound of the codes of kinds.
-pub(crate) const KIND_CODES: usize = 64;
+pub(crate) const KIND_CODES: usize = 96;
 const _: () = {
     let mut at = 0;
     while at < Kind::ALL.len() {

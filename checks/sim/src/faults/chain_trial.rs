@@ -15,7 +15,7 @@ use super::cuts::describe_cluster;
 use super::sickness::{SickMachine, Sickness, kill};
 use crate::check::progress::Canary;
 use crate::inspect;
-use crate::node::{DiskTrouble, ServerNode};
+use crate::node::DiskTrouble;
 use crate::world::{Death, World};
 
 /// How long returned servers may take to enlist, and a recovery to search them.
@@ -92,7 +92,7 @@ impl ChainTrial {
     /// Starts the servers that have ended, as a service manager does. None starts on a failed disk.
     fn supervise(&mut self, world: &mut World) {
         for machine in Vec::from_iter(world.server_machines()) {
-            if world.server(machine).is_some_and(ServerNode::stopped) {
+            if world.server(machine).is_some_and(|node| node.stopped() && !node.is_sealing()) {
                 kill(world, machine);
             }
             let place = &world.machines[machine];
@@ -140,10 +140,7 @@ impl ChainTrial {
         match strike {
             Strike::KillServer(machine) => kill(world, machine),
             Strike::KillHost(machine) => world.destroy_host(machine, Death::Kill),
-            Strike::Stop(machine) => {
-                world.with_server(machine, ServerNode::save_last_copy);
-                kill(world, machine);
-            }
+            Strike::Stop(machine) => world.terminate(machine),
             Strike::Sick(machine) => machine.begin(world),
         }
         if let Strike::KillServer(at) | Strike::KillHost(at) | Strike::Stop(at) = strike {

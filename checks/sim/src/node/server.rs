@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ramkeep_backup::{Backup, BackupConnection, MemoryStore};
+use ramkeep_backup::{Backup, BackupConnection, FrameStore, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{RecoveryId, Replayer, ReplayerStatus};
 use ramkeep_master::store::{Cleaned, WallClock};
@@ -24,6 +24,7 @@ use ramkeep_server::core::{
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::stop::StopForecast;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::frame_disk::DiskWork;
@@ -51,6 +52,16 @@ const SCRUBS: [u64; 4] = [200, 1_000, 4_000, 10_000];
 /// The steps and the pause of [`ServerPaces::Steady`].
 const STEADY_STEPS: usize = 20;
 const STEADY_DELAY: Duration = Duration::from_millis(1);
+/// The pause between two calls of `prepare_stop`.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A stop that waits for the answers of the backups.
+#[derive(Clone, Copy, Debug)]
+struct PendingStop {
+    next: Micros,
+    /// Whether the server leaves the cluster, as after SIGTERM.
+    leaves: bool,
+}
 
 /// How fast a server's background work goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +112,9 @@ pub struct ServerNode {
     disk: Option<DiskWork>,
     mirror: MirrorFile,
     is_sealing: bool,
+    pending_stop: Option<PendingStop>,
+    /// Whether its directory was removed, and not moved, so that the shell could make it again.
+    pub(crate) is_directory_removed: bool,
     /// Whether it has begun to leave the cluster, and whether it has finished.
     is_leaving: bool,
     has_left: bool,
@@ -199,6 +213,8 @@ impl ServerNode {
             disk: None,
             mirror,
             is_sealing: false,
+            pending_stop: None,
+            is_directory_removed: false,
             is_leaving: false,
             has_left: false,
             standing_by,
@@ -258,21 +274,56 @@ impl ServerNode {
         self.work_disk(context);
     }
 
-    /// The process is told to stop: its backup begins to seal.
+    /// The process gets SIGPWR, or an operator's request to stop: its backup begins to seal.
     pub fn seal(&mut self, context: &mut Context<'_>) {
-        if !std::mem::replace(&mut self.is_sealing, true) && !self.is_leaving && !self.stopped {
-            self.save_last_copy(context);
-            self.perform_all(context);
-        }
         if let Some(mut backup) = self.backup() {
             backup.seal();
+        }
+        self.begin_stop(context, false);
+    }
+
+    /// The process gets SIGTERM. It leaves and seals when its backups have answered.
+    pub fn terminate(&mut self, context: &mut Context<'_>) {
+        match self.stopped || self.is_leaving {
+            true => self.seal(context),
+            false => self.begin_stop(context, true),
+        }
+    }
+
+    fn begin_stop(&mut self, context: &mut Context<'_>, leaves: bool) {
+        if !std::mem::replace(&mut self.is_sealing, true) && !self.is_leaving && !self.stopped {
+            self.pending_stop = Some(PendingStop { next: context.now, leaves });
+            self.advance_stop(context);
+            self.perform_all(context);
         }
         self.work_disk(context);
     }
 
+    fn advance_stop(&mut self, context: &mut Context<'_>) {
+        let is_due = |stop: &mut PendingStop| stop.next <= context.now || self.stopped;
+        let Some(stop) = self.pending_stop.take_if(is_due) else { return };
+        if !self.core.prepare_stop(context.now) {
+            self.pending_stop =
+                Some(PendingStop { next: context.now + STOP_POLL_INTERVAL, ..stop });
+            return;
+        }
+        self.save_last_copy(context);
+        self.is_leaving = stop.leaves && self.core.leave(context.now);
+        if let Some(mut backup) = self.backup() {
+            backup.seal();
+        }
+    }
+
+    /// `shutdown` asks what a stop would do.
+    pub fn forecast(&mut self, context: &mut Context<'_>, anew: bool) -> Option<StopForecast> {
+        let forecast = self.core.forecast_stop(context.now, anew);
+        self.act(context);
+        forecast
+    }
+
     /// The process begins to leave the cluster. Returns false if it cannot.
     pub fn leave(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.stopped && !self.is_leaving {
+        if !self.stopped && !self.is_leaving && self.pending_stop.is_none() {
             self.is_leaving = self.core.leave(context.now);
             if self.is_leaving && !self.is_sealing {
                 self.save_last_copy(context);
@@ -283,9 +334,15 @@ impl ServerNode {
     }
 
     /// Tells the peers that this server stops, and saves its log if no backup has it.
-    pub fn save_last_copy(&mut self, context: &mut Context<'_>) {
-        let last = self.core.begin_stop(context.now, true);
-        if let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) {
+    fn save_last_copy(&mut self, context: &mut Context<'_>) {
+        let Some(last) = self.core.begin_stop(context.now) else { return };
+        if let Some(mut backup) = self.backup().filter(|backup| !backup.store().is_in_place())
+            && self.is_directory_removed
+        {
+            backup.store_mut().set_in_place(true);
+            context.log(format_args!("makes its directory again"));
+        }
+        if last.unsaved_objects().is_some() {
             let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
             context.log(format_args!("saves its log: {saved:?}"));
             if let (Ok(()), Some(ledger), Some(master)) =
@@ -322,7 +379,8 @@ impl ServerNode {
         let is_over = |mut backup: MutexGuard<'_, Backup<MemoryStore>>| {
             backup.is_synced() || backup.disk_report(Micros(0)).error.is_some()
         };
-        self.is_sealing && self.is_leaving == self.has_left() && self.backup().is_none_or(is_over)
+        let is_prepared = self.is_sealing && self.pending_stop.is_none();
+        is_prepared && self.is_leaving == self.has_left() && self.backup().is_none_or(is_over)
     }
 
     /// Its identity; 0 until it is enlisted.
@@ -370,7 +428,8 @@ impl ServerNode {
             [replays, self.cleaning.next, self.standing_by.next, self.mirror.next_timeout()];
         let deferred =
             self.clients.values().filter_map(|(client, _)| client.session().deferred_until());
-        let all = [self.core.next_timeout(), connections, self.sends_at, deferred.min()];
+        let stop = self.pending_stop.map(|stop| stop.next);
+        let all = [self.core.next_timeout(), connections, self.sends_at, deferred.min(), stop];
         let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
         next.into_iter().chain(disk).min()
@@ -557,6 +616,7 @@ impl ServerNode {
             self.standing_by.act(context.now, plane);
         }
         self.send_writes(context.now);
+        self.advance_stop(context);
         loop {
             self.perform_all(context);
             let Some(action) = self.queued.pop() else {
@@ -635,6 +695,7 @@ impl ServerNode {
                     }
                     self.connections.stop(context);
                     self.stopped = true;
+                    self.advance_stop(context);
                     self.has_diverged = matches!(end, ServerEnd::Diverged);
                 }
             }

@@ -4,6 +4,7 @@ use ramkeep_backup::FrameStore;
 use ramkeep_wire::BootId;
 
 use super::{Death, Disk, MachineRole, World};
+use crate::context::Context;
 use crate::network::ProcessId;
 use crate::node::{FrameDisk, ServerNode};
 
@@ -24,14 +25,23 @@ impl World {
         self.with_server(machine, |node, context| node.change_disk(context, disk));
     }
 
-    /// The server on a machine gets SIGTERM. When it has sealed, it ends and the machine goes off.
+    /// The server on a machine gets SIGPWR. When it has sealed, it ends and the machine goes off.
     pub fn seal(&mut self, machine: usize) {
+        self.signal(machine, "seals", ServerNode::seal);
+    }
+
+    /// The same after SIGTERM, which also makes it leave the cluster.
+    pub fn terminate(&mut self, machine: usize) {
+        self.signal(machine, "gets SIGTERM", ServerNode::terminate);
+    }
+
+    fn signal(&mut self, machine: usize, what: &str, act: fn(&mut ServerNode, &mut Context<'_>)) {
         let Some(process) = self.machines[machine].process else {
             return;
         };
         let address = self.machines[machine].address.clone();
-        self.log(format_args!("-- {address} seals"));
-        self.with_server(machine, ServerNode::seal);
+        self.log(format_args!("-- {address} {what}"));
+        self.with_server(machine, act);
         if self.is_paused(machine) {
             self.resume(process);
         }

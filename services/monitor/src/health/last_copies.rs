@@ -1,12 +1,16 @@
 //! Warns of last copies, and keeps every remedy from giving one up (SAFETY 136).
 
+use ramkeep_wire::ServerId;
+use ramkeep_wire::copies::CopyCount;
+
 use super::evidence::Evidence;
 use super::finding::Severity::Problem;
 use super::finding::{Concern, Finding};
-use crate::last_copies::{last_copies, without_backups};
+use crate::Process;
+use crate::last_copies::{last_copies, will_lose_replicas, without_backups};
 
 pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
-    let copies = evidence.domains.map_or(&[][..], |domains| &domains.copies);
+    let copies = &lasting_copies(evidence);
     for finding in found.iter_mut() {
         let Some(server) = finding.gives_up_directory else { continue };
         let last = evidence.status.map(|status| last_copies(server, status, copies));
@@ -21,8 +25,21 @@ pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
         ));
     }
     for server in evidence.status.into_iter().flat_map(|status| without_backups(status, copies)) {
-        let text = format!("no running backup has all data of server {server}");
+        let text =
+            format!("no running backup has all data of server {server} in a sound directory");
         let remedy = "keep that server running, and bring back or add others";
         found.push(Finding::new(Concern::LastCopy, Problem, text).remedy(remedy));
     }
+}
+
+/// The masters' counts. A log has no copy that counts if all other backups would lose their replicas.
+fn lasting_copies(evidence: &Evidence<'_>) -> Vec<(ServerId, CopyCount)> {
+    let backups = evidence.processes.iter().filter(|process| process.disk().is_some());
+    let (unsound, sound): (Vec<_>, Vec<_>) = backups.partition(|it| will_lose_replicas(it));
+    let lasting = |&(master, count): &(ServerId, CopyCount)| {
+        let is_other = |process: &&Process| process.id != master.0;
+        let has_none = unsound.iter().any(is_other) && !sound.iter().any(is_other);
+        (master, if has_none { CopyCount { backups: 0, ..count } } else { count })
+    };
+    evidence.domains.iter().flat_map(|domains| &domains.copies).map(lasting).collect()
 }

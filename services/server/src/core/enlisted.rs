@@ -300,7 +300,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         };
         let mut faults = self.paths.faults(now);
         faults.truncate(MAX_PATH_FAULTS);
-        if faults.is_empty() {
+        let is_lost = |backup: &SharedBackup<S>| !backup.lock().store().is_in_place();
+        if outbox.has_version(ProtocolVersion::V18) && self.backup.as_ref().is_some_and(is_lost) {
+            OrderReply::VitalsWithoutDirectory(Box::new(vitals), faults)
+        } else if faults.is_empty() {
             OrderReply::Vitals(vitals)
         } else {
             OrderReply::VitalsWithFaults(Box::new(vitals), faults)
@@ -547,7 +550,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             ) => {}
             (OutboundPurpose::PathTests, _) => self.paths.peers.handle_received(connection),
             (OutboundPurpose::Votes, _) => self.resolver.handle_received(connection, envelope),
-            (OutboundPurpose::Probes, _) => self.probes.handle_received(connection, envelope),
+            (OutboundPurpose::Probes, _) => {
+                if let Some(peer) = self.probes.calls.outbound().key(connection) {
+                    self.stops.handle_probe_reply(now, *peer, envelope.payload);
+                }
+                self.probes.handle_received(connection, envelope);
+            }
             // Only a master opens the other connections.
             (_, None) => {}
             (OutboundPurpose::Surveys, Some(master)) => {

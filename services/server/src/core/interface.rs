@@ -39,6 +39,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::Follow,
     Kind::QuotaSurvey,
     Kind::MirrorRequest,
+    Kind::StopForecastRequest,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.

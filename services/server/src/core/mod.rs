@@ -20,6 +20,7 @@ mod cluster_time;
 mod data;
 mod enlisted;
 mod fetching;
+mod inquiry;
 mod interface;
 mod joining;
 mod links;

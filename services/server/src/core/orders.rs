@@ -3,11 +3,9 @@
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
-use ramkeep_rpc::outbound::echo;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::last_copy::STOP_NOTICE;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -117,13 +115,6 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
-    fn handle_probe(&mut self, now: Micros, probe: &Envelope<'_>, out: &mut Vec<u8>) {
-        match probe.header.from.as_server() {
-            Some(peer) if probe.payload == STOP_NOTICE => self.stops.record_notice(now, peer),
-            _ => echo(probe, out),
-        }
-    }
-
     /// Answers a request that needs nothing but its reply, with the kind and the payload of that.
     fn handle_query(
         &mut self,
@@ -144,6 +135,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             // Only a recovery master of an older release sends one. After this reply it stops
             // waiting for extracts from this server, and fetches those segments itself.
             Kind::Extract => (Kind::ExtractReply, encode(&ExtractReply::Unwanted)),
+            Kind::StopForecastRequest => {
+                let anew = postcards::decode(envelope.payload).map_err(malformed)?;
+                (Kind::StopForecastResponse, encode(&self.forecast_stop(now, anew)))
+            }
             Kind::Follow => (Kind::FollowReply, encode(&self.handle_listing(now, envelope)?)),
             Kind::QuotaSurvey => {
                 (Kind::QuotaSurveyReply, encode(&self.handle_quota_survey(envelope)?))

@@ -11,9 +11,9 @@ use ramkeep_rpc::outbound::{
     CallLost, CallRules, Calls, EndedCalls, OutboundEnd, OutboundId, OutboundRules,
 };
 use ramkeep_wire::coordinator::{Request, ServerList, Symptom};
+use ramkeep_wire::directory_check::{DirectoryCheck, STOP_NOTICE};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::last_copy::STOP_NOTICE;
 use ramkeep_wire::{Micros, Party, ServerId};
 
 use super::prober::{ProbeStep, Prober};
@@ -56,14 +56,14 @@ impl Probes {
         self.silences.is_silent(now, peer)
     }
 
-    /// Discounts all earlier answers, and probes these peers.
-    pub(super) fn probe_anew(&mut self, now: Micros, peers: impl Iterator<Item = ServerId>) {
-        self.silences.forget_answers();
-        peers.for_each(|peer| self.probe_out_of_turn(now, peer));
-    }
-
-    pub(super) fn has_answered(&self, peer: ServerId) -> bool {
-        self.silences.has_reached(peer)
+    /// Asks a live peer about its directory. This is no call, so it does not hold up the prober.
+    pub(super) fn ask(&mut self, now: Micros, peer: ServerId, question: &DirectoryCheck) {
+        let outbound = self.calls.outbound();
+        if let Some(addresses) = self.prober.addresses_of(peer)
+            && outbound.ensure(now, &peer, addresses, Party::server(peer))
+        {
+            outbound.send(&peer, Kind::Probe, 0, &question.to_bytes());
+        }
     }
 
     /// Sends the [`STOP_NOTICE`] on all connections.

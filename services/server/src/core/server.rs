@@ -13,6 +13,7 @@ use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::mirror::{MirrorPart, MirrorProgress, MirrorReport};
 use ramkeep_wire::order::OrderReply;
+use ramkeep_wire::stop::StopForecast;
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 
 use super::data::DataConnection;
@@ -234,7 +235,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Asks whether the backups still run, and hands the expired keys to the fronts.
+    /// Asks whether the backups keep their replicas, and hands the expired keys to the fronts.
     /// Before [`Self::begin_stop`], call this until it returns true.
     pub fn prepare_stop(&mut self, now: Micros) -> bool {
         match &mut self.phase {
@@ -243,12 +244,20 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    /// Call this when the process stops, or after the server has ended. Then save the result.
-    /// `has_files` says whether its directory is still in its place.
-    pub fn begin_stop(&mut self, now: Micros, has_files: bool) -> Option<LastHoldings<S>> {
+    /// Says what a stop would do. Call it until it returns that, the first time with `anew`.
+    pub fn forecast_stop(&mut self, now: Micros, anew: bool) -> Option<StopForecast> {
+        match &mut self.phase {
+            ServerPhase::Enlisted(enlisted) => enlisted.forecast_stop(now, anew),
+            ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(_) => None,
+        }
+    }
+
+    /// Call this when the process stops, or after the server has ended. It fences the master. Then
+    /// save the result.
+    pub fn begin_stop(&mut self, now: Micros) -> Option<LastHoldings<S>> {
         match &mut self.phase {
             ServerPhase::Enlisted(enlisted) | ServerPhase::Ended(Some(enlisted)) => {
-                Some(enlisted.begin_stop(now, has_files))
+                Some(enlisted.begin_stop(now))
             }
             ServerPhase::NotStarted | ServerPhase::Joining(_) | ServerPhase::Ended(None) => None,
         }

@@ -18,7 +18,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Silences {
     /// The time of each peer's first probe since its last answer.
     since: BTreeMap<ServerId, Micros>,
-    /// The peers that have answered since the last thorough checkup, or since the stop began.
+    /// The peers that have answered since the last thorough checkup.
     reached: BTreeSet<ServerId>,
     next_round: Micros,
     /// Whether the last report named a peer.

@@ -1,11 +1,16 @@
 //! A server that ends keeps the last copy of its log (SAFETY 136).
 //!
-//! A directory holds only the logs of other masters. If all backups of a segment are lost, a stop would
+//! A directory holds only the logs of other masters. If no backup keeps a segment, a stop would
 //! therefore destroy it. Such a server writes its log into its own frames. Its successor inherits them,
 //! and an ordinary recovery finds them there.
 //!
-//! When a whole cluster stops, the last server has no running backup either. It need not save anything,
-//! because each peer has sent a notice before it sealed.
+//! # Invariants
+//! 1. A replica counts only if its backup has said that its directory is sound. The backup says so in an
+//!    [`Inquiry`], or in a notice when it stops itself. So the last server of a whole cluster saves nothing.
+//! 2. A notice ends when its sender is declared crashed, unless this server was stopping already. The
+//!    cluster goes on without that server, and its machine may be given up at any moment.
+//! 3. The master is fenced before its copies are counted, so it moves none to another backup afterwards.
+//! 4. The forecast for `shutdown` takes the same steps as the stop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,85 +18,190 @@ use std::time::Duration;
 
 use ramkeep_backup::FrameStore;
 use ramkeep_master::core::Master;
-use ramkeep_wire::coordinator::PEER_SILENT_AFTER;
+use ramkeep_rpc::outbound::echo;
+use ramkeep_wire::coordinator::{PEER_SILENT_AFTER, ServerEntry};
+use ramkeep_wire::directory_check::{DirectoryCheck, DirectoryState, STOP_NOTICE};
+use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
 use ramkeep_wire::replicate::flags;
+use ramkeep_wire::stop::{StopForecast, StopObstacle};
 use ramkeep_wire::{Micros, ServerId};
 
 use super::enlisted::Enlisted;
+use super::inquiry::Inquiry;
 use super::interface::SharedBackup;
 use super::links::LinkCarrier;
 use crate::mutants;
 
-/// How long the replicas of a stopped peer count. Later, its machine may have been given up.
+/// How long a notice counts at most. Without a leader, nobody declares its sender crashed.
 const NOTICE_TTL: Duration = Duration::from_secs(60);
-/// The same once the peer is declared crashed. The cluster then goes on, unless all got one signal.
-const NOTICE_TTL_AFTER_CRASH: Duration = Duration::from_millis(500);
 
 /// What a server knows of its own stop, and of those of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Stops {
     /// The peers that have stopped in order, each with the time of its notice.
     notices: BTreeMap<ServerId, Micros>,
-    /// When this server began to ask whether its backups still run.
-    checks_since: Option<Micros>,
+    /// The inquiry of this server's stop, or of the last forecast.
+    inquiry: Option<Inquiry>,
+    is_stopping: bool,
 }
 
 impl Stops {
-    pub(super) fn record_notice(&mut self, now: Micros, peer: ServerId) {
-        self.notices.retain(|_, at| now.since(*at) < NOTICE_TTL);
-        self.notices.insert(peer, now);
+    fn begin_inquiry(&mut self, now: Micros) {
+        self.inquiry = Some(Inquiry::after(self.inquiry.as_ref(), now));
     }
 
-    /// Whether a peer has stopped as a part of the same stop of the whole cluster.
-    fn stops_too(&self, now: Micros, peer: ServerId, is_listed_live: bool) -> bool {
-        let ttl = if is_listed_live { NOTICE_TTL } else { NOTICE_TTL_AFTER_CRASH };
-        self.notices.get(&peer).is_some_and(|at| now.since(*at) < ttl)
+    fn state_of(&self, server: ServerId) -> Option<DirectoryState> {
+        self.inquiry.as_ref()?.state_of(server)
+    }
+
+    fn record_notice(&mut self, now: Micros, peer: ServerId) {
+        self.notices.retain(|_, at| now.since(*at) < NOTICE_TTL);
+        self.notices.insert(peer, now);
+        if let Some(inquiry) = &mut self.inquiry {
+            inquiry.record(now, peer, DirectoryState::Sound);
+        }
+    }
+
+    fn has_notice(&self, now: Micros, peer: ServerId) -> bool {
+        self.notices.get(&peer).is_some_and(|at| now.since(*at) < NOTICE_TTL)
+    }
+
+    pub(super) fn handle_probe_reply(&mut self, now: Micros, peer: ServerId, payload: &[u8]) {
+        let Some(inquiry) = self.inquiry.as_mut().filter(|_| !payload.is_empty()) else { return };
+        match DirectoryCheck::read(payload) {
+            Some(answer) => inquiry.handle_answer(now, peer, answer),
+            // A server below version 18 shows only that it runs.
+            None => inquiry.record(now, peer, DirectoryState::Sound),
+        }
     }
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
-    /// Probes the backups at the first call, because one that has just lost its power looks healthy. Returns
-    /// whether enough have answered and the fronts have the expired keys, or else the time is up.
-    pub(super) fn prepare_stop(&mut self, now: Micros) -> bool {
-        if self.stops.checks_since.is_none() {
-            self.probes.probe_anew(now, self.links.keys().copied());
+    /// Answers a probe, which may be a notice or a question.
+    pub(super) fn handle_probe(&mut self, now: Micros, probe: &Envelope<'_>, out: &mut Vec<u8>) {
+        if let Some(peer) = probe.header.from.as_server().filter(|_| probe.payload == STOP_NOTICE) {
+            self.stops.record_notice(now, peer);
+        } else if let Some(question) = DirectoryCheck::read(probe.payload) {
+            let answer = self.answer(now, question).to_bytes();
+            envelope::append(out, probe.header.reply(Kind::ProbeReply), &answer);
+        } else {
+            echo(probe, out);
         }
-        let waited = now.since(*self.stops.checks_since.get_or_insert(now));
+    }
+
+    fn answer(&self, now: Micros, question: DirectoryCheck) -> DirectoryCheck {
+        let backup = self.backup.as_ref();
+        let state = backup.map(|backup| backup.lock().check_directory(now, question.state));
+        DirectoryCheck { state, ..question }
+    }
+
+    /// Asks the backups about their directories. Returns whether enough have answered and the fronts have
+    /// the expired keys, or else the time is up.
+    pub(super) fn prepare_stop(&mut self, now: Micros) -> bool {
+        if !std::mem::replace(&mut self.stops.is_stopping, true) {
+            self.stops.begin_inquiry(now);
+        }
+        let is_answered = self.inquire(now);
         let is_drained = self.master().is_none_or(|master| master.store().drain_departures());
-        let has_copies = LastCopies::on(&[self.me], self.own_copies(now)).is_empty();
-        (is_drained && has_copies) || waited >= PEER_SILENT_AFTER
+        let is_late =
+            self.stops.inquiry.as_ref().is_some_and(|it| it.age(now) >= PEER_SILENT_AFTER);
+        is_answered && (is_drained || is_late)
+    }
+
+    /// Says what a stop would do. Call it until it returns that, the first time with `anew`.
+    pub(super) fn forecast_stop(&mut self, now: Micros, anew: bool) -> Option<StopForecast> {
+        if (anew || self.stops.inquiry.is_none()) && !self.stops.is_stopping {
+            self.stops.begin_inquiry(now);
+        }
+        if !self.inquire(now) {
+            return None;
+        }
+        let copies = self.last_copies(|peer| self.has_vouched(now, peer));
+        let master = self.master().filter(|_| !copies.in_memory.is_empty());
+        let segments = master.map_or(0, |master| master.stats().segments);
+        let free = self.backup.as_ref().map_or(0, |backup| backup.lock().free_frames());
+        let obstacle = match self.stops.state_of(self.me) {
+            _ if copies.is_empty() => None,
+            None => Some(StopObstacle::NoBackup),
+            Some(DirectoryState::Lost) => Some(StopObstacle::LostDirectory),
+            Some(DirectoryState::Failed) => Some(StopObstacle::FailedDisk),
+            Some(DirectoryState::Syncing(_)) => Some(StopObstacle::HungDisk),
+            Some(DirectoryState::Sound) => {
+                (free < segments as usize).then_some(StopObstacle::NoRoom)
+            }
+        };
+        Some(StopForecast { copies, segments, obstacle })
+    }
+
+    /// Sends the questions that are due. Returns whether no further answer would change the outcome.
+    fn inquire(&mut self, now: Micros) -> bool {
+        let holders = self.master().map(|master| master.holders()).unwrap_or_default();
+        let inquiry = self.stops.inquiry.as_mut().expect("an inquiry was begun");
+        let mut awaits_own = false;
+        if let Some(backup) = &self.backup {
+            let previous = inquiry.state_of(self.me);
+            if previous.is_none_or(|state| state.awaited_batch().is_some()) {
+                inquiry.record(now, self.me, backup.lock().check_directory(now, previous));
+            }
+            awaits_own = inquiry.awaits(now, self.me);
+        }
+        let is_awaited = |peer: &ServerId| self.probes.knows(*peer) && inquiry.awaits(now, *peer);
+        let awaited = Vec::from_iter(holders.into_iter().filter(is_awaited));
+        if inquiry.take_turn(now) {
+            awaited
+                .iter()
+                .for_each(|peer| self.probes.ask(now, *peer, &inquiry.question_for(*peer)));
+        }
+        let has_copies =
+            || self.last_copies(|peer| self.has_vouched(now, peer)).in_memory.is_empty();
+        !awaits_own && (awaited.is_empty() || has_copies())
     }
 
     /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.
-    pub(super) fn begin_stop(&mut self, now: Micros, has_files: bool) -> LastHoldings<S> {
-        let disk = self.backup.as_ref().map(|backup| backup.lock().disk_report(now));
-        if has_files && disk.is_some_and(|disk| disk.error.is_none()) {
+    pub(super) fn begin_stop(&mut self, now: Micros) -> LastHoldings<S> {
+        // The answers to a forecast may be old.
+        self.stops.inquiry.take_if(|_| !self.stops.is_stopping);
+        if self.stops.state_of(self.me) == Some(DirectoryState::Sound) {
             self.probes.announce_stop();
         }
+        let has_ended = self.is_crashed || self.master().is_some_and(|master| master.is_fenced());
+        // The fence must not look like a decision of the leader.
+        self.is_leaving = true;
+        self.master().inspect(|master| master.fence());
+        let copies = self.last_copies(|peer| {
+            self.has_vouched(now, peer) || (has_ended && self.serves_recovery(now, peer))
+        });
+        let master = self.master().filter(|_| !copies.in_memory.is_empty()).cloned();
+        LastHoldings { copies, master, backup: self.backup.clone() }
+    }
+
+    /// Whether a peer has said that its replicas outlast it (invariants 1 and 2).
+    fn has_vouched(&self, now: Micros, peer: ServerId) -> bool {
+        self.stops.state_of(peer) == Some(DirectoryState::Sound)
+            || (self.probes.knows(peer) && self.stops.has_notice(now, peer))
+    }
+
+    /// Whether a peer runs. That is enough for a server that was declared crashed: it can ask nobody any
+    /// more, and its recovery has begun.
+    fn serves_recovery(&self, now: Micros, peer: ServerId) -> bool {
+        // A server that was taken out has the bad links itself, so only the leader knows who lives.
+        let is_reached =
+            self.is_crashed || (self.links.is_up(&peer) && !self.probes.is_silent(now, peer));
+        self.probes.knows(peer) && is_reached
+    }
+
+    /// The logs that may have no copy outside this server, if only the backups that it `trusts` count.
+    fn last_copies(&self, trusts: impl Fn(ServerId) -> bool) -> LastCopies {
         let is_held = |log: &LogCopies| {
             let backup = self.backup.as_ref().map(|backup| backup.lock());
             backup.is_some_and(|backup| backup.masters_of_replicas().any(|of| of == log.master))
         };
         let crashed = self.list.servers.iter().filter_map(LogCopies::of_crashed).filter(is_held);
-        let copies = LastCopies::on(&[self.me], crashed.chain(self.own_copies(now)));
-        let master = self.master().filter(|_| !copies.in_memory.is_empty()).cloned();
-        // Saving fences the master, which must not look like a decision of the leader.
-        self.is_leaving |= master.is_some();
-        LastHoldings { copies, master, backup: self.backup.clone() }
-    }
-
-    fn own_copies(&self, now: Micros) -> Option<LogCopies> {
-        self.master()?.log_copies(&|peer| {
-            let answers = match self.stops.checks_since {
-                Some(_) => self.probes.has_answered(peer),
-                None => !self.probes.is_silent(now, peer),
-            };
-            // A server that was taken out has the bad links itself, so only the leader knows who lives.
-            let is_reached = self.is_crashed || (self.links.is_up(&peer) && answers);
-            let is_live = self.probes.knows(peer);
-            (is_reached && is_live) || self.stops.stops_too(now, peer, is_live)
-        })
+        let is_replaced = |entry: &ServerEntry| entry.server == self.me && entry.recovered;
+        let master = self.master().filter(|_| !self.list.servers.iter().any(is_replaced));
+        let own = master.and_then(|master| master.log_copies(&trusts));
+        LastCopies::on(&[self.me], crashed.chain(own))
     }
 }
 

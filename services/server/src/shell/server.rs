@@ -11,7 +11,7 @@ use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    Identity, Link, OutboundDriver, OutboundHandler, Peer, ProcessHealth, Wake, WorkerHandle, clock,
+    Identity, Link, OutboundDriver, OutboundHandler, Peer, Wake, WorkerHandle, clock,
 };
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
@@ -233,8 +233,7 @@ impl ServerShell {
     /// As [`ServerCore::begin_stop`], after [`Self::prepare_stop`].
     pub async fn begin_stop(&self) -> Option<LastHoldings<MappedStore>> {
         self.prepare_stop().await;
-        let has_files = !ProcessHealth::now().has_lost_files;
-        self.with_core(|core, now| core.begin_stop(now, has_files))
+        self.with_core(ServerCore::begin_stop)
     }
 
     /// Stops serving permanently, so that the cluster takes over at once. Returns false if the

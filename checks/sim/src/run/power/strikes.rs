@@ -129,10 +129,15 @@ impl PowerPlan {
             }
             PowerStep::Stop(machine, stop) => {
                 // SIGTERM also makes a server leave.
-                let leaves =
-                    stop == Stop::Orderly && run.standbys.is_some() && world.leave(machine);
+                let leaves = stop == Stop::Orderly
+                    && run.standbys.is_some()
+                    && world.server(machine).is_some()
+                    && !is_new(world, machine);
                 run.report.standbys.leaves += usize::from(leaves);
-                self.stop(world, machine, stop);
+                match leaves {
+                    true => world.terminate(machine),
+                    false => self.stop(world, machine, stop),
+                }
             }
             PowerStep::Off(process) => {
                 if let Some(machine) = world.machine_of(process) {
