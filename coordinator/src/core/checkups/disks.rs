@@ -52,6 +52,8 @@ enum RequestedSync {
 struct DiskWatch {
     is_backup: bool,
     vitals: DiskVitals,
+    /// Whether its next process would not find its replicas, by its last answer.
+    has_lost_directory: bool,
     is_on_probation: bool,
     frames: BackupStats,
     /// The segments of its master's log.
@@ -109,6 +111,7 @@ impl Disks {
     pub(super) fn record(&mut self, now: Micros, server: ServerId, to: &Checkup, disk: DiskVitals) {
         let Some(watch) = self.0.get_mut(&server) else { return };
         watch.vitals = disk;
+        watch.has_lost_directory = false;
         if to.is_thorough && watch.sync == RequestedSync::Wanted {
             watch.sync = RequestedSync::Begun(now);
         }
@@ -120,6 +123,16 @@ impl Disks {
             watch.sync = RequestedSync::Done;
             watch.has_ever_synced = true;
         }
+    }
+
+    /// Adds to the answer that was just recorded.
+    pub(in crate::core) fn record_lost_directory(&mut self, server: ServerId) {
+        self.0.entry(server).and_modify(|watch| watch.has_lost_directory = true);
+    }
+
+    /// Whether a server says that its replicas may end with its process (SAFETY 136).
+    pub(in crate::core) fn may_lose_replicas(&self, server: ServerId) -> bool {
+        self.0.get(&server).is_some_and(|it| it.has_lost_directory || it.fault(false).is_some())
     }
 
     pub(super) fn begin_sync(&mut self) {

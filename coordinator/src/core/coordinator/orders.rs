@@ -177,6 +177,13 @@ impl Coordinator {
             (OrderCommand::Checkup(checkup), OrderReply::VitalsWithFaults(vitals, faults)) => {
                 self.checkup_answered(server, checkup, *vitals, faults);
             }
+            (
+                OrderCommand::Checkup(checkup),
+                OrderReply::VitalsWithoutDirectory(vitals, faults),
+            ) => {
+                self.checkup_answered(server, checkup, *vitals, faults);
+                self.leader.checkups.disks.record_lost_directory(server);
+            }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
             }

@@ -44,7 +44,7 @@ use self::fitness::{Connectivity, Unfitness};
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
-use super::checkups::{Checkups, DiskFault, Disks};
+use super::checkups::{Checkups, Disks};
 use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
@@ -319,9 +319,9 @@ impl Cuts {
         });
         let mut last = LastCopies::on(&servers, logs);
         // Any other server enlists again at once, and recoveries can then read its directory.
-        let has_broken_disk =
-            |why: &Unfitness| matches!(why, Unfitness::Disk(DiskFault::Failed | DiskFault::Hung));
-        if !chosen.values().any(has_broken_disk) || mutants::TAKE_OUT_LAST_REPLICA.is_planted() {
+        let may_lose_replicas = |server: &ServerId| view.checkups.disks.may_lose_replicas(*server);
+        planted::hook!(TAKE_OUT_LAST_REPLICA => last.in_directories.clear());
+        if !servers.iter().any(may_lose_replicas) {
             last.in_directories.clear();
         }
         if !last.is_empty() {
