@@ -79,6 +79,7 @@ step_simulators() {
     target/simulators/sim --machines --standbys --drawn --seeds 0..8 --jobs "$(nproc)"
     target/simulators/sim --sick --standbys --drawn --seeds 0..20 --jobs "$(nproc)"
     target/simulators/sim --chain --standbys --seeds 0..10 --jobs "$(nproc)"
+    target/simulators/sim --stops --standbys --seeds 0..12 --jobs "$(nproc)"
     target/simulators/sim --rescue --standbys --drawn --seeds 0..8 --jobs "$(nproc)"
 }
 

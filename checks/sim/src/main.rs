@@ -73,6 +73,9 @@ struct Arguments {
     /// In each seed two or three faults strike in a row, and no loss may be offered.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power", "machines", "rescue"])]
     chain: bool,
+    /// In each seed directories are lost and disks fail, and then the cluster stops in some order.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power", "machines", "rescue", "chain"])]
+    stops: bool,
     /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
     #[arg(long)]
     standbys: bool,
@@ -235,10 +238,11 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         fronts: arguments.fronts,
         waits: arguments.waits,
         power: arguments.power,
-        network: arguments.network || arguments.sick || arguments.chain,
-        sick: arguments.sick || arguments.chain,
+        network: arguments.network || arguments.sick || arguments.chain || arguments.stops,
+        sick: arguments.sick || arguments.chain || arguments.stops,
         sickness: None,
         chain: arguments.chain,
+        stops: arguments.stops,
         standbys: arguments.standbys,
         machines: arguments.machines,
         rescue: arguments.rescue,

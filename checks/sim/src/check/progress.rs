@@ -48,6 +48,11 @@ impl Canary {
         (self.round.is_some() || self.slowest.is_none()).then_some(self.began)
     }
 
+    /// Whether a round that began at `time` or later has ended.
+    pub(crate) fn has_written_since(&self, time: Micros) -> bool {
+        self.began >= time && self.waits_since().is_none()
+    }
+
     /// Begins a round, repeats its failed writes, or ends it.
     pub(crate) fn step(&mut self, world: &mut World, state: &State) {
         let now = world.events.now();

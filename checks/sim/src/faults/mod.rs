@@ -25,6 +25,7 @@ mod rare;
 mod sick_trial;
 mod sickness;
 mod standbys;
+mod stop_trial;
 mod strangers;
 mod upgrade;
 
@@ -37,6 +38,7 @@ pub use self::sick_trial::SickOutcome;
 pub(crate) use self::sick_trial::{SickPlan, SickTrial};
 pub use self::sickness::Sickness;
 pub(crate) use self::sickness::{SickMachine, set_free_frames};
+pub(crate) use self::stop_trial::{DirectoryFault, StopManner, StopPlan, StopTrial};
 pub use cuts::{CutKind, CutOutcome};
 pub use frames::{erase, flip, spoil};
 pub use kinds::{Fault, VictimRole};

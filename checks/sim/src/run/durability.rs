@@ -7,6 +7,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::coordinator::Tablet;
 
+use super::network::Trial;
 use super::{CrashedMaster, Run};
 use crate::check::log_end::MasterRecord;
 use crate::crash_points::{CrashPoint, Reached};
@@ -56,8 +57,9 @@ impl Run {
 
     /// Recovers each master's log from the backups, as if that master had died.
     pub(super) fn check_durability(&mut self) {
-        // The ledger checks runs with disks.
-        if self.beyond || self.power.is_some() {
+        // The ledger checks runs with disks. In a stop, a log may lie in its master's directory alone.
+        let stops = matches!(self.trial, Some(Trial::Stop(_)));
+        if self.beyond || self.power.is_some() || stops {
             return;
         }
         faults::record_recovered(&mut self.world);

@@ -86,6 +86,8 @@ pub struct Options {
     pub sickness: Option<Sickness>,
     /// With `sick`: two or three faults strike in a row instead, and no host is lost.
     pub chain: bool,
+    /// With `sick`: directories are lost and disks fail instead, and then the cluster stops and starts.
+    pub stops: bool,
     /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
     pub standbys: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
@@ -116,6 +118,7 @@ impl Options {
             sick: false,
             sickness: None,
             chain: false,
+            stops: false,
             standbys: false,
             machines: false,
             rescue: false,

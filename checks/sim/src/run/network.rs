@@ -1,5 +1,5 @@
-//! A run on links with bandwidth and delay. It has a partial cut, a sick machine or a chain of faults,
-//! with a trial that judges them. Then all is repaired, because the last checks need every process.
+//! A run on links with bandwidth and delay. It has a partial cut, a sick machine, a chain of faults or
+//! a stop, with a trial that judges them. Then all is repaired, because the last checks need every process.
 //!
 //! With `--network`, each machine has one link of 10 to 1,000 Mbit/s, and round trips take 0.2 to
 //! 20 ms. A connection keeps one burst of bytes in the queues of its links. So connections share a
@@ -17,8 +17,8 @@ use super::setup::INDEX;
 use super::standbys::RunStandbys;
 use super::{FRAMES, Options, Run, SEGMENTS, transactions};
 use crate::faults::{
-    ChainTrial, CutKind, CutPlan, CutTrial, Faults, SickMachine, SickPlan, SickTrial, Sickness,
-    Strike,
+    ChainTrial, CutKind, CutPlan, CutTrial, DirectoryFault, Faults, SickMachine, SickPlan,
+    SickTrial, Sickness, StopManner, StopPlan, StopTrial, Strike,
 };
 use crate::network::LinkShape;
 use crate::rng::Rng;
@@ -41,6 +41,7 @@ pub(super) enum Trial {
     Cut(CutTrial),
     Sick(SickTrial),
     Chain(ChainTrial),
+    Stop(StopTrial),
 }
 
 impl Run {
@@ -69,6 +70,10 @@ impl Run {
             let calm = rng.micros(600_000..1_500_000);
             let strikes = draw_chain(&mut rng, &servers);
             (calm, Trial::Chain(ChainTrial::new(&mut world, calm, strikes)))
+        } else if options.stops {
+            world.tighten_clocks();
+            let plan = draw_stop(&mut rng, options.seed, &servers);
+            (plan.calm, Trial::Stop(StopTrial::new(&mut world, plan)))
         } else if options.sick {
             world.tighten_clocks();
             let plan = draw_sickness(&mut rng, options, &servers);
@@ -115,6 +120,7 @@ impl Run {
         let has_ended = match &mut self.trial {
             None => return,
             Some(Trial::Chain(trial)) => trial.step(world),
+            Some(Trial::Stop(trial)) => trial.step(world),
             Some(Trial::Cut(trial)) => trial.step(world).map(|outcome| {
                 report.cut = outcome.inspect(|_| trial.repair(world));
                 report.cut.is_some()
@@ -224,4 +230,41 @@ fn draw_chain(rng: &mut Rng, servers: &[usize]) -> Vec<(Strike, Duration)> {
         (strike, rng.micros(0..longest))
     });
     strikes.collect()
+}
+
+/// Seeds take the manners in turn. Only `shutdown` can refuse, so with signals the data must have a place.
+fn draw_stop(rng: &mut Rng, seed: u64, servers: &[usize]) -> StopPlan {
+    use DirectoryFault::{FailedDisk, Killed, Moved, Removed};
+    use StopManner::{CoordinatorsFirst, Power, ServersFirst, Shutdown};
+    let manner = [Shutdown, Power, CoordinatorsFirst, ServersFirst][seed as usize % 4];
+    let pause = |rng: &mut Rng, longest: &[u64]| {
+        let longest = *rng.choose(longest);
+        rng.micros(0..longest)
+    };
+    // The servers that can keep nothing at the stop. While the leader declares crashes, any two may be the last.
+    let mut useless = match manner {
+        Shutdown => servers.len(),
+        Power | CoordinatorsFirst => 2,
+        ServersFirst => 1,
+    };
+    let mut spared = servers.to_vec();
+    let mut faults: Vec<(usize, DirectoryFault, Duration)> = Vec::new();
+    for _ in 0..*rng.choose(&[0, 1, 2, 2, 2, 3, 3]) {
+        let mut fault = *rng.choose(&[Removed, Moved, Moved, FailedDisk, FailedDisk, Killed]);
+        // The leader takes out a failed disk, and two servers must stay to write.
+        let is_out = |fault: DirectoryFault| matches!(fault, Killed | FailedDisk);
+        let is_second = fault == Killed && faults.iter().any(|(_, other, _)| is_out(*other));
+        if useless == 0 || is_second {
+            fault = Removed;
+        }
+        useless -= usize::from(fault != Removed);
+        let victim = spared.swap_remove(rng.index(spared.len()));
+        faults.push((victim, fault, pause(rng, &[1, 1, 100_000, 6_000_000])));
+    }
+    let mut running = servers.to_vec();
+    let gaps = [1, 1, 30_000, 700_000, 4_000_000];
+    let gaps = &gaps[..1 + rng.index(gaps.len())];
+    let order =
+        servers.iter().map(|_| (running.swap_remove(rng.index(running.len())), pause(rng, gaps)));
+    StopPlan { order: order.collect(), calm: rng.micros(600_000..1_500_000), faults, manner }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use super::Played;
 use super::sickness::{has_all_keys, three_hosts};
 use super::stage::ensure;
-use crate::faults::{ChainTrial, CutTrial, SickMachine, Sickness, Strike};
+use crate::faults::{
+    ChainTrial, CutTrial, DirectoryFault, SickMachine, Sickness, StopManner, StopPlan, StopTrial,
+    Strike,
+};
 use crate::network::LinkShape;
 use crate::trace::Lines;
 
@@ -44,12 +47,25 @@ pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) ->
 /// Server 3 is down, so server 2 is the only backup of server 1. The disk of server 2 fails, server 1
 /// dies, and 1 and 3 return. The leader races the recovery, which the narrow links make slow.
 pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
+    play_last_replica(Sickness::FailedDisk, true, lines)
+}
+
+/// The same, but server 2 has lost its directory, and its port is closed.
+pub(super) fn safety_136_a_lost_directory_with_a_last_copy_is_not_taken_out(
+    lines: Lines,
+) -> Played {
+    play_last_replica(Sickness::ClosedPort, false, lines)
+}
+
+fn play_last_replica(sickness: Sickness, is_in_place: bool, lines: Lines) -> Played {
     for away in [500, 5_000] {
         let mut stage = three_hosts(lines)?;
         stage.overwrite(120, 120)?;
         stage.world.links().shape = NARROW;
         let hosts = stage.backups.clone();
-        let sickness = Sickness::FailedDisk;
+        let mut backup = stage.world.backup(hosts[1]).ok_or("it has no backup")?;
+        backup.store_mut().set_in_place(is_in_place);
+        drop(backup);
         let sick = SickMachine { sickness, victim: hosts[1], other: hosts[0], returns_after: None };
         let strikes = vec![
             (Strike::KillServer(hosts[2]), Duration::from_secs(5)),
@@ -64,4 +80,53 @@ pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: 
         stage.close()?;
     }
     Ok(())
+}
+
+/// The first of three servers keeps its directory, and the others have these `faults`. They stop in this `order`.
+fn play_stop(
+    faults: &[DirectoryFault],
+    manner: StopManner,
+    order: [usize; 3],
+    gap: Duration,
+    lines: Lines,
+) -> Result<StopTrial, String> {
+    let mut stage = three_hosts(lines)?;
+    stage.pass(2_000);
+    let hosts = stage.backups.clone();
+    let victims = hosts.iter().rev().zip(faults);
+    let plan = StopPlan {
+        calm: Duration::ZERO,
+        faults: victims.map(|(machine, fault)| (*machine, *fault, Duration::ZERO)).collect(),
+        manner,
+        order: order.map(|at| (hosts[at], gap)).to_vec(),
+    };
+    let mut trial = StopTrial::new(&mut stage.world, plan);
+    while !trial.step(&mut stage.world)? {
+        stage.pass_us(CutTrial::STEP.as_micros() as u64);
+    }
+    has_all_keys(&mut stage)?;
+    stage.close()?;
+    Ok(trial)
+}
+
+/// Two servers answer every probe, but their directories are gone. `shutdown` refuses if that of the third is too.
+pub(super) fn safety_136_a_backup_without_its_directory_does_not_count(lines: Lines) -> Played {
+    use DirectoryFault::Moved;
+    let stop = |faults| play_stop(faults, StopManner::Shutdown, [0, 1, 2], Duration::ZERO, lines);
+    ensure(!stop(&[Moved; 2])?.is_refused, "shutdown refuses although the log can be saved")?;
+    ensure(stop(&[Moved; 3])?.is_refused, "shutdown goes on without any directory")
+}
+
+/// Two disks fail at the moment of the stop, so no sync has shown that yet.
+pub(super) fn safety_136_a_disk_counts_only_after_a_new_sync(lines: Lines) -> Played {
+    let faults = [DirectoryFault::FailedDisk; 2];
+    play_stop(&faults, StopManner::CoordinatorsFirst, [0, 1, 2], Duration::ZERO, lines).map(drop)
+}
+
+/// The only server with a directory stops first, and the others take over its data before they stop.
+pub(super) fn safety_136_the_last_servers_make_their_removed_directories_again(
+    lines: Lines,
+) -> Played {
+    let faults = [DirectoryFault::Removed; 2];
+    play_stop(&faults, StopManner::ServersFirst, [0, 1, 2], Duration::from_secs(8), lines).map(drop)
 }

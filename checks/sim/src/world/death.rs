@@ -99,6 +99,7 @@ impl World {
                         self.lose_frames(FramesLost { machine, owners });
                         self.after_power_loss(machine, frames)
                     }
+                    Some(frames) if !frames.is_in_place() => self.new_directory(machine, &frames),
                     Some(frames) => Disk::Frames(frames),
                     None => Disk::None,
                 }
@@ -115,6 +116,12 @@ impl World {
         let place = &mut self.machines[machine];
         place.process = None;
         place.disk = disk;
+    }
+
+    /// The empty directory that takes the place of a server's lost one.
+    pub(crate) fn new_directory(&mut self, machine: usize, lost: &MemoryStore) -> Disk {
+        self.machines[machine].mirror.clear();
+        Disk::Frames(self.empty_frames(lost.geometry().frames(), self.machines[machine].boot))
     }
 
     /// A coordinator's disk is lost while no process runs there; a new one is in its place.
