@@ -148,6 +148,7 @@ struct BackupPool<'a> {
     live: Vec<ServerId>,
     /// The servers that have not answered the caller.
     silent: BTreeSet<ServerId>,
+    /// With `--sync-every 0`, a backup refuses all writes once its disk has failed. Otherwise it goes on.
     failed_disks: BTreeSet<ServerId>,
     failing_links: &'a [FailingLink],
 }
@@ -164,7 +165,8 @@ impl<'a> BackupPool<'a> {
         let servers = evidence.processes.iter().filter(|process| process.role == "server");
         let silent = servers.filter(|process| process.is_silent());
         let disks = evidence.checkups.iter().flat_map(|report| &report.disks);
-        let failed = disks.filter(|(_, vitals)| vitals.state == DiskState::Failed);
+        let failed =
+            disks.filter(|(_, vitals)| vitals.state == DiskState::Failed && vitals.holds_acks);
         Self {
             replicas: status.settings.replicas.into(),
             // A check whose evidence is missing finds nothing, so the lowest minimum is assumed.

@@ -87,7 +87,7 @@ fn a_silent_backup_ends_the_lease_unless_another_can_replace_it() {
 }
 
 #[test]
-fn a_backup_on_probation_or_with_a_failed_disk_grants_no_lease() {
+fn a_backup_on_probation_or_that_needs_its_failed_disk_grants_no_lease() {
     let mut view = cluster("aax", 1);
     view.failures.probation.push(ServerId(2));
     assert_eq!(service(&view, &[]), MasterService::Unserved(NoBackup));
@@ -95,6 +95,8 @@ fn a_backup_on_probation_or_with_a_failed_disk_grants_no_lease() {
         let mut view = cluster(servers, 1);
         let failed = DiskVitals { state: DiskState::Failed, ..DiskVitals::default() };
         view.checkups.as_mut().unwrap().disks.push((ServerId(2), failed));
+        assert_eq!(service(&view, &[]), MasterService::Full, "it acknowledges from its memory");
+        view.checkups.as_mut().unwrap().disks[0].1.holds_acks = true;
         assert_eq!(service(&view, &[]), wanted);
         assert!(!told(&view, HealthCheck::Copies).contains("min-replicas"));
     }
