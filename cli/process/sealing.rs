@@ -145,16 +145,20 @@ fn restore_directory(backup: Option<&BackupService>) -> Result<(), String> {
 
 /// Says what is lost because the last copies cannot be kept.
 fn loss(last: &Holdings, why: &str) -> String {
-    match last.unsaved_objects() {
-        Some(objects) => format!(
-            "cannot save the last copy of {}: {why}. Up to {objects} objects of this server are LOST, \
-             unless its former backups return with their directories",
-            last.copies
-        ),
-        None => format!(
-            "cannot seal the replicas in --data: {why}. They may be the last copy of {}: before a \
-             reboot, copy the directory to a good disk, and start this server with the copy",
-            last.copies
-        ),
+    const RESCUE: &str =
+        "before a reboot, copy the directory to a good disk, and start this server with the copy";
+    let copies = &last.copies;
+    let Some(objects) = last.unsaved_objects() else {
+        return format!(
+            "cannot seal the replicas in --data: {why}. They may be the last copy of {copies}: {RESCUE}"
+        );
+    };
+    let mut text = format!(
+        "cannot save the last copy of {copies}: {why}. Up to {objects} objects of this server are \
+         LOST, unless its former backups return with their directories"
+    );
+    if !copies.in_directories.is_empty() {
+        text += &format!(". For the data of the other servers, {RESCUE}");
     }
+    text
 }
