@@ -308,9 +308,9 @@ impl ServerNode {
             return;
         }
         self.save_last_copy(context);
-        self.is_leaving = stop.leaves && self.core.leave(context.now);
-        if let Some(mut backup) = self.backup() {
-            backup.seal();
+        if stop.leaves {
+            self.is_leaving = self.core.leave(context.now);
+            self.backup().into_iter().for_each(|mut backup| backup.seal());
         }
     }
 

@@ -47,25 +47,12 @@ pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) ->
 /// Server 3 is down, so server 2 is the only backup of server 1. The disk of server 2 fails, server 1
 /// dies, and 1 and 3 return. The leader races the recovery, which the narrow links make slow.
 pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
-    play_last_replica(Sickness::FailedDisk, true, lines)
-}
-
-/// The same, but server 2 has lost its directory, and its port is closed.
-pub(super) fn safety_136_a_lost_directory_with_a_last_copy_is_not_taken_out(
-    lines: Lines,
-) -> Played {
-    play_last_replica(Sickness::ClosedPort, false, lines)
-}
-
-fn play_last_replica(sickness: Sickness, is_in_place: bool, lines: Lines) -> Played {
     for away in [500, 5_000] {
         let mut stage = three_hosts(lines)?;
         stage.overwrite(120, 120)?;
         stage.world.links().shape = NARROW;
         let hosts = stage.backups.clone();
-        let mut backup = stage.world.backup(hosts[1]).ok_or("it has no backup")?;
-        backup.store_mut().set_in_place(is_in_place);
-        drop(backup);
+        let sickness = Sickness::FailedDisk;
         let sick = SickMachine { sickness, victim: hosts[1], other: hosts[0], returns_after: None };
         let strikes = vec![
             (Strike::KillServer(hosts[2]), Duration::from_secs(5)),
@@ -80,6 +67,33 @@ fn play_last_replica(sickness: Sickness, is_in_place: bool, lines: Lines) -> Pla
         stage.close()?;
     }
     Ok(())
+}
+
+/// The same, but server 2 has lost its directory, and its port closes when the two others are back.
+pub(super) fn safety_136_a_lost_directory_with_a_last_copy_is_not_taken_out(
+    lines: Lines,
+) -> Played {
+    let mut stage = three_hosts(lines)?;
+    let hosts = stage.backups.clone();
+    stage.kill(hosts[2]);
+    stage.pass(5_000);
+    stage.overwrite(120, 120)?;
+    stage.world.backup(hosts[1]).ok_or("it has no backup")?.store_mut().set_in_place(false);
+    stage.world.links().shape = NARROW;
+    stage.kill(hosts[0]);
+    stage.pass(5_000);
+    stage.world.start(hosts[0]);
+    stage.world.start(hosts[2]);
+    stage.until("all three are up", |stage| stage.world.servers_up() == 3)?;
+    let id = stage.server_of(hosts[1]);
+    let sickness = Sickness::ClosedPort;
+    let sick = SickMachine { sickness, victim: hosts[1], other: hosts[0], returns_after: None };
+    sick.begin(&mut stage.world);
+    stage.pass(8_000);
+    ensure(stage.state()?.live_server(id).is_ok(), "the server with the last copy is taken out")?;
+    sick.repair(&mut stage.world);
+    stage.until("all is served", |stage| stage.is_served_by_live_masters())?;
+    has_all_keys(&mut stage)
 }
 
 /// The first of three servers keeps its directory, and the others have these `faults`. They stop in this `order`.

@@ -106,7 +106,7 @@ impl World {
         self.machines[machine].clock.error_us = error_us;
     }
 
-    fn servers_up(&self) -> usize {
+    pub(crate) fn servers_up(&self) -> usize {
         self.group.state().map_or(0, |state| {
             state.servers().iter().filter(|(_, server)| server.state == ServerState::Up).count()
         })

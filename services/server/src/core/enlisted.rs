@@ -82,7 +82,7 @@ pub(super) struct Enlisted<S, C> {
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
     /// Whether this server has stopped serving of its own accord.
-    pub(super) is_leaving: bool,
+    is_leaving: bool,
     /// Whether this server was declared crashed.
     pub(super) is_crashed: bool,
 }
@@ -406,18 +406,22 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn leave(&mut self, now: Micros, outbox: &mut Outbox) -> bool {
         let has_backups = self.master().is_some_and(|master| master.has_backups());
         let may_leave = has_backups && outbox.has_version(ProtocolVersion::V14);
-        let Some(plane) = self.plane.as_ref().filter(|_| may_leave) else {
+        let Some(plane) = self.plane.clone().filter(|_| may_leave) else {
             return false;
         };
-        self.is_leaving = true;
         // Reads must stop first: once the leases are back, another master may take writes.
-        if !mutants::LEAVE_WITHOUT_FENCE.is_planted() {
-            plane.master().fence();
-        }
+        self.stop_serving();
         plane.links().return_leases(self.me);
         let request = Request::Leaving { server: self.me };
         let until = Some(now + SUSPICION_TIMEOUT);
         outbox.leader.ask(now, RequestPurpose::Leaving, request, until).is_ok()
+    }
+
+    /// Fences the master, in a way that does not look like a decision of the leader.
+    pub(super) fn stop_serving(&mut self) {
+        self.is_leaving = true;
+        planted::hook!(LEAVE_WITHOUT_FENCE => return);
+        self.master().inspect(|master| master.fence());
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {

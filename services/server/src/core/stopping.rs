@@ -166,9 +166,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             self.probes.announce_stop();
         }
         let has_ended = self.is_crashed || self.master().is_some_and(|master| master.is_fenced());
-        // The fence must not look like a decision of the leader.
-        self.is_leaving = true;
-        self.master().inspect(|master| master.fence());
+        self.stop_serving();
         let copies = self.last_copies(|peer| {
             self.has_vouched(now, peer) || (has_ended && self.serves_recovery(now, peer))
         });
