@@ -27,6 +27,9 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The segments of a log that are saved between two syncs, so that each sync ends in time.
 const SAVED_PER_SYNC: usize = 16;
 
+/// Whatever has removed a directory may do so again, so the operator must not hear that all is well.
+const RESTORED: &str = "its data directory was removed, so it is made again with its replicas";
+
 type Holdings = LastHoldings<MappedStore>;
 
 pub(crate) struct Sealer {
@@ -49,6 +52,7 @@ impl Sealer {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
         let held = async { Some(hold.as_ref()?.is_granted_within(HOLD_TIMEOUT).await) };
+        let was_in_place = self.is_in_place();
         // Both at once: the power is failing, so the seal must not wait for a coordinator.
         let (sealed, _) = tokio::join!(self.seal(last), held);
         let sealed = ended.and(sealed);
@@ -64,13 +68,17 @@ impl Sealer {
         if let Some(who) = who {
             tracing::info!(target: "audit", who, what = "stop", outcome);
         }
-        let is_in_place = self.backup.as_ref().is_none_or(BackupService::is_in_place);
         self.requests.answer(match sealed {
-            Ok(_) if is_in_place => StopResponse::Stopped,
-            Ok(_) => StopResponse::Failed(LOST_FILES.to_owned()),
+            Ok(_) if !self.is_in_place() => StopResponse::Failed(LOST_FILES.to_owned()),
+            Ok(_) if !was_in_place => StopResponse::Failed(RESTORED.to_owned()),
+            Ok(_) => StopResponse::Stopped,
             Err(_) => StopResponse::Failed(outcome),
         });
         sealed.map(drop)
+    }
+
+    fn is_in_place(&self) -> bool {
+        self.backup.as_ref().is_none_or(BackupService::is_in_place)
     }
 
     /// Seals, saves the last copies, and returns how long that took. The server answers meanwhile.
@@ -136,10 +144,7 @@ fn restore_directory(backup: Option<&BackupService>) -> Result<(), String> {
     backup.restore_directory(systemd::extend_stop).map_err(|error| {
         format!("its data directory is lost, and cannot be made again ({error})")
     })?;
-    tracing::warn!(
-        directory = ?backup.directory(),
-        "the data directory was removed, so it is made again with this server's replicas"
-    );
+    tracing::warn!(directory = ?backup.directory(), "{RESTORED}");
     Ok(())
 }
 

@@ -42,7 +42,7 @@ fn shutdown_keeps_all_objects_if_two_of_three_directories_are_gone() {
     remove_directory(servers[1]);
     move_directory(servers[2]);
     let done = cluster.run(&["shutdown", "--json"]);
-    assert_eq!(outcomes(&done), ["sealed", "sealed", "failed", "stopped"], "{done:?}");
+    assert_eq!(outcomes(&done), ["sealed", "failed", "failed", "stopped"], "{done:?}");
     assert!(done.stderr().contains("saves its log"), "{done:?}");
     exit_status(&mut cluster.up.process);
     // The first server has not relied on the directory that the second has made again.
