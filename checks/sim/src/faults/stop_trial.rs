@@ -141,7 +141,14 @@ impl StopTrial {
                     self.stop(world, machine);
                     (StopPhase::Stopping(done + 1), pause)
                 }
-                StopPhase::Stopping(_) if is_any_running(world) => break,
+                StopPhase::Stopping(_) if is_any_running(world) => {
+                    // With moves, further servers join at any time.
+                    let is_untold =
+                        |at: &usize| world.server(*at).is_some_and(|it| !it.is_sealing());
+                    let untold = Vec::from_iter(world.server_machines().filter(is_untold));
+                    untold.into_iter().for_each(|machine| self.stop(world, machine));
+                    break;
+                }
                 StopPhase::Stopping(_) => {
                     self.restart(world);
                     (StopPhase::Started, Duration::ZERO)
@@ -252,7 +259,7 @@ fn strike(world: &mut World, machine: usize, fault: DirectoryFault) {
     match fault {
         DirectoryFault::Removed | DirectoryFault::Moved => {
             world.with_server(machine, |node, _| {
-                node.is_directory_removed = fault == DirectoryFault::Removed;
+                node.stopping.is_directory_removed = fault == DirectoryFault::Removed;
                 node.backup().into_iter().for_each(|mut it| it.store_mut().set_in_place(false));
             });
         }

@@ -10,6 +10,7 @@ pub mod server;
 mod sessions;
 mod snapshots;
 mod standing_by;
+mod stopping;
 
 use ramkeep_wire::Micros;
 

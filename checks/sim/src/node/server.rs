@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ramkeep_backup::{Backup, BackupConnection, FrameStore, MemoryStore};
+use ramkeep_backup::{Backup, BackupConnection, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{RecoveryId, Replayer, ReplayerStatus};
 use ramkeep_master::store::{Cleaned, WallClock};
@@ -29,6 +29,7 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::frame_disk::DiskWork;
 use super::standing_by::StandingBy;
+use super::stopping::Stopping;
 use super::{FrameDisk, Liar, Lie};
 use crate::connections::{CarrierQueue, ConnectionEvent, Connections, OutboundCarrier};
 use crate::context::{Context, delivered};
@@ -52,16 +53,6 @@ const SCRUBS: [u64; 4] = [200, 1_000, 4_000, 10_000];
 /// The steps and the pause of [`ServerPaces::Steady`].
 const STEADY_STEPS: usize = 20;
 const STEADY_DELAY: Duration = Duration::from_millis(1);
-/// The pause between two calls of `prepare_stop`.
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// A stop that waits for the answers of the backups.
-#[derive(Clone, Copy, Debug)]
-struct PendingStop {
-    next: Micros,
-    /// Whether the server leaves the cluster, as after SIGTERM.
-    leaves: bool,
-}
 
 /// How fast a server's background work goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,13 +102,7 @@ pub struct ServerNode {
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
     mirror: MirrorFile,
-    is_sealing: bool,
-    pending_stop: Option<PendingStop>,
-    /// Whether its directory was removed, and not moved, so that the shell could make it again.
-    pub(crate) is_directory_removed: bool,
-    /// Whether it has begun to leave the cluster, and whether it has finished.
-    is_leaving: bool,
-    has_left: bool,
+    pub(crate) stopping: Stopping,
     pub(crate) standing_by: StandingBy,
     replays: ReplayThreads,
     cleaning: Cleaning,
@@ -212,11 +197,7 @@ impl ServerNode {
             copies: BTreeMap::new(),
             disk: None,
             mirror,
-            is_sealing: false,
-            pending_stop: None,
-            is_directory_removed: false,
-            is_leaving: false,
-            has_left: false,
+            stopping: Stopping::default(),
             standing_by,
             replays,
             cleaning,
@@ -276,42 +257,18 @@ impl ServerNode {
 
     /// The process gets SIGPWR, or an operator's request to stop: its backup begins to seal.
     pub fn seal(&mut self, context: &mut Context<'_>) {
-        if let Some(mut backup) = self.backup() {
-            backup.seal();
-        }
-        self.begin_stop(context, false);
+        self.stop(context, false);
     }
 
     /// The process gets SIGTERM. It leaves and seals when its backups have answered.
     pub fn terminate(&mut self, context: &mut Context<'_>) {
-        match self.stopped || self.is_leaving {
-            true => self.seal(context),
-            false => self.begin_stop(context, true),
-        }
+        self.stop(context, true);
     }
 
-    fn begin_stop(&mut self, context: &mut Context<'_>, leaves: bool) {
-        if !std::mem::replace(&mut self.is_sealing, true) && !self.is_leaving && !self.stopped {
-            self.pending_stop = Some(PendingStop { next: context.now, leaves });
-            self.advance_stop(context);
-            self.perform_all(context);
-        }
+    fn stop(&mut self, context: &mut Context<'_>, leaves: bool) {
+        self.stopping.begin(context, &mut self.core, leaves);
+        self.perform_all(context);
         self.work_disk(context);
-    }
-
-    fn advance_stop(&mut self, context: &mut Context<'_>) {
-        let is_due = |stop: &mut PendingStop| stop.next <= context.now || self.stopped;
-        let Some(stop) = self.pending_stop.take_if(is_due) else { return };
-        if !self.core.prepare_stop(context.now) {
-            self.pending_stop =
-                Some(PendingStop { next: context.now + STOP_POLL_INTERVAL, ..stop });
-            return;
-        }
-        self.save_last_copy(context);
-        if stop.leaves {
-            self.is_leaving = self.core.leave(context.now);
-            self.backup().into_iter().for_each(|mut backup| backup.seal());
-        }
     }
 
     /// `shutdown` asks what a stop would do.
@@ -323,64 +280,34 @@ impl ServerNode {
 
     /// The process begins to leave the cluster. Returns false if it cannot.
     pub fn leave(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.stopped && !self.is_leaving && self.pending_stop.is_none() {
-            self.is_leaving = self.core.leave(context.now);
-            if self.is_leaving && !self.is_sealing {
-                self.save_last_copy(context);
-            }
+        if self.stopping.leave(context, &mut self.core) {
             self.act(context);
         }
-        self.is_leaving
-    }
-
-    /// Tells the peers that this server stops, and saves its log if no backup has it.
-    fn save_last_copy(&mut self, context: &mut Context<'_>) {
-        let Some(last) = self.core.begin_stop(context.now) else { return };
-        if let Some(mut backup) = self.backup().filter(|backup| !backup.store().is_in_place())
-            && self.is_directory_removed
-        {
-            backup.store_mut().set_in_place(true);
-            context.log(format_args!("makes its directory again"));
-        }
-        if last.unsaved_objects().is_some() {
-            let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
-            context.log(format_args!("saves its log: {saved:?}"));
-            if let (Ok(()), Some(ledger), Some(master)) =
-                (saved, &mut context.ledger, self.master())
-            {
-                for message in master.final_log().messages() {
-                    ledger.record_bytes(context.events.now(), master.me(), &message);
-                }
-            }
-        }
+        self.is_leaving()
     }
 
     /// Whether it has begun to leave.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
-        self.is_leaving
+        self.stopping.is_leaving
     }
 
     /// Whether its leaving is over.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.is_leaving && (self.has_left || self.stopped)
+        self.stopping.has_left()
     }
 
     /// Whether it was told to stop.
     #[must_use]
     pub fn is_sealing(&self) -> bool {
-        self.is_sealing
+        self.stopping.is_sealing
     }
 
     /// Whether its seal is over: all is synced, or the disk has failed.
     #[must_use]
     pub fn has_sealed(&self) -> bool {
-        let is_over = |mut backup: MutexGuard<'_, Backup<MemoryStore>>| {
-            backup.is_synced() || backup.disk_report(Micros(0)).error.is_some()
-        };
-        let is_prepared = self.is_sealing && self.pending_stop.is_none();
-        is_prepared && self.is_leaving == self.has_left() && self.backup().is_none_or(is_over)
+        self.stopping.has_sealed(&self.core)
     }
 
     /// Its identity; 0 until it is enlisted.
@@ -428,7 +355,7 @@ impl ServerNode {
             [replays, self.cleaning.next, self.standing_by.next, self.mirror.next_timeout()];
         let deferred =
             self.clients.values().filter_map(|(client, _)| client.session().deferred_until());
-        let stop = self.pending_stop.map(|stop| stop.next);
+        let stop = self.stopping.next_timeout();
         let all = [self.core.next_timeout(), connections, self.sends_at, deferred.min(), stop];
         let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
@@ -616,7 +543,7 @@ impl ServerNode {
             self.standing_by.act(context.now, plane);
         }
         self.send_writes(context.now);
-        self.advance_stop(context);
+        self.stopping.advance(context, &mut self.core);
         loop {
             self.perform_all(context);
             let Some(action) = self.queued.pop() else {
@@ -682,7 +609,7 @@ impl ServerNode {
                 }
                 // The file is looked after at the end of each input.
                 ServerOutput::SaveMirror => {}
-                ServerOutput::Left => self.has_left = true,
+                ServerOutput::Left => self.stopping.is_answered = true,
                 ServerOutput::Pump => {
                     let plane = self.core.plane().expect("a master is pumped");
                     plane.pump(context.now);
@@ -690,12 +617,9 @@ impl ServerNode {
                 ServerOutput::End(end) => {
                     self.check_exit(context, &end);
                     context.log(format_args!("{:?} ends: {end}", self.server()));
-                    if !self.is_leaving && !self.is_sealing {
-                        self.save_last_copy(context);
-                    }
+                    self.stopping.handle_end(context, &mut self.core);
                     self.connections.stop(context);
                     self.stopped = true;
-                    self.advance_stop(context);
                     self.has_diverged = matches!(end, ServerEnd::Diverged);
                 }
             }
