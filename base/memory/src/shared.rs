@@ -205,8 +205,8 @@ impl SharedFile {
         self.inner.check_attached()
     }
 
-    /// Sets the file's times. A sync without changes succeeds even on a file system that is frozen or
-    /// read-only, while this waits or fails there.
+    /// Sets the file's times, and writes them to the disk. A sync without changes succeeds even on a disk
+    /// that is frozen, read-only or broken, while this waits or fails there.
     ///
     /// # Errors
     /// If the file system is read-only, or has an IO error. Other errors say nothing of the disk.
@@ -216,7 +216,8 @@ impl SharedFile {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         match futimens(&self.inner.file, &Timestamps { last_access: now, last_modification: now }) {
             Err(error @ (Errno::ROFS | Errno::IO)) => Err(error.into()),
-            _ => Ok(()),
+            // `fdatasync` would not write the times.
+            _ => self.inner.file.sync_all(),
         }
     }
 

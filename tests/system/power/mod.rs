@@ -3,6 +3,7 @@
 
 mod disks;
 mod outages;
+mod stops;
 mod surroundings;
 
 use std::process::{Command, Stdio};

@@ -44,7 +44,7 @@ mod serving;
 mod settings;
 mod standbys;
 mod starting;
-mod stopping;
+pub(crate) mod stopping;
 mod supervision;
 mod surroundings;
 mod tables;

@@ -22,20 +22,20 @@ use crate::support::{exit_status, single_server, value_of};
 const SMALL: [&str; 4] = ["--servers", "3", "--poll", "never"];
 
 /// A directory for data, and a log in it.
-pub(super) struct Place(TempDir);
+pub(crate) struct Place(TempDir);
 
 impl Place {
-    pub(super) fn on_disk() -> Self {
+    pub(crate) fn on_disk() -> Self {
         let place = Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
         assert!(!is_in_memory(place.0.path()), "build on a disk");
         place
     }
 
-    pub(super) fn in_memory() -> Self {
+    pub(crate) fn in_memory() -> Self {
         Self(tempfile::tempdir_in("/dev/shm").unwrap())
     }
 
-    pub(super) fn data(&self) -> String {
+    pub(crate) fn data(&self) -> String {
         self.0.path().join("data").display().to_string()
     }
 
@@ -48,17 +48,17 @@ impl Place {
         File::create(self.log_path()).unwrap().into()
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap()
     }
 
     /// The number of lines in the log that have all these words.
-    pub(super) fn count(&self, words: &[&str]) -> usize {
+    pub(crate) fn count(&self, words: &[&str]) -> usize {
         let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
         self.log().lines().filter(has_all).count()
     }
 
-    pub(super) fn up(&self, flags: &[&str]) -> Cluster {
+    pub(crate) fn up(&self, flags: &[&str]) -> Cluster {
         let data = self.data();
         let flags = [&SMALL[..], &["--data", &data], flags].concat();
         Cluster::start_logging(&flags, self.logging())
@@ -72,13 +72,13 @@ impl Place {
         words.chain([self.data()]).collect()
     }
 
-    pub(super) fn join(&self, cluster: &Cluster, more: &str) -> Apart {
+    pub(crate) fn join(&self, cluster: &Cluster, more: &str) -> Apart {
         let flags = self.server(&cluster.coordinators, more);
         Apart::start_logging(&Vec::from_iter(flags.iter().map(String::as_str)), self.logging())
     }
 }
 
-pub(super) fn outcomes(done: &CommandOutput) -> Vec<String> {
+pub(crate) fn outcomes(done: &CommandOutput) -> Vec<String> {
     let report: Value = done.stdout().parse().unwrap();
     let all = report["processes"].as_array().unwrap().iter();
     all.map(|server| server["outcome"].as_str().unwrap().to_owned()).collect()
@@ -90,7 +90,7 @@ fn state_of(cluster: &Cluster, id: u64) -> Value {
     servers.find(|server| server["id"] == id).unwrap()["state"].clone()
 }
 
-pub(super) fn fill(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn fill(cluster: &Cluster) -> Vec<String> {
     cluster.create_spread_table("t");
     let loaded = cluster.run_with(&["load", "-", "--table", "t"], &b"row\n".repeat(300));
     assert_eq!(loaded.code(), 0, "{loaded:?}");
@@ -98,7 +98,7 @@ pub(super) fn fill(cluster: &Cluster) -> Vec<String> {
     objects(cluster)
 }
 
-pub(super) fn objects(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn objects(cluster: &Cluster) -> Vec<String> {
     let scanned = cluster.run(&["scan", "t", "--json", "--deadline", "30s"]);
     let mut all = Vec::from_iter(scanned.stdout().lines().map(str::to_owned));
     assert_eq!(all.len(), 299, "{scanned:?}");
