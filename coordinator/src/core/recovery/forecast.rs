@@ -202,7 +202,8 @@ impl<'a> AfterLoss<'a> {
             "the server that recovers its data needs {copies} other servers with backups, but \
              would have {left}: start {lacking} more"
         );
-        if left > 0 {
+        // After a stop of all servers, the minimum applies only when the wait for late ones is over.
+        if (1..self.view.state.min_replicas().into()).contains(&left) {
             text += &format!(", or allow fewer copies with `ramkeep min-replicas {left}`");
         }
         Some((lacking as u64, text))
