@@ -13,7 +13,7 @@ use ramkeep_wire::directory::{FRAMES, JOURNAL};
 use ramkeep_wire::stop::StopResponse;
 
 /// Interval between checks of the directory.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -21,9 +21,9 @@ const WARN_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) const LOST_FILES: &str =
     "its data directory was moved, removed or replaced, so a restart will not find its files";
 
-const SERVER_ADVICE: &str = "this server's replicas end with its process, unless it stops in order \
-    and can make the directory again. Unless `ramkeep status` says that it has a last copy, restart \
-    it with an empty directory, or with the one that it has made";
+const SERVER_ADVICE: &str = "this server's replicas end with its process. Unless `ramkeep status` \
+    says that it has a last copy, restart it with an empty directory, so that the cluster copies \
+    them again";
 const COORDINATOR_ADVICE: &str = "this coordinator's journal ends with its process. While most \
     other coordinators run with their directories, restart it with an empty directory and without \
     --new-cluster, so that its group adds it again";

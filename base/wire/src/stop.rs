@@ -7,6 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::ServerId;
 use crate::last_copy::LastCopies;
 
 /// The payload of `Kind::StopRequest`.
@@ -62,8 +63,34 @@ pub struct StopForecast {
     pub copies: LastCopies,
     /// The segments that the server would write into its own frames.
     pub segments: u32,
-    /// Why those copies would not outlast the stop.
+    /// Why the server cannot keep a last copy, whether it has one or not.
     pub obstacle: Option<StopObstacle>,
+}
+
+impl StopForecast {
+    /// Whether the server's replicas may end with it. Such servers must stop first. If a sound backup
+    /// stopped before them, they would go on with each other, and move their logs off that backup.
+    #[must_use]
+    pub fn loses_replicas(&self) -> bool {
+        use StopObstacle::{FailedDisk, HungDisk, LostDirectory};
+        matches!(self.obstacle, Some(LostDirectory | FailedDisk | HungDisk))
+    }
+
+    /// Adds the logs of masters that have made no forecast. They may have crashed a moment ago.
+    pub fn add_silent(&mut self, masters: &[ServerId]) {
+        if self.loses_replicas() {
+            let logs = &mut self.copies.in_directories;
+            logs.extend(masters);
+            logs.sort_unstable();
+            logs.dedup();
+        }
+    }
+
+    /// Why the stop may lose a last copy.
+    #[must_use]
+    pub fn danger(&self) -> Option<StopObstacle> {
+        self.obstacle.filter(|_| !self.copies.is_empty())
+    }
 }
 
 /// Why a server cannot keep a last copy.

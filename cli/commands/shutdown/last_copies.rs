@@ -8,24 +8,48 @@ use ramkeep_command_runtime::{CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_monitor::Process;
 use ramkeep_monitor::last_copies::{last_copies, will_lose_replicas};
 use ramkeep_rpc::{Caller, Identity};
-use ramkeep_wire::coordinator::{ClusterStatus, ServerReport};
+use ramkeep_wire::coordinator::{ClusterStatus, ServerEntry, ServerReport};
 use ramkeep_wire::copies::CopyCount;
 use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::last_copy::LogCopies;
 use ramkeep_wire::stop::{StopForecast, StopObstacle};
 use ramkeep_wire::{ProtocolVersion, ServerId};
 use tokio::task::JoinSet;
 
 use super::CHECK_TIMEOUT;
 use super::target::{StopTarget, forecast};
+use crate::process::data_watch;
 
 /// The time that a slow disk gets to save one segment.
 const TIME_PER_SEGMENT: Duration = Duration::from_millis(200);
+/// How long a server may take to report that its directory is lost.
+const REPORT_DELAY: Duration =
+    data_watch::CHECK_INTERVAL.saturating_add(Duration::from_millis(200));
 
 type Forecasts = BTreeMap<ServerId, StopForecast>;
 
-/// What a stop would do to each server that has answered. The servers find that out as their stop will,
-/// unless one is below version 18.
+/// What a stop would do to each server that has answered.
 pub(super) async fn forecasts(
+    leader: &CoordinatorClient,
+    status: &ClusterStatus,
+    targets: &[StopTarget],
+    identity: &Identity,
+) -> Result<Forecasts, Failure> {
+    let mut forecasts = ask_all(leader, status, targets, identity).await?;
+    // The servers may not have heard of a crash yet, nor the leader.
+    let has_data = |entry: &&ServerEntry| {
+        LogCopies::of_crashed(entry).is_some()
+            || status.tablets.iter().any(|tablets| tablets.owner == entry.server)
+    };
+    let masters = status.servers.iter().map(|report| &report.entry).filter(has_data);
+    let silent = masters.map(|entry| entry.server).filter(|id| !forecasts.contains_key(id));
+    let silent = Vec::from_iter(silent);
+    forecasts.values_mut().for_each(|forecast| forecast.add_silent(&silent));
+    Ok(forecasts)
+}
+
+/// The servers find out their forecasts as their stop will, unless one is below version 18.
+async fn ask_all(
     leader: &CoordinatorClient,
     status: &ClusterStatus,
     targets: &[StopTarget],
@@ -33,21 +57,26 @@ pub(super) async fn forecasts(
 ) -> Result<Forecasts, Failure> {
     let servers =
         targets.iter().filter_map(|it| Some((it.party.as_server()?, it.caller()?.clone())));
-    let servers: Vec<(ServerId, Caller)> = servers.collect();
+    let mut servers: Vec<(ServerId, Caller)> = servers.collect();
     if servers.iter().any(|(_, it)| it.link().version() < Kind::StopForecastRequest.since()) {
+        tokio::time::sleep(REPORT_DELAY).await;
         let copies = leader.copies().await?;
         let processes = survey_servers(status, identity).await;
         let estimate = |server| estimate(server, status, &copies, &processes);
         return Ok(status.servers.iter().filter_map(estimate).collect());
     }
-    let ask = |(server, caller)| async move {
-        let found = forecast(caller, CHECK_TIMEOUT).await.map_err(|why| {
-            Failure::new(format_args!("server {server} does not say what a stop would do ({why})"))
-        });
-        Ok((server, found?))
-    };
-    let asking: JoinSet<_> = servers.into_iter().map(ask).collect();
-    asking.join_all().await.into_iter().collect()
+    // A server that ends meanwhile may have vouched for others, so those are asked again.
+    loop {
+        let ask = |(server, caller): (ServerId, Caller)| async move {
+            Some((server, forecast(caller, CHECK_TIMEOUT).await?))
+        };
+        let asking: JoinSet<_> = servers.iter().cloned().map(ask).collect();
+        let forecasts = Forecasts::from_iter(asking.join_all().await.into_iter().flatten());
+        if forecasts.len() == servers.len() {
+            return Ok(forecasts);
+        }
+        servers.retain(|(server, _)| forecasts.contains_key(server));
+    }
 }
 
 /// Judges a server by the leader's counts and the reports of all servers.
@@ -72,14 +101,12 @@ fn estimate(
     let segments = heartbeat.and_then(|it| it.master).filter(|_| saves).map_or(0, |it| it.segments);
     let frames = heartbeat.and_then(|it| it.backup).unwrap_or_default();
     let cannot_save = process.version.is_some_and(|version| version < ProtocolVersion::V17);
-    let obstacle = if copies.is_empty() {
-        None
-    } else if saves && (cannot_save || counted.in_memory.is_empty()) {
-        Some(StopObstacle::TooOld)
-    } else if process.report.as_ref().is_some_and(|report| report.has_lost_files) {
+    let obstacle = if process.report.as_ref().is_some_and(|report| report.has_lost_files) {
         Some(StopObstacle::LostDirectory)
     } else if will_lose_replicas(process) {
         Some(StopObstacle::FailedDisk)
+    } else if saves && (cannot_save || counted.in_memory.is_empty()) {
+        Some(StopObstacle::TooOld)
     } else {
         (frames.frames.saturating_sub(frames.used) < segments).then_some(StopObstacle::NoRoom)
     };
@@ -109,7 +136,7 @@ pub(super) fn check(
 }
 
 fn refusal(server: ServerId, forecast: &StopForecast) -> Option<String> {
-    let why = forecast.obstacle?;
+    let why = forecast.danger()?;
     Some(match forecast.copies.in_memory.is_empty() {
         false => format!(
             "no running backup has all data of server {server} in a sound directory, and it cannot save its log, because {why}; \
@@ -118,7 +145,7 @@ fn refusal(server: ServerId, forecast: &StopForecast) -> Option<String> {
         ),
         true => format!(
             "server {server} may have the last copy of {}, and {why}; nothing was stopped. Wait until \
-             `ramkeep recovery list` is empty, or pass --discard-data",
+             that data is served and copied again, or pass --discard-data",
             forecast.copies
         ),
     })

@@ -24,7 +24,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::envelope::Kind;
-use ramkeep_wire::stop::Storage;
+use ramkeep_wire::stop::{StopForecast, Storage};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -73,9 +73,17 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
         ));
     }
     // The coordinators stop last, so that the leader keeps the hold while servers seal.
-    let (servers, coordinators) = targets.into_iter().partition(StopTarget::is_server);
+    let (servers, coordinators): (Vec<_>, _) = targets.into_iter().partition(StopTarget::is_server);
+    let (unsound, sound) = servers.into_iter().partition(|server| {
+        let forecast = server.party.as_server().and_then(|id| forecasts.get(&id));
+        forecast.is_some_and(StopForecast::loses_replicas)
+    });
     let deadline = args.connect.deadline;
-    let mut stopped = stop_all("servers have sealed", servers, deadline + saving, args).await;
+    let mut stopped = Vec::new();
+    for servers in [unsound, sound] {
+        stopped.extend(stop_all("servers have sealed", servers, deadline + saving, args).await);
+    }
+    stopped.sort_by_key(|process| role_and_id(process.party));
     stopped.extend(stop_all("coordinators have stopped", coordinators, deadline, args).await);
     drop(hold);
     report(&stopped, output)
@@ -178,11 +186,14 @@ fn report(stopped: &[StoppedProcess], output: Printer) -> Result<(), Failure> {
     }
     output.line(table.to_string().trim_end(), &json)?;
     let has_failed = |process: &StoppedProcess| matches!(process.outcome, StopOutcome::Failed(_));
-    let advice = if stopped.iter().any(has_failed) {
-        "check the disk of a server that failed, and send SIGTERM to each that still runs"
-    } else {
-        "send SIGTERM to each that still runs"
-    };
+    let may_run = |process: &StoppedProcess| !process.outcome.is_good() && !has_failed(process);
+    let advice = [
+        (stopped.iter().any(has_failed), "check the disk and the directory of each that failed"),
+        (stopped.iter().any(may_run), "send SIGTERM to each that still runs"),
+    ];
+    let advice =
+        Vec::from_iter(advice.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
+    let advice = advice.join(", and ");
     Err(Failure::new(format_args!(
         "{} did not stop well, and the other processes have stopped; {advice}",
         named(bad)

@@ -126,15 +126,14 @@ impl StopTarget {
     }
 }
 
-/// Asks a server what a stop would do, until it has heard from its backups.
-pub(super) async fn forecast(caller: Caller, time_limit: Duration) -> Result<StopForecast, String> {
+/// Asks a server what a stop would do, until it has heard from its backups. `None` if it does not answer.
+pub(super) async fn forecast(caller: Caller, time_limit: Duration) -> Option<StopForecast> {
     let mut anew = true;
     loop {
         let payload = postcards::encode(&std::mem::take(&mut anew));
-        let answer = caller.call(Kind::StopForecastRequest, &payload, time_limit).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        match postcards::decode(&answer).map_err(|error| error.to_string())? {
-            Some(forecast) => return Ok(forecast),
+        let answer = caller.call(Kind::StopForecastRequest, &payload, time_limit).await.ok()?;
+        match postcards::decode(&answer).ok()? {
+            Some(forecast) => return Some(forecast),
             None => sleep(POLL_INTERVAL).await,
         }
     }
