@@ -27,9 +27,6 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The segments of a log that are saved between two syncs, so that each sync ends in time.
 const SAVED_PER_SYNC: usize = 16;
 
-/// Whatever has removed a directory may do so again, so the operator must not hear that all is well.
-const RESTORED: &str = "its data directory was removed, so it is made again with its replicas";
-
 type Holdings = LastHoldings<MappedStore>;
 
 pub(crate) struct Sealer {
@@ -52,7 +49,6 @@ impl Sealer {
         let hold = (cause == StopCause::Signal(StopSignal::Power))
             .then(|| CrashHold::start(self.coordinators.clone(), self.identity.clone()));
         let held = async { Some(hold.as_ref()?.is_granted_within(HOLD_TIMEOUT).await) };
-        let was_in_place = self.is_in_place();
         // Both at once: the power is failing, so the seal must not wait for a coordinator.
         let (sealed, _) = tokio::join!(self.seal(last), held);
         let sealed = ended.and(sealed);
@@ -68,17 +64,13 @@ impl Sealer {
         if let Some(who) = who {
             tracing::info!(target: "audit", who, what = "stop", outcome);
         }
+        let is_in_place = self.backup.as_ref().is_none_or(BackupService::is_in_place);
         self.requests.answer(match sealed {
-            Ok(_) if !self.is_in_place() => StopResponse::Failed(LOST_FILES.to_owned()),
-            Ok(_) if !was_in_place => StopResponse::Failed(RESTORED.to_owned()),
-            Ok(_) => StopResponse::Stopped,
+            Ok(_) if is_in_place => StopResponse::Stopped,
+            Ok(_) => StopResponse::Failed(LOST_FILES.to_owned()),
             Err(_) => StopResponse::Failed(outcome),
         });
         sealed.map(drop)
-    }
-
-    fn is_in_place(&self) -> bool {
-        self.backup.as_ref().is_none_or(BackupService::is_in_place)
     }
 
     /// Seals, saves the last copies, and returns how long that took. The server answers meanwhile.
@@ -93,23 +85,14 @@ impl Sealer {
         let replicas = replicas?;
         let backup = self.backup.clone();
         let sealed = tokio::task::spawn_blocking(move || {
-            let backup = backup.as_ref();
             match last.filter(|last| !last.copies.is_empty()) {
-                Some(last) => replicas
-                    .and_then(|()| save_log(&last, backup))
-                    .and_then(|()| restore_directory(backup))
-                    .map_err(|why| loss(&last, &why)),
-                None => {
-                    replicas.map_err(|why| {
-                        format!(
-                            "cannot seal the replicas in --data: {why}; after a reboot the cluster \
-                             needs their other copies. Check that disk"
-                        )
-                    })?;
-                    // Other servers have these replicas too.
-                    restore_directory(backup).unwrap_or_else(|why| tracing::warn!("{why}"));
-                    Ok(())
-                }
+                Some(last) => keep_last_copies(&last, replicas, backup.as_ref()),
+                None => replicas.map_err(|why| {
+                    format!(
+                        "cannot seal the replicas in --data: {why}; after a reboot the cluster needs \
+                         their other copies. Check that disk"
+                    )
+                }),
             }
         });
         sealed.await?.map_err(Failure::new)?;
@@ -119,6 +102,23 @@ impl Sealer {
 
 fn sync(backup: Option<&BackupService>) -> Result<(), String> {
     backup.map_or(Ok(()), BackupService::seal).map_err(|error| error.to_string())
+}
+
+/// Saves the log if the replicas are `sealed`. Fails unless the next process would find all last copies.
+fn keep_last_copies(
+    last: &Holdings,
+    sealed: Result<(), String>,
+    backup: Option<&BackupService>,
+) -> Result<(), String> {
+    sealed.and_then(|()| save_log(last, backup)).map_err(|why| loss(last, &why))?;
+    if backup.is_none_or(BackupService::is_in_place) {
+        return Ok(());
+    }
+    Err(format!(
+        "{LOST_FILES}. They may be the last copy of {}. If it was moved, it has all data: move it \
+         back. Otherwise that data is LOST, unless other backups return with their directories",
+        last.copies
+    ))
 }
 
 fn save_log(last: &Holdings, backup: Option<&BackupService>) -> Result<(), String> {
@@ -132,20 +132,6 @@ fn save_log(last: &Holdings, backup: Option<&BackupService>) -> Result<(), Strin
     let step = || sync(backup).inspect(|()| systemd::extend_stop());
     last.save_log(clock::now, SAVED_PER_SYNC, step).map_err(|error| error.to_string())?;
     sync(backup)
-}
-
-/// Makes a removed directory again. No server knows that its replicas are spare: the disk of their master
-/// may have failed, and its other backups may have lost their directories too.
-fn restore_directory(backup: Option<&BackupService>) -> Result<(), String> {
-    let Some(backup) = backup.filter(|backup| !backup.is_in_place() && backup.has_replicas())
-    else {
-        return Ok(());
-    };
-    backup.restore_directory(systemd::extend_stop).map_err(|error| {
-        format!("its data directory is lost, and cannot be made again ({error})")
-    })?;
-    tracing::warn!(directory = ?backup.directory(), "{RESTORED}");
-    Ok(())
 }
 
 /// Says what is lost because the last copies cannot be kept.

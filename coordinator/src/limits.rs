@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::Backoff;
+pub use ramkeep_wire::checkup::CHECKUP_INTERVAL;
 use ramkeep_wire::coordinator::{MAX_DOMAIN_NAME, MAX_RENAMED};
 use ramkeep_wire::limits::{
     MAX_ADDRESS, MAX_ASSERTED_DEAD, MAX_GIVEN_UP, MAX_PAYLOAD, MAX_REPLICAS, MAX_SEGMENTS_PER_LOG,
@@ -130,8 +131,6 @@ pub const STEP_DOWN_COOLDOWN: Duration = Duration::from_secs(60);
 /// doubles whenever the server is taken out again.
 pub const PROBATION: Backoff =
     Backoff { min: Duration::from_secs(3), max: Duration::from_secs(48) };
-/// The interval between the checkups of a server.
-pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest interval between checkups while something waits for their answers.
 pub const MIN_CHECKUP_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a follower's answer to a checkup counts.

@@ -188,6 +188,8 @@ planted::mutants! {
     GAPS_EXCUSE_FOR_EVER = "gaps-excuse-for-ever",
     /// Coordinator: takes out a server whose failed disk has the last copy of a crashed master's log.
     TAKE_OUT_LAST_REPLICA = "take-out-last-replica",
+    /// Leader: the only server with a sound directory is declared crashed, and the others take over.
+    GIVE_UP_LAST_DIRECTORY = "give-up-last-directory",
     /// Leader: takes a decision that a coordinator has learned for one that its disk has.
     LEARNED_IS_STORED = "learned-is-stored",
 }

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ramkeep_memory::{RegionTaken, SharedFile, SharedFileError};
@@ -23,10 +23,10 @@ use crate::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FORMAT, FRAME_FILE, Geometry, HEADER, LayoutError,
     SUPERBLOCK_AREA, Superblock,
 };
-use crate::mapped::MappedStore;
+use crate::mapped::{FilePlace, MappedStore};
 use crate::store::{Area, FrameStore};
 
-pub(super) const NEW_FRAME_FILE: &str = "frames.new";
+const NEW_FRAME_FILE: &str = "frames.new";
 
 /// Why a frame directory cannot be used. The messages suggest a remedy where one exists.
 #[derive(Debug, thiserror::Error)]
@@ -167,7 +167,9 @@ pub(super) fn open(
             let _ = fs::remove_file(directory.join(NEW_FRAME_FILE));
         })?
     };
-    let store = MappedStore::new(&file, geometry)?;
+    let mut store = MappedStore::new(&file, geometry)?;
+    let found = fs::metadata(&path).map_err(at(&path))?;
+    store.place = Some(FilePlace { path: path.clone(), file: (found.dev(), found.ino()) });
     let backup = Backup::open(store, boot, now).map_err(not_ours(&path))?;
     Ok((backup, file, lock))
 }
@@ -183,7 +185,7 @@ fn check_role(directory: &Path, frames: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-pub(super) fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
+fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
     take_directory(directory).map_err(at(directory))?;
     let opened = File::open(directory).map_err(at(directory))?;
     match opened.try_lock() {
@@ -215,7 +217,7 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<SharedFi
 }
 
 /// Syncs a directory and those above it, which may be new too.
-pub(super) fn sync_names(directory: &Path) -> io::Result<()> {
+fn sync_names(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()?;
     for above in fs::canonicalize(directory)?.ancestors().skip(1) {
         // A directory that this user cannot open or sync was not made by this process.

@@ -2,7 +2,6 @@
 
 mod directory;
 mod disk_threads;
-mod frame_file;
 mod prefaulter;
 mod service;
 

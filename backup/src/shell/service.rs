@@ -1,8 +1,7 @@
 //! The backup as an RPC service. It takes its lock for each envelope, after the envelope's
 //! checksum is verified.
 
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,6 @@ use ramkeep_wire::limits::MAX_UNSENT;
 
 use super::directory::{self, DirectoryLock, OpenError};
 use super::disk_threads::DiskThreads;
-use super::frame_file::FrameFile;
 use super::prefaulter::{Prefaulter, Stock};
 use crate::core::Backup;
 use crate::disk::DiskOptions;
@@ -57,7 +55,7 @@ struct BackupState {
     prefaulter: Prefaulter,
     disk: Option<DiskThreads>,
     core: Arc<Mutex<Backup<MappedStore>>>,
-    file: FrameFile,
+    directory: PathBuf,
     _lock: DirectoryLock,
 }
 
@@ -76,9 +74,6 @@ impl BackupService {
     ) -> Result<Self, OpenError> {
         let (mut core, file, lock) = directory::open(directory, geometry, now)?;
         core.set_disk_options(options);
-        let (frame_file, place) = FrameFile::open(directory)
-            .map_err(|error| OpenError::Io { path: directory.to_owned(), error })?;
-        core.store_mut().place = Some(place);
         let stats = core.stats();
         tracing::info!(
             directory = %directory.display(),
@@ -96,7 +91,7 @@ impl BackupService {
                 prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Threads)?,
                 disk: DiskThreads::start(&core, file, geometry).map_err(OpenError::Threads)?,
                 core,
-                file: frame_file,
+                directory: directory.to_owned(),
                 _lock: lock,
             }),
         })
@@ -141,29 +136,13 @@ impl BackupService {
     /// The directory of the frames, which this process has locked.
     #[must_use]
     pub fn directory(&self) -> &Path {
-        &self.shared.file.directory
+        &self.shared.directory
     }
 
     /// Whether the next process would find the frames.
     #[must_use]
     pub fn is_in_place(&self) -> bool {
         self.shared.core.lock().store().is_in_place()
-    }
-
-    #[must_use]
-    pub fn has_replicas(&self) -> bool {
-        self.shared.core.lock().masters_of_replicas().next().is_some()
-    }
-
-    /// Makes a removed directory again, with all frames. Call it after the seal. `progress` is called
-    /// from time to time.
-    ///
-    /// # Errors
-    /// If the directory was moved or replaced instead, or the frames cannot be written.
-    pub fn restore_directory(&self, progress: impl Fn()) -> io::Result<()> {
-        let place = self.shared.file.restore(progress)?;
-        self.shared.core.lock().store_mut().place = Some(place);
-        Ok(())
     }
 
     /// The disk under the frames, for `status`.

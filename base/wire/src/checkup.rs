@@ -13,6 +13,8 @@ use crate::time::Micros;
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 /// A disk that has had nothing to sync for this long gets a sync, so that its failure shows.
 pub const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between the checkups of a server.
+pub const CHECKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// With default settings, the leader takes out a sick server within this time.
 pub const TAKE_OUT_TIME: Duration = Duration::from_secs(5);
 /// The same if old connections carry small messages, so that only a path test shows the fault.

@@ -117,12 +117,19 @@ impl FailureDetector {
         now < self.holds_crashes_until
     }
 
-    /// Checks all servers. Returns those to probe, and those to declare crashed.
+    /// Those of these servers whose crash is not being declared.
+    pub(super) fn staying_among(&self, servers: &[ServerId]) -> Vec<ServerId> {
+        servers.iter().copied().filter(|server| !self.is_declaring(*server)).collect()
+    }
+
+    /// Checks all servers. Returns those to probe, and those to declare crashed. The last of the `scarce`
+    /// servers is only probed.
     pub(super) fn check(
         &mut self,
         now: Micros,
         state: &State,
         lacks_coordinator: bool,
+        scarce: &[ServerId],
     ) -> (Vec<ServerId>, Vec<ServerId>) {
         let suspected = self.watches.values().filter(|watch| watch.is_suspected()).count();
         let grace = self.grace.at(now, suspected, self.watches.len());
@@ -132,6 +139,7 @@ impl FailureDetector {
         let spares_last = state.replicas() > 0
             && self.watches.len() == 1
             && !self.watches.keys().any(|server| self.has_ended(*server));
+        let mut staying = self.staying_among(scarce);
         let mut probed = Vec::new();
         let mut dead = Vec::new();
         for (server, watch) in self.watches.iter_mut().filter(|(_, watch)| !watch.declaring) {
@@ -143,10 +151,12 @@ impl FailureDetector {
                 // It may still be starting, or looking for this leader.
                 false => MAX_GRACE,
             };
+            let is_held = now < self.holds_crashes_until || spares_last || staying == [*server];
             match watch.check_liveness(now, state.suspect_after(), grace, first_grace) {
                 DetectorVerdict::Healthy | DetectorVerdict::Wait => {}
-                DetectorVerdict::Dead if now >= self.holds_crashes_until && !spares_last => {
+                DetectorVerdict::Dead if !is_held => {
                     watch.declaring = true;
+                    staying.retain(|other| other != server);
                     dead.push(*server);
                 }
                 DetectorVerdict::Probe | DetectorVerdict::Dead => {

@@ -16,7 +16,6 @@ fn remove_directory(server: &Member) {
     fs::remove_dir_all(directory_of(server)).unwrap();
 }
 
-/// Its server cannot make it again, because it still has all replicas.
 fn move_directory(server: &Member) {
     let directory = directory_of(server);
     fs::rename(&directory, format!("{directory}.moved")).unwrap();
@@ -38,15 +37,12 @@ fn shutdown_keeps_all_objects_if_two_of_three_directories_are_gone() {
     let mut cluster = place.up(&["--coordinators", "1"]);
     let before = fill(&cluster);
     let servers = cluster.of_role("server");
-    let removed = directory_of(servers[1]);
     remove_directory(servers[1]);
     move_directory(servers[2]);
     let done = cluster.run(&["shutdown", "--json"]);
     assert_eq!(outcomes(&done), ["sealed", "failed", "failed", "stopped"], "{done:?}");
     assert!(done.stderr().contains("saves its log"), "{done:?}");
     exit_status(&mut cluster.up.process);
-    // The first server has not relied on the directory that the second has made again.
-    fs::remove_dir_all(removed).unwrap();
     assert_eq!(objects(&place.up(&["--coordinators", "1"])), before);
 }
 
@@ -100,18 +96,19 @@ fn signals_keep_all_objects_wherever_the_last_directory_comes_in_their_order() {
 
 #[test]
 #[ignore = "long"]
-fn servers_that_take_over_from_the_last_directory_make_their_own_again() {
+fn nobody_takes_over_from_the_last_sound_directory() {
     let place = Place::on_disk();
     let cluster = place.up(&[]);
-    fill(&cluster);
+    let before = fill(&cluster);
     let servers = cluster.of_role("server");
     servers[1..].iter().for_each(|server| remove_directory(server));
     terminate(servers[0]);
-    // Only the two others have this write, and all that the first server had.
-    cluster.json(&["put", "t", "1", "changed", "--deadline", "30s"]);
-    let before = objects(&cluster);
+    await_that("status says why", || {
+        cluster.run(&["status"]).stdout().contains("none has a sound directory")
+    });
+    cluster.run(&["put", "t", "7", "lost", "--deadline", "4s"]).assert_failed(4, "in time");
+    assert_eq!(place.count(&["declared crashed"]), 0, "{}", place.log());
     servers[1..].iter().for_each(|server| terminate(server));
-    assert!(place.count(&["so it is made again"]) > 0, "{}", place.log());
     end(cluster);
     assert_eq!(objects(&place.up(&[])), before);
 }

@@ -5,11 +5,13 @@
 //! 1. All keys take writes within [`WRITES_AFTER_START`] of the start, and nobody accepts a loss (SAFETY 136).
 //! 2. `shutdown` refuses only if something is wrong with a directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::last_copy::LogCopies;
+use ramkeep_wire::stop::StopForecast;
+use ramkeep_wire::{Micros, ServerId};
 
 use super::cuts::describe_cluster;
 use super::sickness::kill;
@@ -26,10 +28,7 @@ const WRITES_AFTER_START: Duration = Duration::from_secs(50);
 /// What happens to a server before the stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectoryFault {
-    /// The server can make its directory again.
-    Removed,
-    /// The server cannot, and nobody moves the directory back.
-    Moved,
+    LostDirectory,
     FailedDisk,
     /// The server is killed, so the cluster is degraded. It returns with its directory after the stop.
     Killed,
@@ -76,6 +75,7 @@ pub(crate) struct StopTrial {
     phase: StopPhase,
     /// When the phase has begun, or will begin.
     since: Micros,
+    forecasts: BTreeMap<usize, StopForecast>,
     /// Whether `shutdown` has refused.
     pub(crate) is_refused: bool,
 }
@@ -84,7 +84,8 @@ impl StopTrial {
     pub(crate) fn new(world: &mut World, plan: StopPlan) -> Self {
         let since = world.events.now() + plan.calm;
         let canary = Canary::new(world);
-        Self { plan, canary, phase: StopPhase::Striking(0), since, is_refused: false }
+        let forecasts = BTreeMap::new();
+        Self { plan, canary, phase: StopPhase::Striking(0), since, forecasts, is_refused: false }
     }
 
     /// Acts and checks. Returns true when all keys have taken writes after the start.
@@ -122,6 +123,7 @@ impl StopTrial {
                     (StopPhase::Striking(done + 1), pause)
                 }
                 StopPhase::Striking(_) if self.plan.manner == StopManner::Shutdown => {
+                    self.forecasts.clear();
                     let listed = world.server_machines().filter(|at| is_enlisted(world, *at));
                     (self.forecast(world, listed.collect(), true)?, Duration::ZERO)
                 }
@@ -138,6 +140,9 @@ impl StopTrial {
                 },
                 StopPhase::Stopping(done) if done < self.plan.order.len() => {
                     let (machine, pause) = self.plan.order[done];
+                    if !self.stops_early(machine) && self.stop_the_early(world) {
+                        break;
+                    }
                     self.stop(world, machine);
                     (StopPhase::Stopping(done + 1), pause)
                 }
@@ -183,20 +188,46 @@ impl StopTrial {
             let forecast = world.with_server(machine, |node, context| node.forecast(context, anew));
             let Some(forecast) = forecast.flatten() else { continue };
             servers.remove(&machine);
-            if forecast.obstacle.is_some() {
-                if self.plan.faults.iter().all(|(_, fault, _)| *fault == DirectoryFault::Killed) {
-                    return Err(format!("shutdown refuses without a reason: {forecast:?}"));
-                }
-                self.is_refused = true;
-                self.repair(world);
-                return Ok(StopPhase::Started);
-            }
+            self.forecasts.insert(machine, forecast);
         }
-        Ok(if servers.is_empty() {
-            StopPhase::Stopping(0)
-        } else {
-            StopPhase::Forecasting(servers)
-        })
+        if !servers.is_empty() {
+            return Ok(StopPhase::Forecasting(servers));
+        }
+        let silent = self.silent_masters(world);
+        self.forecasts.values_mut().for_each(|forecast| forecast.add_silent(&silent));
+        let Some(forecast) = self.forecasts.values().find(|it| it.danger().is_some()) else {
+            return Ok(StopPhase::Stopping(0));
+        };
+        if self.plan.faults.iter().all(|(_, fault, _)| *fault == DirectoryFault::Killed) {
+            return Err(format!("shutdown refuses without a reason: {forecast:?}"));
+        }
+        self.is_refused = true;
+        self.repair(world);
+        Ok(StopPhase::Started)
+    }
+
+    /// The masters with data that have made no forecast.
+    fn silent_masters(&self, world: &World) -> Vec<ServerId> {
+        let Some(state) = inspect::recorded(world) else { return Vec::new() };
+        let has_answered = |id| {
+            self.forecasts.keys().any(|at| world.server(*at).is_some_and(|it| it.server() == id))
+        };
+        let list = state.server_list();
+        let crashed = list.servers.iter().filter_map(LogCopies::of_crashed).map(|log| log.master);
+        crashed.chain(state.tables().owners()).filter(|id| !has_answered(*id)).collect()
+    }
+
+    /// Whether `shutdown` stops this server before the others.
+    fn stops_early(&self, machine: usize) -> bool {
+        self.forecasts.get(&machine).is_some_and(StopForecast::loses_replicas)
+    }
+
+    /// Stops those servers. Returns whether any still runs.
+    fn stop_the_early(&self, world: &mut World) -> bool {
+        let is_early = |at: &usize| self.stops_early(*at) && world.server(*at).is_some();
+        let early = Vec::from_iter(world.server_machines().filter(is_early));
+        early.iter().for_each(|machine| self.stop(world, *machine));
+        !early.is_empty()
     }
 
     fn hold_crashes(&self, world: &mut World) {
@@ -257,11 +288,10 @@ impl StopTrial {
 fn strike(world: &mut World, machine: usize, fault: DirectoryFault) {
     world.log(format_args!("-- before the stop: {fault:?} on machine {machine}"));
     match fault {
-        DirectoryFault::Removed | DirectoryFault::Moved => {
-            world.with_server(machine, |node, _| {
-                node.stopping.is_directory_removed = fault == DirectoryFault::Removed;
-                node.backup().into_iter().for_each(|mut it| it.store_mut().set_in_place(false));
-            });
+        DirectoryFault::LostDirectory => {
+            if let Some(mut backup) = world.backup(machine) {
+                backup.store_mut().set_in_place(false);
+            }
         }
         DirectoryFault::FailedDisk => {
             world.change_disk(machine, |disk| disk.trouble = Some(DiskTrouble::Fails));

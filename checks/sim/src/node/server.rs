@@ -102,7 +102,7 @@ pub struct ServerNode {
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
     mirror: MirrorFile,
-    pub(crate) stopping: Stopping,
+    stopping: Stopping,
     pub(crate) standing_by: StandingBy,
     replays: ReplayThreads,
     cleaning: Cleaning,

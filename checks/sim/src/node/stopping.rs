@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_backup::{FrameStore, MemoryStore};
+use ramkeep_backup::MemoryStore;
 use ramkeep_server::core::ServerCore;
 use ramkeep_wire::Micros;
 
@@ -24,7 +24,7 @@ struct PendingStop {
 
 /// How far a server has come with its stop.
 #[derive(Debug, Default)]
-pub(crate) struct Stopping {
+pub(super) struct Stopping {
     /// Whether it was told to stop.
     pub(super) is_sealing: bool,
     pending: Option<PendingStop>,
@@ -32,8 +32,6 @@ pub(crate) struct Stopping {
     pub(super) is_leaving: bool,
     pub(super) is_answered: bool,
     has_ended: bool,
-    /// Whether its directory was removed, and not moved, so that the shell could make it again.
-    pub(crate) is_directory_removed: bool,
 }
 
 impl Stopping {
@@ -55,7 +53,7 @@ impl Stopping {
         let begins = self.is_running() && core.leave(context.now);
         if begins {
             self.is_leaving = true;
-            self.keep_last_copies(context, core);
+            keep_last_copies(context, core);
         }
         begins
     }
@@ -71,7 +69,7 @@ impl Stopping {
             self.pending = Some(PendingStop { next: context.now + POLL_INTERVAL, ..stop });
             return;
         }
-        self.keep_last_copies(context, core);
+        keep_last_copies(context, core);
         if stop.leaves {
             self.is_leaving = core.leave(context.now);
             seal(core);
@@ -81,7 +79,7 @@ impl Stopping {
     /// The core has ended by itself.
     pub(super) fn handle_end(&mut self, context: &mut Context<'_>, core: &mut Core) {
         if self.is_running() {
-            self.keep_last_copies(context, core);
+            keep_last_copies(context, core);
         }
         self.has_ended = true;
         self.advance(context, core);
@@ -104,28 +102,17 @@ impl Stopping {
         };
         is_prepared && self.is_leaving == self.has_left() && is_synced()
     }
+}
 
-    /// Tells the peers that this server stops, saves its log if no backup keeps it, and makes a removed
-    /// directory again.
-    fn keep_last_copies(&self, context: &mut Context<'_>, core: &mut Core) {
-        let Some(last) = core.begin_stop(context.now) else { return };
-        if last.unsaved_objects().is_some() {
-            let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
-            context.log(format_args!("saves its log: {saved:?}"));
-            if let (Ok(()), Some(ledger), Some(master)) =
-                (saved, &mut context.ledger, core.master())
-            {
-                for message in master.final_log().messages() {
-                    ledger.record_bytes(context.events.now(), master.me(), &message);
-                }
-            }
-        }
-        if let Some(mut backup) = core.backup().map(|backup| backup.lock())
-            && self.is_directory_removed
-            && !backup.store().is_in_place()
-        {
-            backup.store_mut().set_in_place(true);
-            context.log(format_args!("makes its directory again"));
+/// Tells the peers that this server stops, and saves its log if no backup keeps it.
+fn keep_last_copies(context: &mut Context<'_>, core: &mut Core) {
+    let last = core.begin_stop(context.now);
+    let Some(last) = last.filter(|last| last.unsaved_objects().is_some()) else { return };
+    let saved = last.save_log(|| context.now, usize::MAX, || Ok(()));
+    context.log(format_args!("saves its log: {saved:?}"));
+    if let (Ok(()), Some(ledger), Some(master)) = (saved, &mut context.ledger, core.master()) {
+        for message in master.final_log().messages() {
+            ledger.record_bytes(context.events.now(), master.me(), &message);
         }
     }
 }

@@ -232,32 +232,26 @@ fn draw_chain(rng: &mut Rng, servers: &[usize]) -> Vec<(Strike, Duration)> {
     strikes.collect()
 }
 
-/// Seeds take the manners in turn. Only `shutdown` can refuse, so with signals the data must have a place.
+/// Seeds take the manners in turn. Only `shutdown` can refuse, so with signals at most k servers have a fault.
 fn draw_stop(rng: &mut Rng, seed: u64, servers: &[usize]) -> StopPlan {
-    use DirectoryFault::{FailedDisk, Killed, Moved, Removed};
+    use DirectoryFault::{FailedDisk, Killed, LostDirectory};
     use StopManner::{CoordinatorsFirst, Power, ServersFirst, Shutdown};
     let manner = [Shutdown, Power, CoordinatorsFirst, ServersFirst][seed as usize % 4];
     let pause = |rng: &mut Rng, longest: &[u64]| {
         let longest = *rng.choose(longest);
         rng.micros(0..longest)
     };
-    // The servers that can keep nothing at the stop. While the leader declares crashes, any two may be the last.
-    let mut useless = match manner {
-        Shutdown => servers.len(),
-        Power | CoordinatorsFirst => 2,
-        ServersFirst => 1,
-    };
+    let most = if manner == Shutdown { 3 } else { 2 };
     let mut spared = servers.to_vec();
     let mut faults: Vec<(usize, DirectoryFault, Duration)> = Vec::new();
-    for _ in 0..*rng.choose(&[0, 1, 2, 2, 2, 3, 3]) {
-        let mut fault = *rng.choose(&[Removed, Moved, Moved, FailedDisk, FailedDisk, Killed]);
+    for _ in 0..most.min(*rng.choose(&[0, 1, 2, 2, 2, 3, 3])) {
+        let mut fault =
+            *rng.choose(&[LostDirectory, LostDirectory, FailedDisk, FailedDisk, Killed]);
         // The leader takes out a failed disk, and two servers must stay to write.
         let is_out = |fault: DirectoryFault| matches!(fault, Killed | FailedDisk);
-        let is_second = fault == Killed && faults.iter().any(|(_, other, _)| is_out(*other));
-        if useless == 0 || is_second {
-            fault = Removed;
+        if fault == Killed && faults.iter().any(|(_, other, _)| is_out(*other)) {
+            fault = LostDirectory;
         }
-        useless -= usize::from(fault != Removed);
         let victim = spared.swap_remove(rng.index(spared.len()));
         faults.push((victim, fault, pause(rng, &[1, 1, 100_000, 6_000_000])));
     }

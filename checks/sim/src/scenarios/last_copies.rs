@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::Played;
 use super::sickness::{has_all_keys, three_hosts};
 use super::stage::ensure;
+use super::{Played, ScenarioStage};
 use crate::faults::{
     ChainTrial, CutTrial, DirectoryFault, SickMachine, Sickness, StopManner, StopPlan, StopTrial,
     Strike,
@@ -114,6 +114,10 @@ fn play_stop(
         manner,
         order: order.map(|at| (hosts[at], gap)).to_vec(),
     };
+    play_plan(stage, plan)
+}
+
+fn play_plan(mut stage: ScenarioStage, plan: StopPlan) -> Result<StopTrial, String> {
     let mut trial = StopTrial::new(&mut stage.world, plan);
     while !trial.step(&mut stage.world)? {
         stage.pass_us(CutTrial::STEP.as_micros() as u64);
@@ -125,10 +129,13 @@ fn play_stop(
 
 /// Two servers answer every probe, but their directories are gone. `shutdown` refuses if that of the third is too.
 pub(super) fn safety_136_a_backup_without_its_directory_does_not_count(lines: Lines) -> Played {
-    use DirectoryFault::Moved;
+    use DirectoryFault::LostDirectory;
     let stop = |faults| play_stop(faults, StopManner::Shutdown, [0, 1, 2], Duration::ZERO, lines);
-    ensure(!stop(&[Moved; 2])?.is_refused, "shutdown refuses although the log can be saved")?;
-    ensure(stop(&[Moved; 3])?.is_refused, "shutdown goes on without any directory")
+    ensure(
+        !stop(&[LostDirectory; 2])?.is_refused,
+        "shutdown refuses although the log can be saved",
+    )?;
+    ensure(stop(&[LostDirectory; 3])?.is_refused, "shutdown goes on without any directory")
 }
 
 /// Two disks fail at the moment of the stop, so no sync has shown that yet.
@@ -137,10 +144,73 @@ pub(super) fn safety_136_a_disk_counts_only_after_a_new_sync(lines: Lines) -> Pl
     play_stop(&faults, StopManner::CoordinatorsFirst, [0, 1, 2], Duration::ZERO, lines).map(drop)
 }
 
-/// The only server with a directory stops first, and the others take over its data before they stop.
-pub(super) fn safety_136_the_last_servers_make_their_removed_directories_again(
+/// The only server with a sound directory stops first. The others would have time to take over its data.
+pub(super) fn safety_136_nobody_takes_over_from_the_last_sound_directory(lines: Lines) -> Played {
+    for fault in [DirectoryFault::LostDirectory, DirectoryFault::FailedDisk] {
+        play_stop(&[fault; 2], StopManner::ServersFirst, [0, 1, 2], Duration::from_secs(9), lines)?;
+    }
+    Ok(())
+}
+
+/// A master is killed just before `shutdown`, and its two backups have lost their directories. A fourth
+/// server has joined since it wrote its log, so the others have a place for their own logs.
+pub(super) fn safety_136_shutdown_counts_the_log_of_a_master_that_is_silent(
     lines: Lines,
 ) -> Played {
-    let faults = [DirectoryFault::Removed; 2];
-    play_stop(&faults, StopManner::ServersFirst, [0, 1, 2], Duration::from_secs(8), lines).map(drop)
+    use DirectoryFault::{Killed, LostDirectory};
+    let (stage, hosts) = with_a_newcomer(lines)?;
+    let has_data = |at: &usize| stage.world.master(*at).is_some_and(|master| master.tablets() > 0);
+    let owner = hosts.iter().copied().find(has_data).ok_or("no master has data")?;
+    let fault =
+        |at: &usize| (*at, if *at == owner { Killed } else { LostDirectory }, Duration::ZERO);
+    let plan = StopPlan {
+        calm: Duration::ZERO,
+        faults: hosts[..3].iter().map(fault).collect(),
+        manner: StopManner::Shutdown,
+        order: hosts.iter().map(|at| (*at, Duration::ZERO)).collect(),
+    };
+    ensure(play_plan(stage, plan)?.is_refused, "shutdown goes on")
+}
+
+/// Only one of four servers has a sound directory, and it is a backup of all others. If it stopped first,
+/// the newcomer would take its place.
+pub(super) fn safety_136_shutdown_stops_the_sound_directories_last(lines: Lines) -> Played {
+    let (stage, hosts) = with_a_newcomer(lines)?;
+    let plan = StopPlan {
+        calm: Duration::ZERO,
+        faults: hosts[1..]
+            .iter()
+            .map(|at| (*at, DirectoryFault::LostDirectory, Duration::ZERO))
+            .collect(),
+        manner: StopManner::Shutdown,
+        order: hosts.iter().map(|at| (*at, Duration::from_secs(3))).collect(),
+    };
+    ensure(!play_plan(stage, plan)?.is_refused, "shutdown refuses")
+}
+
+/// Two of four servers lose their directories, and at that moment the two others get SIGTERM.
+pub(super) fn safety_136_one_of_the_last_two_sound_directories_stays_listed(
+    lines: Lines,
+) -> Played {
+    for fault in [DirectoryFault::LostDirectory, DirectoryFault::FailedDisk] {
+        let (stage, hosts) = with_a_newcomer(lines)?;
+        let gaps = [0, 9, 0, 0].map(Duration::from_secs);
+        let plan = StopPlan {
+            calm: Duration::from_secs(2),
+            faults: hosts[2..].iter().map(|at| (*at, fault, Duration::ZERO)).collect(),
+            manner: StopManner::ServersFirst,
+            order: hosts.into_iter().zip(gaps).collect(),
+        };
+        play_plan(stage, plan)?;
+    }
+    Ok(())
+}
+
+/// Three servers with data, and a fourth that has just joined.
+fn with_a_newcomer(lines: Lines) -> Result<(ScenarioStage, Vec<usize>), String> {
+    let mut stage = three_hosts(lines)?;
+    let mut hosts = stage.backups.clone();
+    hosts.push(stage.world.add_twin(hosts[0]).ok_or("it is no server")?);
+    stage.until("it is up", |stage| stage.world.servers_up() == 4)?;
+    Ok((stage, hosts))
 }

@@ -135,6 +135,20 @@ impl Disks {
         self.0.get(&server).is_some_and(|it| it.has_lost_directory || it.fault(false).is_some())
     }
 
+    /// The backups whose directories outlast their processes, if there are others. One of them must stay
+    /// listed. Those others would take over its data and go on, and their own stop would then lose
+    /// everything (SAFETY 136).
+    pub(in crate::core) fn scarce_directories(&self, state: &State) -> Vec<ServerId> {
+        planted::hook!(GIVE_UP_LAST_DIRECTORY => return Vec::new());
+        let backups = || self.0.iter().filter(|(_, watch)| watch.is_backup);
+        let is_sound =
+            |it: &DiskWatch| !it.has_lost_directory && it.vitals.state != DiskState::Failed;
+        if state.replicas() == 0 || backups().all(|(_, watch)| is_sound(watch)) {
+            return Vec::new();
+        }
+        backups().filter(|(_, watch)| is_sound(watch)).map(|(server, _)| *server).collect()
+    }
+
     pub(super) fn begin_sync(&mut self) {
         self.0.values_mut().for_each(|watch| watch.sync = RequestedSync::Wanted);
     }

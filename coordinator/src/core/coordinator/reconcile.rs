@@ -118,7 +118,9 @@ impl Coordinator {
 
     fn check_liveness(&mut self) {
         let lacks_coordinator = self.view().lacks_coordinator();
-        let (probed, dead) = self.leader.detector.check(self.now, &self.state, lacks_coordinator);
+        let scarce = self.leader.checkups.disks.scarce_directories(&self.state);
+        let (probed, dead) =
+            self.leader.detector.check(self.now, &self.state, lacks_coordinator, &scarce);
         for server in probed {
             self.order(server, OrderCommand::Probe);
         }

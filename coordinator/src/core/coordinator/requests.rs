@@ -334,10 +334,12 @@ impl Coordinator {
     }
 
     /// A server has stopped serving for good. It is declared crashed without a probe, unless the whole
-    /// cluster stops.
+    /// cluster stops, or it has the last sound directory.
     fn leaving(&mut self, token: u64, server: ServerId) {
+        let scarce = self.leader.checkups.disks.scarce_directories(&self.state);
         let detector = &mut self.leader.detector;
-        if !detector.holds_crashes(self.now) && detector.set_declaring(server, true) {
+        let is_spared = detector.staying_among(&scarce) == [server];
+        if !detector.holds_crashes(self.now) && !is_spared && detector.set_declaring(server, true) {
             tracing::info!(%server, "a server leaves");
             self.declare_crashed(server, None);
         }

@@ -30,6 +30,25 @@ pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
         let remedy = "keep that server running, and bring back or add others";
         found.push(Finding::new(Concern::LastCopy, Problem, text).remedy(remedy));
     }
+    found.extend(awaited_directory(evidence));
+}
+
+/// Says why the leader does not declare the last server with a sound directory crashed.
+fn awaited_directory(evidence: &Evidence<'_>) -> Option<Finding> {
+    let is_backup = |process: &&Process| {
+        let mut servers = evidence.status.iter().flat_map(|status| &status.servers);
+        process.role == "server"
+            && servers.any(|it| it.entry.server.0 == process.id && it.entry.roles.backup)
+    };
+    let backups = evidence.processes.iter().filter(is_backup);
+    let (unsound, sound): (Vec<_>, Vec<_>) = backups.partition(|it| will_lose_replicas(it));
+    let [last] = sound[..] else { return None };
+    let text = format!(
+        "{last} does not answer, and no other takes over from it, because none has a sound directory"
+    );
+    let remedy = "start it again, or start another server with a backup";
+    (last.is_silent() && !unsound.is_empty())
+        .then(|| Finding::new(Concern::LastCopy, Problem, text).remedy(remedy))
 }
 
 /// The masters' counts. A log has no copy that counts if all other backups would lose their replicas.

@@ -48,6 +48,13 @@ impl Inquiry {
         self.answers.get(&backup).map(|(state, _)| *state)
     }
 
+    /// Whether a backup other than `me` has said within this `time` that it will lose its replicas.
+    pub(super) fn has_bad_news(&self, now: Micros, me: ServerId, time: Duration) -> bool {
+        use DirectoryState::{Failed, Lost};
+        let mut others = self.answers.iter().filter(|(backup, _)| **backup != me);
+        others.any(|(_, (state, at))| matches!(state, Lost | Failed) && now.since(*at) < time)
+    }
+
     /// Whether the questions are due. If so, they count as sent.
     pub(super) fn take_turn(&mut self, now: Micros) -> bool {
         let is_due = self.next_questions <= now;

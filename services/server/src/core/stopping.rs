@@ -19,6 +19,7 @@ use std::time::Duration;
 use ramkeep_backup::FrameStore;
 use ramkeep_master::core::Master;
 use ramkeep_rpc::outbound::echo;
+use ramkeep_wire::checkup::CHECKUP_INTERVAL;
 use ramkeep_wire::coordinator::{PEER_SILENT_AFTER, ServerEntry};
 use ramkeep_wire::directory_check::{DirectoryCheck, DirectoryState, STOP_NOTICE};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
@@ -35,6 +36,9 @@ use crate::mutants;
 
 /// How long a notice counts at most. Without a leader, nobody declares its sender crashed.
 const NOTICE_TTL: Duration = Duration::from_secs(60);
+/// How long the leader may take to learn of a bad directory. A server that left sooner could be the last
+/// with a sound one, and the leader would let the others take over.
+const LEADER_DELAY: Duration = CHECKUP_INTERVAL.saturating_add(PEER_SILENT_AFTER);
 
 /// What a server knows of its own stop, and of those of its peers.
 #[derive(Debug, Default)]
@@ -104,9 +108,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         let is_answered = self.inquire(now);
         let is_drained = self.master().is_none_or(|master| master.store().drain_departures());
-        let is_late =
-            self.stops.inquiry.as_ref().is_some_and(|it| it.age(now) >= PEER_SILENT_AFTER);
-        is_answered && (is_drained || is_late)
+        let inquiry = self.stops.inquiry.as_ref().expect("an inquiry was begun");
+        let is_late = inquiry.age(now) >= PEER_SILENT_AFTER;
+        is_answered && (is_drained || is_late) && !inquiry.has_bad_news(now, self.me, LEADER_DELAY)
     }
 
     /// Says what a stop would do. Call it until it returns that, the first time with `anew`.
@@ -122,7 +126,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let segments = master.map_or(0, |master| master.stats().segments);
         let free = self.backup.as_ref().map_or(0, |backup| backup.lock().free_frames());
         let obstacle = match self.stops.state_of(self.me) {
-            _ if copies.is_empty() => None,
             None => Some(StopObstacle::NoBackup),
             Some(DirectoryState::Lost) => Some(StopObstacle::LostDirectory),
             Some(DirectoryState::Failed) => Some(StopObstacle::FailedDisk),
@@ -134,7 +137,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         Some(StopForecast { copies, segments, obstacle })
     }
 
-    /// Sends the questions that are due. Returns whether no further answer would change the outcome.
+    /// Sends the questions that are due. Returns whether enough backups have answered.
     fn inquire(&mut self, now: Micros) -> bool {
         let holders = self.master().map(|master| master.holders()).unwrap_or_default();
         let inquiry = self.stops.inquiry.as_mut().expect("an inquiry was begun");
@@ -153,9 +156,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 .iter()
                 .for_each(|peer| self.probes.ask(now, *peer, &inquiry.question_for(*peer)));
         }
+        // The other answers are worth a short wait, because the leader must learn of bad directories.
+        let has_waited = inquiry.age(now) >= PEER_SILENT_AFTER;
         let has_copies =
             || self.last_copies(|peer| self.has_vouched(now, peer)).in_memory.is_empty();
-        !awaits_own && (awaited.is_empty() || has_copies())
+        !awaits_own && (awaited.is_empty() || (has_waited && has_copies()))
     }
 
     /// Tells the peers if this server keeps their replicas, and finds the copies that only it may have.
