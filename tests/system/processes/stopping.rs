@@ -350,15 +350,21 @@ fn shutdown_saves_the_log_of_a_server_without_backups() {
     }
 }
 
-#[test]
-#[ignore = "long"]
-fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
+/// A cluster of which only a master with data and `--no-backup` is left.
+fn master_that_cannot_save(place: &Place) -> (Cluster, Apart) {
     let cluster = Cluster::start(&SMALL);
-    let place = Place::in_memory();
-    let mut master = place.join(&cluster, "--no-backup");
+    let master = place.join(&cluster, "--no-backup");
     cluster.up.until_whole(4).unwrap();
     fill(&cluster);
     lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
+    (cluster, master)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
+    let place = Place::in_memory();
+    let (cluster, mut master) = master_that_cannot_save(&place);
     cluster.run(&["shutdown"]).assert_failed(3, "cannot save its log");
     send(master.process.pid().try_into().unwrap(), Signal::TERM);
     assert_eq!(exit_status(&mut master.process).code(), Some(5));
@@ -373,12 +379,8 @@ fn a_server_that_cannot_save_its_last_copy_says_what_is_lost_and_fails() {
 #[test]
 #[ignore = "long"]
 fn a_server_that_discards_its_data_on_request_is_not_started_again() {
-    let cluster = Cluster::start(&SMALL);
     let place = Place::in_memory();
-    let mut master = place.join(&cluster, "--no-backup");
-    cluster.up.until_whole(4).unwrap();
-    fill(&cluster);
-    lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
+    let (cluster, mut master) = master_that_cannot_save(&place);
     let done = cluster.run(&["shutdown", "--discard-data"]);
     assert!(done.code() == 5 && done.stdout().contains("LOST"), "{done:?}");
     // systemd and compose restart a process after any other exit code.
@@ -389,12 +391,8 @@ fn a_server_that_discards_its_data_on_request_is_not_started_again() {
 #[test]
 #[ignore = "long"]
 fn a_server_that_is_declared_crashed_and_cannot_save_its_log_fails() {
-    let cluster = Cluster::start(&SMALL);
     let place = Place::in_memory();
-    let mut master = place.join(&cluster, "--no-backup");
-    cluster.up.until_whole(4).unwrap();
-    fill(&cluster);
-    lose_backups(&cluster, &cluster.of_role("server"), Signal::KILL);
+    let (cluster, mut master) = master_that_cannot_save(&place);
     suspend(master.member.pid);
     // The leader never declares the only live server crashed.
     let other = Place::in_memory();

@@ -44,8 +44,8 @@ pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) ->
     has_all_keys(&mut stage)
 }
 
-/// Server 3 is down, so server 2 is the only backup of server 1. The disk of server 2 fails, server 1
-/// dies, and 1 and 3 return. The leader races the recovery, which the narrow links make slow.
+/// Server 3 is down, so server 2 is the only backup of server 1. Server 1 dies, the disk of server 2
+/// fails, and 1 and 3 return. The leader races the recovery, which the narrow links make slow.
 pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
     for away in [500, 5_000] {
         let mut stage = three_hosts(lines)?;
@@ -56,8 +56,8 @@ pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: 
         let sick = SickMachine { sickness, victim: hosts[1], other: hosts[0], returns_after: None };
         let strikes = vec![
             (Strike::KillServer(hosts[2]), Duration::from_secs(5)),
-            (Strike::Sick(sick), Duration::from_secs(1)),
-            (Strike::KillServer(hosts[0]), Duration::from_millis(away)),
+            (Strike::KillServer(hosts[0]), Duration::from_secs(1)),
+            (Strike::Sick(sick), Duration::from_millis(away)),
         ];
         let mut trial = ChainTrial::new(&mut stage.world, Duration::ZERO, strikes);
         while !trial.step(&mut stage.world)? {
