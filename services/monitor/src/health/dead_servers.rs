@@ -20,19 +20,22 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     let recovering = BTreeSet::from_iter(status.recoveries.iter().map(|report| report.master));
     let dead = without_successor(status).map(|server| server.entry.server);
     let dead = dead.filter(|id| recovering.contains(id));
-    for id in BTreeSet::from_iter(dead.chain(absent)) {
-        let remedy = if recovering.contains(&id) && status.settings.replicas > 0 {
+    let remedy = |id| {
+        if recovering.contains(&id) && status.settings.replicas > 0 {
             "start it with its directory, or another server if that is lost".to_owned()
         } else if drain_suffices {
             format!("start it, or run `ramkeep drain {id}` if it is gone for good")
         } else {
             "start it, or another server in its place".to_owned()
-        };
+        }
+    };
+    for id in BTreeSet::from_iter(dead.chain(absent)) {
         let text = format!("{} is down", named(status, id));
-        found.push(Finding::new(Concern::DeadServer, Warning, text).remedy(&remedy));
+        found.push(Finding::new(Concern::DeadServer, Warning, text).remedy(&remedy(id)));
     }
+    // `--wait-whole` prints only this finding, so it has the remedy too.
     if let Some(id) = absent.filter(|_| is_small(status) && !status.shortages.is_empty()) {
         let text = format!("without server {id}, the cluster cannot lose a further one");
-        found.push(Finding::new(Concern::ShortageAfterCrash, Warning, text));
+        found.push(Finding::new(Concern::ShortageAfterCrash, Warning, text).remedy(&remedy(id)));
     }
 }
