@@ -125,8 +125,8 @@ fn save_log(last: &Holdings, backup: Option<&BackupService>) -> Result<(), Strin
     if let Some(objects) = last.unsaved_objects() {
         tracing::warn!(
             objects,
-            "no running backup has all of this server's data in a sound directory, so it saves its log in --data. Do not \
-             kill it, and start it again with this directory"
+            "no running backup has all of this server's data in a sound directory, so it saves its \
+             log in --data. Do not kill it, and start it again with this directory"
         );
     }
     let step = || sync(backup).inspect(|()| systemd::extend_stop());

@@ -127,7 +127,8 @@ pub(super) fn check(
     let saving = forecasts.iter().filter(|(_, it)| !it.copies.in_memory.is_empty());
     for (server, _) in saving.filter(|(_, forecast)| forecast.obstacle.is_none()) {
         let text = format!(
-            "no running backup has all data of server {server} in a sound directory, so it saves its log in its directory"
+            "no running backup has all data of server {server} in a sound directory, so it saves \
+             its log in its directory"
         );
         output.warn("last_copy", &text);
     }
@@ -139,9 +140,9 @@ fn refusal(server: ServerId, forecast: &StopForecast) -> Option<String> {
     let why = forecast.danger()?;
     Some(match forecast.copies.in_memory.is_empty() {
         false => format!(
-            "no running backup has all data of server {server} in a sound directory, and it cannot save its log, because {why}; \
-             nothing was stopped. Start another server or make room, and wait until the data is copied. \
-             Or pass --discard-data"
+            "no running backup has all data of server {server} in a sound directory, and it cannot \
+             save its log, because {why}; nothing was stopped. Start another server or make room, and \
+             wait until the data is copied. Or pass --discard-data"
         ),
         true => format!(
             "server {server} may have the last copy of {}, and {why}; nothing was stopped. Wait until \
