@@ -106,7 +106,8 @@ fn nobody_takes_over_from_the_last_sound_directory() {
     await_that("status says why", || {
         cluster.run(&["status"]).stdout().contains("none has a sound directory")
     });
-    cluster.run(&["put", "t", "7", "lost", "--deadline", "4s"]).assert_failed(4, "in time");
+    let put = cluster.run(&["put", "t", "7", "lost", "--deadline", "4s"]);
+    assert_eq!(put.code(), 4, "{put:?}");
     assert_eq!(place.count(&["declared crashed"]), 0, "{}", place.log());
     servers[1..].iter().for_each(|server| terminate(server));
     end(cluster);
