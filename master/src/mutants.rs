@@ -131,6 +131,8 @@ planted::mutants! {
     REPLAY_FORGETS_SAFE_VERSION = "replay-forgets-safe-version",
     /// Recovery master: what a replayed tombstone takes out of its own log gets no tombstone there.
     REPLAY_LEAVES_NO_TOMBSTONE = "replay-leaves-no-tombstone",
+    /// Recovery master: a batch that has waited begins again.
+    REPLAY_REPEATS_BATCH = "replay-repeats-batch",
     /// Recovery master: entries before the takeover are replayed.
     REPLAY_IGNORES_TAKEOVER = "replay-ignores-takeover",
     /// Recovery master: a dropped table ends the replay of others.

@@ -8,13 +8,15 @@ use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::entry::{Entry, NewEntry, Object, Tombstone};
 use ramkeep_wire::order::{LostTablet, RecoveredTablet, TabletGrant};
 use ramkeep_wire::segment::OwnedSegment;
+use ramkeep_wire::transaction::{self, Decision};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version};
 
 use super::replay_model::{Change, change};
+use super::transactions::{decide, locks};
 use crate::rig::{
     CLUSTER, Connection, KEY, MASTER, SEGMENT, TABLE, append_entry, ask, begin, certify,
     each_entry, empty, finish, log_of, lost, make_durable, mutate, objects_of, put, recover,
-    replay_segment, store, whole,
+    replay_segment, run_steps, store, whole,
 };
 
 /// Every tombstone of a log names the segment of that log in which its object stands.
@@ -265,7 +267,35 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
     assert_eq!(target.stats().objects, 1);
 }
 
+#[test]
+fn a_batch_of_ended_transactions_that_needs_several_heads_is_applied_once() {
+    let source = store(true, 8 * SEGMENT, 8);
+    for client in 1..=20 {
+        assert!(locks(&source, client, b"k", transaction::Change::Write, &[7; 1_000]));
+        decide(&source, client, b"k", Decision::Abort);
+    }
+    let [segment] = &log_of(&source, MASTER)[..] else { panic!("the log has several segments") };
+    // Whatever room the head has left, its records and tombstones end up on both sides of a roll.
+    for filler in (0..SEGMENT as usize * 3 / 4).step_by(200) {
+        let target = empty(200);
+        target.take_tablets(&[whole(OTHER)]).unwrap();
+        assert_eq!(put(&target, OTHER, b"filler", &vec![0; filler]), Status::Ok);
+        let mut replay = begin(&target, &[lost(whole(TABLE), LogPosition::ZERO)]);
+        run_steps(&target, |at| {
+            let step = replay.step(&target, &segment.segment(), at);
+            let mut records = 0;
+            each_entry(&target, LogPosition(u64::MAX), |_, entry| {
+                records += usize::from(matches!(entry, Entry::Object(it) if it.table.is_shadow()));
+            });
+            assert!(records <= 20, "20 records were appended {records} times");
+            step
+        })
+        .unwrap();
+    }
+}
+
 planted::caught! {
+    ramkeep_master::mutants::REPLAY_REPEATS_BATCH => a_batch_of_ended_transactions_that_needs_several_heads_is_applied_once,
     ramkeep_master::mutants::REPLAY_LEAVES_NO_TOMBSTONE => an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_segment,
     ramkeep_master::mutants::DROP_ENDS_REPLAY => a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others,
     ramkeep_master::mutants::REPLAY_IGNORES_TAKEOVER => a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left,

@@ -1,14 +1,18 @@
 //! One batch of a replay. Entries are parsed and prefetched without the writer's lock, then looked
 //! up and appended under it.
+//!
+//! A batch that is interrupted goes on where it stopped. It cannot begin again, because the tombstone of
+//! a transaction's record is not remembered. Each try would append and remove such records anew, and a
+//! batch that needs two heads would never end.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::entry::{self, Entry, NewEntry, Object, object_in_memory};
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{LogPosition, TableId, Version};
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version};
 
 use super::tombstones::Tombstones;
-use super::{Replay, WantedEntry, calls};
+use super::{Replay, calls};
 use crate::mutants;
 use crate::state::{
     Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry_if,
@@ -23,7 +27,31 @@ const PREFETCH_DISTANCE: usize = 16;
 /// A batch is closed when its entries have this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The outcome of applying a batch. Reapplying a batch is idempotent and cheap.
+/// The entries that are being applied.
+#[derive(Debug, Default)]
+pub(super) struct ReplayBatch {
+    /// The segment and the offset from which they were collected, until all are applied.
+    pub(super) start: Option<(SegmentId, usize)>,
+    /// The offset of the next batch.
+    pub(super) end: usize,
+    entries: Vec<WantedEntry>,
+    /// The objects among the entries before this one are applied.
+    next_object: usize,
+    /// The same for tombstones.
+    next_tombstone: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct WantedEntry {
+    offset: u32,
+    len: u32,
+    hash: KeyHash,
+    is_object: bool,
+    /// Whether it is a tombstone after which no entry of its key can come.
+    is_last: bool,
+}
+
+/// The outcome of applying a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchProgress {
     Applied,
@@ -34,23 +62,24 @@ pub(super) enum BatchProgress {
 }
 
 impl Replay {
-    /// Collects the next batch from `offset` on, and records completions. Returns the next offset.
-    pub(super) fn collect(
-        &mut self,
-        store: &Store,
-        segment: &VerifiedSegment<'_>,
-        offset: usize,
-    ) -> usize {
+    /// Collects the next batch from `offset` on, and records completions.
+    pub(super) fn collect(&mut self, store: &Store, segment: &VerifiedSegment<'_>, offset: usize) {
         let scope = &self.scope;
         let chosen = self.chosen.as_ref();
         let id = segment.claim().segment;
         let contents = segment.contents();
-        self.batch.clear();
+        let batch = &mut self.batch;
+        batch.entries.clear();
+        batch.start = Some((id, offset));
+        batch.end = contents.len();
+        batch.next_object = 0;
+        batch.next_tombstone = 0;
         let mut chosen = chosen.map(|chosen| chosen.of(id, segment.origin(offset)));
         let mut bytes = 0;
         for (at, entry) in segment.entries_from(offset) {
-            if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
-                return at;
+            if batch.entries.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
+                batch.end = at;
+                return;
             }
             // A record is written once. So nothing is left of it after a tombstone that follows it
             // in its segment.
@@ -88,12 +117,12 @@ impl Replay {
             if chosen.as_mut().is_some_and(|chosen| !chosen.has(segment.origin(at))) {
                 continue;
             }
-            if self.batch.len() < PREFETCH_DISTANCE {
+            if batch.entries.len() < PREFETCH_DISTANCE {
                 store.index().prefetch(hash);
             }
             let len = entry::entry_len(&contents[at..]).unwrap_or(0);
             bytes += len;
-            self.batch.push(WantedEntry {
+            batch.entries.push(WantedEntry {
                 offset: at as u32,
                 len: len as u32,
                 hash,
@@ -101,7 +130,6 @@ impl Replay {
                 is_last,
             });
         }
-        contents.len()
     }
 
     /// Applies the batch, as far as one hold of the writer's lock allows.
@@ -110,6 +138,9 @@ impl Replay {
         store: &Store,
         contents: &[u8],
     ) -> Result<BatchProgress, ReplayError> {
+        if self.batch.entries.is_empty() {
+            return Ok(BatchProgress::Applied);
+        }
         let guard = store.pin();
         let mut writer = store.writer();
         if !matches!(writer.replays().phase(self.id)?, ReplayPhase::Replaying(_)) {
@@ -124,7 +155,7 @@ impl Replay {
         let grows = writer.set_kept(self.id, kept);
         // Sort keys or tombstones may have taken memory that is reserved.
         make_room(&mut writer, 1, 0);
-        // Over budget, wait for the cleaner and then apply the batch again.
+        // Over budget, wait for the cleaner before the next batch.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
         // A sweep may free less than hoped, so check the fit again on every wait.
         let remembers = self.tombstones.bytes() > 0;
@@ -161,11 +192,12 @@ impl Replay {
         };
         let index = store.index();
         let entries = store.entries(guard);
-        for (at, wanted) in self.batch.iter().enumerate() {
-            if let Some(later) = self.batch.get(at + PREFETCH_DISTANCE) {
+        let batch = &mut self.batch;
+        for (at, wanted) in batch.entries.iter().enumerate().skip(batch.next_object) {
+            if let Some(later) = batch.entries.get(at + PREFETCH_DISTANCE) {
                 index.prefetch(later.hash);
             }
-            if let Some(later) = self.batch.get(at + PREFETCH_DISTANCE / 2) {
+            if let Some(later) = batch.entries.get(at + PREFETCH_DISTANCE / 2) {
                 entries.prefetch_likely(index, later.hash);
             }
             if !wanted.is_object {
@@ -184,8 +216,10 @@ impl Replay {
                     replay_object(writer, guard, owned, entry, &object, tombstones)
                 })
             })?;
+            batch.next_object = at + 1;
         }
-        for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
+        let unapplied = batch.entries.iter().enumerate().skip(batch.next_tombstone);
+        for (at, wanted) in unapplied.filter(|(_, wanted)| !wanted.is_object) {
             if writer.has_spent(budget) {
                 return Ok(BatchProgress::Unfinished);
             }
@@ -197,6 +231,7 @@ impl Replay {
             if writer.change_unserved(dead.table, replay)? && !wanted.is_last {
                 tombstones.remember(owned, dead.version);
             }
+            batch.next_tombstone = at + 1;
         }
         Ok(BatchProgress::Applied)
     }

@@ -49,14 +49,14 @@ use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::standby::AdoptedLog;
-use ramkeep_wire::{KeyHash, LogPosition, Version};
+use ramkeep_wire::{LogPosition, Version};
 
 use crate::log::LOST_VERSIONS;
 use crate::state::{
     Completions, MemoryNeed, Removals, ReplayError, ReplayId, ReplayPhase, retry_or_fail,
 };
 use crate::store::engine::{Store, settle_adoption};
-use apply::BatchProgress;
+use apply::{BatchProgress, ReplayBatch};
 use scope::Scope;
 use tombstones::Tombstones;
 use winners::{ChosenObjects, Winners};
@@ -99,7 +99,7 @@ pub struct Replay {
     has_lost: bool,
     /// The highest tombstone of each table.
     removals: Removals,
-    batch: Vec<WantedEntry>,
+    batch: ReplayBatch,
     /// Results of calls that clients may still retry.
     calls: Completions,
     /// The newest entry of each key, while the log is measured.
@@ -108,16 +108,6 @@ pub struct Replay {
     chosen: Option<ChosenObjects>,
     /// The number of entries to which the index is grown in advance.
     expected: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct WantedEntry {
-    offset: u32,
-    len: u32,
-    hash: KeyHash,
-    is_object: bool,
-    /// Whether it is a tombstone after which no entry of its key can come.
-    is_last: bool,
 }
 
 impl Replay {
@@ -172,17 +162,18 @@ impl Replay {
         offset: usize,
     ) -> Result<ReplayStep, ReplayError> {
         let contents = segment.contents();
-        let next = self.collect(store, segment, offset);
-        let progress = if self.batch.is_empty() {
-            BatchProgress::Applied
-        } else {
-            self.apply(store, contents)?
-        };
-        Ok(match progress {
+        planted::hook!(REPLAY_REPEATS_BATCH => self.batch.start = None);
+        if self.batch.start != Some((segment.claim().segment, offset)) {
+            self.collect(store, segment, offset);
+        }
+        Ok(match self.apply(store, contents)? {
             BatchProgress::Waits => ReplayStep::Wait(offset),
             BatchProgress::Unfinished => ReplayStep::At(offset),
-            BatchProgress::Applied if next < contents.len() => ReplayStep::At(next),
-            BatchProgress::Applied => ReplayStep::Done,
+            BatchProgress::Applied => {
+                self.batch.start = None;
+                let next = self.batch.end;
+                if next < contents.len() { ReplayStep::At(next) } else { ReplayStep::Done }
+            }
         })
     }
 
@@ -247,7 +238,7 @@ impl Store {
             safe: Version(1),
             has_lost: false,
             removals: Removals::default(),
-            batch: Vec::new(),
+            batch: ReplayBatch::default(),
             calls,
             winners: None,
             chosen: None,
