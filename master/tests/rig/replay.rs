@@ -42,10 +42,13 @@ pub(crate) fn run_steps(
     mut step: impl FnMut(usize) -> Result<ReplayStep, ReplayError>,
 ) -> Result<(), ReplayError> {
     let mut at = 0;
+    let mut waits = 0;
     loop {
         match step(at)? {
             ReplayStep::At(next) => at = next,
             ReplayStep::Wait(again) => {
+                waits += 1;
+                assert!(waits < 10_000, "the replay waits for ever");
                 make_durable(store);
                 at = again;
             }

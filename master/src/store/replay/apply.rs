@@ -15,7 +15,8 @@ use super::tombstones::Tombstones;
 use super::{Replay, calls};
 use crate::mutants;
 use crate::state::{
-    Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry_if,
+    DAMAGED, Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail,
+    without_expiry_if,
 };
 use crate::store::engine::{PendingObject, Store, Writer, make_room, without_replaces};
 
@@ -290,7 +291,11 @@ fn replay_tombstone(
         Some(newer) if newer.version > version => return Ok(false),
         Some(dead) => {
             planted::hook!(REPLAY_LEAVES_NO_TOMBSTONE => { _ = writer.remove_unlogged(owned, &dead); return Ok(true) });
-            let appended = writer.append_tombstone(None, owned, &dead)?;
+            let appended = match writer.append_tombstone(None, owned, &dead) {
+                // A client would wait for the repair of an adopted replica, but a failover cannot.
+                Err(_) if writer.adoptions.victim(owned, dead.version).is_err() => Err(DAMAGED),
+                appended => appended,
+            }?;
             writer.unlink_object(owned, &dead, appended.last);
         }
         None => {}

@@ -336,8 +336,15 @@ fn a_follower_and_its_takeover_fail_or_outlast_a_failed_page() {
         follow(listing(fault, &master));
         plain(&master, Op::Write, b"b", &value(5));
         assert!(locks(&master, 1, b"new", Change::Write, &value(6)));
+        // The replay removes its own copy of this key, and then looks for an adopted one.
+        let write_and_remove = || {
+            plain(&master, Op::Write, b"gone", &value(8));
+            plain(&master, Op::Remove, b"gone", b"");
+        };
+        write_and_remove();
         close_head(&master);
         follow(listing(fault, &master));
+        write_and_remove();
         plain(&master, Op::Write, b"a", &value(7));
         plain(&master, Op::Remove, b"c", b"");
         let crashed = CrashedLog::of_master(&master);
