@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ramkeep_wire::entry::{OPTIONAL_LEN, object_len};
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{LastReport, OrderReply, TabletGrant};
 use ramkeep_wire::placement::TableSamples;
 use ramkeep_wire::{KeyHash, TableId};
 
 use crate::state::width;
-use crate::store::Store;
+use crate::store::{Store, Writer};
 
 /// No tablet is split for less than `1 / MIN_SPLIT_DIVISOR` of an offer.
 const MIN_SPLIT_DIVISOR: u64 = 8;
@@ -21,45 +22,63 @@ const MIN_MOVE_DIVISOR: usize = 16;
 /// A tablet's estimated bytes and its range.
 type SizedTablet = (u64, TabletGrant);
 
-/// For each table, the fraction of this master's data per owned hash value.
-fn densities(store: &Store) -> BTreeMap<TableId, f64> {
-    let mut tables = BTreeMap::new();
+/// The live bytes and the objects of a table in the ranges that this master serves. They follow from its own
+/// objects, so a table weighs the same wherever it lies.
+fn served_size(writer: &Writer, table: TableId) -> (u64, u64) {
+    let counts = writer.quotas().counts(table);
+    // The bytes include those of adopted objects that have yet to be copied, but the numbers do not.
+    let adopted = writer.adoptions.active.as_ref().map(|it| it.remainder.objects_of(table));
+    let adopted = adopted.unwrap_or_default();
+    let objects = counts.keys + counts.parts + adopted.keys + adopted.parts;
+    let expiries = (counts.expiring + adopted.expiring) * OPTIONAL_LEN as u64;
+    let served = |whole: u64| {
+        let part = u128::from(whole) * u128::from(writer.quotas().served(table));
+        (part / u128::from(counts.bytes.max(1))) as u64
+    };
+    (served(counts.bytes + objects * object_len(0, 0) as u64 + expiries), served(objects))
+}
+
+/// For each table, its live bytes and its objects per owned hash value.
+fn densities(store: &Store) -> BTreeMap<TableId, (f64, f64)> {
+    let mut widths = BTreeMap::<TableId, f64>::new();
     for tablet in store.tablets().iter() {
-        *tables.entry(tablet.range.table).or_default() += width(&tablet.range) as f64;
+        *widths.entry(tablet.range.table).or_default() += width(&tablet.range) as f64;
     }
     let writer = store.writer();
-    let all = writer.stats().payload.max(1) as f64;
-    for (table, hashes) in &mut tables {
-        *hashes = writer.quotas().used(*table) as f64 / all / *hashes;
-    }
-    tables
+    let density = |(table, hashes): (TableId, f64)| {
+        let (bytes, objects) = served_size(&writer, table);
+        (table, (bytes as f64 / hashes, objects as f64 / hashes))
+    };
+    widths.into_iter().map(density).collect()
 }
 
 /// Estimates the entry bytes and the overhead of these owned ranges.
 pub(crate) fn estimate(store: &Store, ranges: &[TabletGrant]) -> (u64, LastReport) {
     let densities = densities(store);
     let stats = store.stats();
-    let share_of = |range: &TabletGrant| Some(densities.get(&range.table)? * width(range) as f64);
-    let share: f64 = ranges.iter().filter_map(share_of).sum();
-    let part = |whole: u64| (whole as f64 * share) as u64;
-    let objects = LastReport {
-        reserved: part(stats.reserved),
-        objects: part(stats.objects),
-        unused: part(stats.unused),
+    let mut bytes = 0.0;
+    let mut objects = 0.0;
+    for range in ranges {
+        let (of_bytes, of_objects) = densities.get(&range.table).copied().unwrap_or_default();
+        bytes += of_bytes * width(range) as f64;
+        objects += of_objects * width(range) as f64;
+    }
+    let part = |whole: u64, some: f64, all: u64| {
+        (whole as f64 * (some / all.max(1) as f64).min(1.0)) as u64
     };
-    (part(stats.live), objects)
+    let overhead = LastReport {
+        reserved: part(stats.reserved, objects, stats.objects),
+        objects: objects as u64,
+        unused: part(stats.unused, bytes, stats.live),
+    };
+    (bytes as u64, overhead)
 }
 
-/// Estimates the live bytes of these tables, and of all others together.
+/// The live bytes of these tables, and of all others together.
 pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
     let writer = store.writer();
-    let stats = writer.stats();
-    let live_bytes = |table: &TableId| {
-        (u128::from(writer.quotas().used(*table)) * u128::from(stats.live)
-            / u128::from(stats.payload.max(1))) as u64
-    };
-    let tables = Vec::from_iter(tables.iter().map(live_bytes));
-    OrderReply::Weighed { rest: stats.live.saturating_sub(tables.iter().sum()), tables }
+    let tables = Vec::from_iter(tables.iter().map(|table| served_size(&writer, *table).0));
+    OrderReply::Weighed { rest: writer.stats().live.saturating_sub(tables.iter().sum()), tables }
 }
 
 /// The master's latest sampled operations, by table.
@@ -77,10 +96,9 @@ pub(crate) fn sampled_tables(store: &Store) -> Vec<TableSamples> {
 
 fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
     let densities = densities(store);
-    let live = store.stats().live as f64;
     let sized = |range: TabletGrant| {
-        let density = densities.get(&range.table).copied().unwrap_or_default();
-        ((density * width(&range) as f64 * live) as u64, range)
+        let (density, _) = densities.get(&range.table).copied().unwrap_or_default();
+        ((density * width(&range) as f64) as u64, range)
     };
     store.tablets().iter().map(|tablet| sized(tablet.range)).collect()
 }

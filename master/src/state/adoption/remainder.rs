@@ -93,10 +93,16 @@ impl Remainder {
 
     /// Estimates the keys of a table from its bytes. The other counts are zero.
     pub(crate) fn keys_of(&self, table: TableId) -> TableCounts {
+        TableCounts { parts: 0, ..self.objects_of(table) }
+    }
+
+    /// The same, with the parts of large values.
+    pub(crate) fn objects_of(&self, table: TableId) -> TableCounts {
         let all = self.reported.get(&table).copied().unwrap_or_default();
         let left = u128::from(self.tables.get(&table).copied().unwrap_or(0));
         let part = |count: u64| (u128::from(count) * left / u128::from(all.bytes.max(1))) as u64;
-        TableCounts { keys: part(all.keys), expiring: part(all.expiring), ..TableCounts::default() }
+        let [keys, expiring, parts] = [all.keys, all.expiring, all.parts].map(part);
+        TableCounts { keys, expiring, parts, ..TableCounts::default() }
     }
 
     pub(super) fn live(&self) -> u64 {
