@@ -15,6 +15,9 @@ pub const RESTART_RESERVE: u64 = 64;
 /// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
 /// the most that its index may take.
 pub const INDEX_RESERVE: u64 = 8;
+/// Segments of a master that do not count as capacity: the cleaner's three, two heads, and one that is
+/// never full.
+pub const OVERHEAD_SEGMENTS: usize = 6;
 /// Longest key.
 pub const MAX_KEY: usize = (64 << 10) - 1;
 /// Shortest key.

@@ -1,15 +1,14 @@
 //! The configuration of a log.
 
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
+use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, OVERHEAD_SEGMENTS, SEGMENT_SIZE};
 use ramkeep_wire::{ClusterId, ServerId};
 
 /// Segments reserved for the cleaner: a survivor, the next survivor while the first is replicated,
 /// and a head for the digest that drops cleaned segments.
 pub(crate) const CLEANER_RESERVE: usize = 3;
 
-/// Segments that do not count as capacity: the cleaner's, two heads, and one that is never full.
-pub(crate) const OVERHEAD_SEGMENTS: usize = CLEANER_RESERVE + 3;
+const _: () = assert!(OVERHEAD_SEGMENTS == CLEANER_RESERVE + 3);
 
 /// Minimum number of segments with which cleaning works.
 pub(crate) const MIN_SEGMENTS: usize = OVERHEAD_SEGMENTS + 1;
