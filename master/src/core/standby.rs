@@ -152,8 +152,10 @@ impl Master {
     /// Drops followers that are no longer needed, and forgets a finished adoption.
     pub(super) fn review_standbys(&self, now: Micros, list: &ServerList) {
         let is_over = |master| listed(list, master).is_none_or(|entry| entry.recovered);
+        // A follower holds the frames of its replicas, and a drain waits for those.
+        let drains = list.draining.contains(&self.config.me);
         self.following.dismiss(now, |master, is_silent| {
-            is_over(master) || (is_silent && !awaits_recovery(list, master))
+            is_over(master) || ((is_silent || drains) && !awaits_recovery(list, master))
         });
         self.store.forget_adoption(is_over);
     }
