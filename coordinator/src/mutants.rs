@@ -164,8 +164,12 @@ planted::mutants! {
     ESTIMATE_AGAIN = "estimate-again",
     /// Leader: counts the room of a draining server as room for a recovery.
     DRAINING_IS_ROOM = "draining-is-room",
-    /// Leader: keeps the slack of balancing as it is, however moves go to and fro.
-    SLACK_NEVER_WIDENS = "slack-never-widens",
+    /// Leader: moves a range back to the master that has given it away.
+    RANGES_RETURN = "ranges-return",
+    /// Leader: judges the sizes of tables without the memory of the masters that are away.
+    SPREAD_WHILE_AWAY = "spread-while-away",
+    /// Leader: leaves a spread table that lacks an owner as it is.
+    SPREAD_LOSES_OWNERS = "spread-loses-owners",
     /// Leader: offers a power loss while the only backup of degraded writes is away.
     PREFIX_IGNORES_SHORT_HEADS = "prefix-ignores-short-heads",
     /// Rescue: does not ask the masters for moves that the survivor has missed.

@@ -212,7 +212,7 @@ pub enum OrderCommand {
     Checkup(Checkup),
     /// [`OrderCommand::Count`], with the time and the tables of the operations. Needs cluster version 17.
     ReportLoad,
-    /// Follow these limits until the next such order. Needs cluster version 17.
+    /// Follow these limits until the next such order. One that slows inserts must be repeated. Needs cluster version 17.
     LimitGrowth(GrowthLimits),
 }
 

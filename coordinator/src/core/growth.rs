@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::BackupStats;
 use ramkeep_wire::placement::GrowthLimits;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
-use super::moves::placement::TablePlacer;
+use super::moves::Planner;
 use super::view::LeaderView;
 
 /// How often the room of logs is computed, which takes the reports of all servers.
@@ -34,7 +34,7 @@ impl GrowthOrders {
         &mut self,
         view: &LeaderView<'_>,
         master: ServerId,
-        placer: &TablePlacer,
+        planner: &Planner,
     ) -> Option<GrowthLimits> {
         if view.state.cluster_version() < ProtocolVersion::V17 {
             return None;
@@ -44,10 +44,11 @@ impl GrowthOrders {
             self.log_room = room(view);
             self.confirmed.retain(|server, _| view.state.live_server(*server).is_ok());
         }
-        let slows_inserts = placer.is_spreading_from(master);
-        let may_spread = slows_inserts || placer.kept.has_any_on(master);
+        let slows_inserts = planner.is_spreading_from(master) && view.has_majority();
+        let may_spread = slows_inserts || planner.has_kept_tables(master);
         let limits = GrowthLimits { log_room: self.log_room, slows_inserts, may_spread };
-        if self.confirmed.get(&master) == Some(&limits) {
+        // A master slows inserts only as long as the leader repeats that.
+        if self.confirmed.get(&master) == Some(&limits) && !slows_inserts {
             return None;
         }
         // The order may take effect although its reply is lost.

@@ -9,6 +9,7 @@ use super::backoff::FailedAddresses;
 use super::checkups::Checkups;
 use super::cuts::Cuts;
 use super::detector::FailureDetector;
+use super::moves::TableSizes;
 use super::recovery::Partitioning;
 use super::standbys::Standbys;
 use crate::state::{DivergedServers, State};
@@ -37,11 +38,14 @@ pub(super) struct LeaderView<'a> {
     pub(super) applied: Slot,
     pub(super) policy: LeaderPolicy,
     pub(super) node: &'a paxos::Node,
+    /// A coordinator that has answered within this time follows no other leader.
+    pub(super) leader_lease: Duration,
     pub(super) detector: &'a FailureDetector,
     pub(super) cuts: &'a Cuts,
     pub(super) checkups: &'a Checkups,
     pub(super) addresses: &'a FailedAddresses,
     pub(super) standbys: &'a Standbys,
+    pub(super) sizes: &'a TableSizes,
     pub(super) diverged: &'a DivergedServers,
 }
 
@@ -59,6 +63,14 @@ impl LeaderView<'_> {
     pub(super) fn lacks_coordinator(&self) -> bool {
         let mut members = self.node.members().into_iter();
         members.any(|member| member.silent.is_none_or(|silent| silent >= COORDINATOR_TIMEOUT))
+    }
+
+    /// Whether enough coordinators answer for a decision to follow soon.
+    pub(super) fn has_majority(&self) -> bool {
+        let members = self.node.members();
+        let answers =
+            |silent: Option<Duration>| silent.is_some_and(|time| time < self.leader_lease);
+        2 * members.iter().filter(|member| answers(member.silent)).count() > members.len()
     }
 
     /// Describes a coordinator that a move needs, and that is not known to have `slot`.

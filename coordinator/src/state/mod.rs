@@ -42,6 +42,7 @@ use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Domain, MappedTable, Refused, ServerList, Settings, TabletMap};
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::mirror::{DecisionId, Lineage};
+use ramkeep_wire::placement::Placement;
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, ProtocolVersion, Secrets,
@@ -66,7 +67,7 @@ pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
 pub use tables::{TableRecord, Tables};
-pub(crate) use tables::{check_renames, grant, takeover_of};
+pub(crate) use tables::{check_renames, grant, takeover_of, width};
 
 /// The ids that a rescue skips for servers, tables and recovery attempts. It is more than the lost
 /// coordinators can have issued without the survivor.
@@ -135,6 +136,11 @@ impl State {
     /// The backups that each segment should have: k.
     pub(crate) fn replicas(&self) -> u8 {
         self.settings().map_or(0, |settings| settings.replicas)
+    }
+
+    /// The bytes of a segment; zero before there is a cluster.
+    pub(crate) fn segment_size(&self) -> u32 {
+        self.settings().map_or(0, |settings| settings.segment_size)
     }
 
     /// The length of a master lease; zero before there is a cluster.
@@ -281,6 +287,12 @@ impl State {
     /// The tables that the leader keeps together.
     pub fn tables_together(&self) -> impl Iterator<Item = &MappedTable> {
         self.together.iter(&self.tables, &self.moves)
+    }
+
+    /// Whether a table belongs on one master, alone or together with others.
+    pub(crate) fn is_kept(&self, table: TableId) -> bool {
+        self.placements.of(table) == Some(Placement::OneMaster)
+            || (self.has_together_mark(table) && together::is_in_force(&self.moves))
     }
 
     /// Whether a table is to lie together with others, also if balancing is off at present.

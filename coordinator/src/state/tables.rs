@@ -106,6 +106,11 @@ pub(crate) fn grant(tablet: &Tablet) -> TabletGrant {
     TabletGrant { table: tablet.table, first: tablet.first, last: tablet.last }
 }
 
+/// The number of the tablet's key hashes.
+pub(crate) fn width(tablet: &Tablet) -> u128 {
+    u128::from(tablet.last.0 - tablet.first.0) + 1
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tables {
     last: u32,

@@ -211,7 +211,9 @@ impl Coordinator {
         match origin {
             Origin::Own | Origin::Expire(_) => {}
             Origin::Move(id) => self.leader.moves.decided(self.now, id),
-            Origin::PlannedMove => self.leader.planner.decided(self.now, command, &outcome),
+            Origin::PlannedMove => {
+                self.leader.planner.rounds.decided(self.now, &self.state, command, &outcome)
+            }
             Origin::Fence(server) => self.leader.fences.forget(server),
             Origin::Confirmed(server, task, pieces) => {
                 // The state now says which of these pieces are still pending.

@@ -29,7 +29,7 @@ use super::growth::GrowthOrders;
 use super::heartbeats::PendingReports;
 use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
-use super::moves::{Handbacks, MoveSearch, MoveWork, Planner};
+use super::moves::{Handbacks, MoveSearch, MoveWork, Planner, TableSizes};
 use super::publishing::Publisher;
 use super::recovery::{Partitioning, Recoveries};
 use super::replacements::Replacements;
@@ -73,6 +73,7 @@ struct LeaderState {
     handbacks: Handbacks,
     move_search: MoveSearch,
     planner: Planner,
+    sizes: TableSizes,
     growth: GrowthOrders,
     standbys: Standbys,
     damaged: DamageReports,
@@ -369,7 +370,7 @@ impl Coordinator {
 
     fn view(&self) -> LeaderView<'_> {
         let Self { now, policy, ref state, .. } = *self;
-        let LeaderState { detector, cuts, checkups, addresses, standbys, .. } = &self.leader;
+        let LeaderState { detector, cuts, checkups, addresses, standbys, sizes, .. } = &self.leader;
         let diverged =
             if state.diverged().is_empty() { &self.leader.diverged } else { state.diverged() };
         let node = self.node();
@@ -379,11 +380,13 @@ impl Coordinator {
             state,
             policy,
             node,
+            leader_lease: self.config.timing.lease,
             detector,
             cuts,
             checkups,
             addresses,
             standbys,
+            sizes,
             diverged,
         }
     }

@@ -213,7 +213,7 @@ impl Coordinator {
     /// Sends a master its limits of growth, if they have changed.
     pub(super) fn limit_growth(&mut self, master: ServerId) {
         let mut growth = std::mem::take(&mut self.leader.growth);
-        let limits = growth.poll(&self.view(), master, &self.leader.planner.placer);
+        let limits = growth.poll(&self.view(), master, &self.leader.planner);
         self.leader.growth = growth;
         if let Some(limits) = limits {
             self.order(master, OrderCommand::LimitGrowth(limits));
@@ -232,23 +232,30 @@ impl Coordinator {
                 self.dirty |= self.leader.moves.recalled(server, *id, recalled);
             }
             (
-                OrderCommand::Offer { .. }
-                | OrderCommand::OfferHot { .. }
-                | OrderCommand::OfferExcept { .. },
+                OrderCommand::Offer { .. } | OrderCommand::OfferHot { .. },
                 OrderReply::Offered(ranges),
-            ) => self.leader.planner.offered(now, &self.state, server, ranges, &mut effects),
+            ) => {
+                effects.extend(self.leader.planner.rounds.offered(
+                    now,
+                    &self.state,
+                    server,
+                    ranges,
+                ));
+            }
             (OrderCommand::OfferAdopted, OrderReply::Offered(ranges)) => {
                 effects.extend(Handbacks::offered(&self.view(), server, ranges));
             }
             (OrderCommand::Weigh(asked), OrderReply::Weighed { tables, rest }) => {
-                self.dirty |= self.leader.planner.weighed(now, server, asked, tables, rest);
+                let growth =
+                    self.leader.sizes.record(now, &self.state, server, asked, &tables, rest);
+                self.dirty |= self.leader.planner.weighed(now, growth);
             }
             (OrderCommand::Count, OrderReply::Counted(served)) => {
                 let load = MasterLoad { operations: served, ..MasterLoad::default() };
-                self.leader.planner.counted(now, server, load);
+                self.leader.planner.traffic.counted(now, server, load);
             }
             (OrderCommand::ReportLoad, OrderReply::Load(load)) => {
-                self.leader.planner.counted(now, server, load);
+                self.leader.planner.traffic.counted(now, server, load);
             }
             (OrderCommand::Merge(_), OrderReply::Merged { tablets, at }) => {
                 merged(&self.state, server, tablets, at, &mut effects);

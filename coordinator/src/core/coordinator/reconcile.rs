@@ -206,8 +206,11 @@ impl Coordinator {
             planner.move_closed(&view, closed);
         }
         handbacks.advance(&view, &mut effects);
-        planner.plan(&view, &mut effects);
-        search.advance(&view, &mut effects);
+        if planner.due(&view).is_some_and(|due| due <= self.now) {
+            self.leader.sizes.refresh(&self.state);
+            planner.check(&self.view(), &mut effects);
+        }
+        search.advance(&self.view(), &mut effects);
         self.leader.move_search = search;
         self.leader.handbacks = handbacks;
         self.leader.moves = moves;

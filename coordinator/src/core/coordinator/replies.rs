@@ -266,7 +266,15 @@ impl Coordinator {
         Some(status)
     }
 
-    pub(super) fn moves_report(&self) -> MovesReport {
+    pub(super) fn answer_moves(&mut self, token: u64) {
+        // Otherwise the masters could be called even by a map that a recovery has just changed.
+        self.leader.sizes.refresh(&self.state);
+        self.reply(token, Answer::Moves(self.moves_report()));
+    }
+
+    /// The moves, and whether the masters are even, as far as this leader has checked.
+    #[must_use]
+    pub fn moves_report(&self) -> MovesReport {
         let moves = self.leader.moves.reports(&self.state);
         let drain_obstacle = self.leader.copies.drain_obstacle(&self.state);
         self.leader.planner.report(&self.view(), moves, drain_obstacle)

@@ -92,7 +92,7 @@ impl Coordinator {
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Checkups => self.answer_checkups(token, version),
             Request::Recheck => self.recheck(token),
-            Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
+            Request::Moves => self.answer_moves(token),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => self.hold_crashes(token),
             // Answered already.
@@ -257,7 +257,7 @@ impl Coordinator {
         if self.leader.detector.heard(now, &self.state, server) {
             self.leader.cuts.record(server, |links| links.record_heartbeat(now, interval, &report));
             self.refuse_claims_on(server);
-            self.leader.planner.record_fresh_report(server);
+            self.leader.planner.rounds.record_fresh_report(server);
             if self.leader.copies.poll(now, &self.state, &report) {
                 self.order(server, OrderCommand::CountCopies);
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::Micros;
 use ramkeep_wire::moves::Balancing;
 
-use super::by_bytes::MasterFill;
+use super::fills::{Fills, MasterFill};
 use crate::core::view::LeaderView;
 
 /// About the time in which a machine reboots. After it, the survivors share the load evenly.
@@ -34,16 +34,13 @@ impl ServerAbsence {
     }
 
     /// Whether no move should even out these masters. A drain goes on.
-    pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &[MasterFill]) -> bool {
+    pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &Fills) -> bool {
         let can_wait = |master: &MasterFill| {
-            // A fill leaves out the kept tables.
-            let stats = view.detector.heartbeat(master.server).and_then(|report| report.master);
-            !master.drains
-                && stats.is_some_and(|all| all.room >= (all.live + all.room) / ROOM_DIVISOR)
+            !master.drains && master.room >= master.live.saturating_add(master.room) / ROOM_DIVISOR
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)
             && view.standbys.overfull().is_none()
-            && fills.iter().all(can_wait)
+            && fills.masters.iter().all(can_wait)
     }
 }

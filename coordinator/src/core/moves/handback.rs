@@ -43,8 +43,9 @@ impl Handbacks {
     pub(in crate::core) fn offered(
         view: &LeaderView<'_>,
         from: ServerId,
-        ranges: Vec<TabletGrant>,
+        mut ranges: Vec<TabletGrant>,
     ) -> Option<LeaderEffect> {
+        ranges.retain(|range| view.state.table(range.table).is_some_and(|it| it.is_normal()));
         check_ranges(&ranges).ok()?;
         let to = target(view, from)?;
         Some(LeaderEffect::Propose(Command::BeginMove { ranges, from, to }, Origin::Own))
@@ -98,7 +99,7 @@ fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
     let is_busy = |server| moves.open().any(|open| open.from == server || open.to == server);
     let is_possible = state.cluster_version() >= ProtocolVersion::V15
         && state.live_server(successor).ok()?.is_ready_master()
-        && state.tables().unsettled().next().is_none()
+        && state.tables().lost().next().is_none()
         && !(is_busy(standby) || is_busy(successor) || moves.doubts(standby));
     let is_wise = aborts.count() < MAX_ABORTS
         && !moves.draining().contains(&successor)

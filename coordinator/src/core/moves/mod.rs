@@ -17,15 +17,19 @@
 //!    tell a rescue which end is safe (SAFETY 63).
 
 mod absence;
-mod by_bytes;
-mod by_load;
+mod evacuation;
+mod fills;
 mod handback;
+mod layout;
+mod load;
 mod merging;
 pub(super) mod placement;
 mod planner;
-mod relief;
+mod priorities;
+mod retries;
+mod rounds;
 mod search;
-mod settling;
+mod sizes;
 
 use std::collections::BTreeMap;
 
@@ -38,6 +42,7 @@ pub(super) use self::handback::Handbacks;
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;
 pub(super) use self::search::MoveSearch;
+pub(super) use self::sizes::TableSizes;
 use super::effects::{LeaderEffect, Origin};
 use super::view::LeaderView;
 use crate::command::Command;
@@ -170,6 +175,11 @@ impl MoveWork {
         let due = watch.polls().filter(|(_, at)| end.is_none() && *at <= now);
         for (server, _) in Vec::from_iter(due) {
             watch.polls.insert(server, now + ORDER_BACKOFF.min);
+            // The source takes each such order for a promise that its freeze will end soon.
+            let may_freeze = server == open_move.from && watch.stage == MoveStage::Copying;
+            if may_freeze && !is_doubted && !view.has_majority() {
+                continue;
+            }
             let order = if is_doubted {
                 OrderCommand::Recall(id)
             } else {

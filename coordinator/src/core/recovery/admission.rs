@@ -28,7 +28,7 @@ use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
 use super::budget::{Allotment, PlanNeeds, PlanResources};
-use super::partitions::{self, Share};
+use super::partitions::{self, LostTable, Share};
 use super::progress::{AttemptStatus, Obstacle, RecoveryProgress};
 use super::queries::RecoveryRound;
 use super::text::size;
@@ -139,7 +139,7 @@ impl RecoveryProgress {
         // This standby may have acknowledged writes to the tablets, which a replay elsewhere would
         // lose (SAFETY 99).
         if let Some(by) = view.serving_standby(master).filter(|_| !self.has_failed) {
-            return self.propose_plan(master, &[Share { by, weight: 1 }], round);
+            return self.propose_plan(master, &[Share { by, weight: 1 }], 0, round);
         }
         let stats = report.and_then(|report| report.master);
         if self.refused + REFUSAL_TTL <= view.now {
@@ -190,7 +190,8 @@ impl RecoveryProgress {
         self.divide_estimate(whole.filter(|_| !has_shrunk), &masters, view);
         self.obstacle = None;
         self.measured = None;
-        self.propose_plan(master, &masters, round);
+        let whole_limit = partitions::whole_table_limit(&candidates, &masters, bytes);
+        self.propose_plan(master, &masters, whole_limit, round);
     }
 
     /// Gives each master its share of the `whole` size, unless the attempts must measure.
@@ -210,23 +211,34 @@ impl RecoveryProgress {
         self.next_step = view.now + SHORT_RETRY_DELAY;
     }
 
-    fn propose_plan(&mut self, master: ServerId, masters: &[Share], round: &mut RecoveryRound<'_>) {
+    /// Proposes the partitions. Kept tables below `whole_limit` bytes are not split.
+    fn propose_plan(
+        &mut self,
+        master: ServerId,
+        masters: &[Share],
+        whole_limit: u64,
+        round: &mut RecoveryRound<'_>,
+    ) {
         let view = round.view;
         let Some(found) = self.found else { return };
         let tables = view.state.tables();
         let own = tables.lost().filter(|tablet| tablet.owner == master);
         let own = own.filter(|tablet| tablet.state == TabletState::Down);
         let down: Vec<Tablet> = own.copied().collect();
-        let size = |tablet: &Tablet| -> (TableId, usize) {
-            let record = view.state.table(tablet.table);
-            (tablet.table, record.map_or(0, |r| r.table.tablets.len()))
+        // Equal parts of each table are the safest guess, once a partition has not fitted.
+        let whole_limit = if self.refusals == 0 && !self.has_failed { whole_limit } else { 0 };
+        // A leader that was elected after the crash knows no sizes.
+        let mean_bytes = found.bytes / down.len().max(1) as u64;
+        let lost_table = |table: TableId| LostTable {
+            tablets: view.state.table(table).map_or(0, |record| record.table.tablets.len()),
+            whole: Some(view.sizes.bytes(table).unwrap_or(mean_bytes))
+                .filter(|bytes| *bytes < whole_limit && view.state.is_kept(table)),
         };
-        let sizes = down.iter().map(size).collect();
         // The last places in the tablet map are for partitions that fit nowhere unless they are
         // split.
         let kept = if self.refusals == 0 { RESERVED_TABLETS } else { 0 };
         let spare_tablets = tables.spare_tablets().saturating_sub(kept);
-        for parts in partitions::plan(&down, masters, &sizes, spare_tablets) {
+        for parts in partitions::plan(&down, masters, lost_table, spare_tablets) {
             self.proposed += 1;
             let end = found.end;
             round.propose(master, Command::PlanRecovery { master, end, parts });

@@ -10,6 +10,8 @@
 //!  master               A          B             B         C
 //! ```
 //!
+//! A small table that belongs on one master goes to one as a whole, so that no move has to gather it.
+//!
 //! Each recovery master reads the whole log. More masters divide only the appending, the indexing and
 //! the replication, so a small log goes to one.
 //!
@@ -28,6 +30,13 @@ use ramkeep_wire::{BootId, KeyHash, ServerId, TableId};
 use crate::limits::{
     CORES_PER_REPLAY, MAX_PARTITIONS, MAX_PLANNED_TABLETS, PARTITION_BYTES, PARTITION_OBJECTS,
 };
+use crate::state::{grant, width};
+
+/// A table of `1 / WHOLE_IN_MARGIN_DIVISOR` of a share stays whole also if room is short. The margin of the
+/// plan covers it.
+const WHOLE_IN_MARGIN_DIVISOR: u64 = 32;
+/// A table of this size is replayed in too short a time to be worth splitting.
+const MIN_WHOLE_BYTES: u64 = 8 << 20;
 
 /// A master that could replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,29 +161,59 @@ fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
     with_room.map(|master| Share { by: master.server, weight: room(master).max(1) }).collect()
 }
 
+/// What a plan knows of a table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LostTable {
+    /// The number of all its tablets.
+    pub(super) tablets: usize,
+    /// Its bytes, if one master is to get all of it.
+    pub(super) whole: Option<u64>,
+}
+
+/// The bytes up to which a table stays whole, if `masters` share a log of `bytes`. It must not take one of
+/// them beyond its room, nor make it replay much longer than the others.
+pub(super) fn whole_table_limit(candidates: &[Candidate], masters: &[Share], bytes: u64) -> u64 {
+    let limit = |share: &Share| {
+        let holds = candidates.iter().find(|it| it.server == share.by).map_or(0, Candidate::holds);
+        let part = share.of(bytes, masters);
+        holds.saturating_sub(part).clamp(part / WHOLE_IN_MARGIN_DIVISOR, part.max(MIN_WHOLE_BYTES))
+    };
+    masters.iter().map(limit).min().unwrap_or(0)
+}
+
 /// Splits the tablets that are down into a share for each of `masters`, in one or more commands.
-/// `down` is sorted by table. `sizes` has the tablet count of each table. The map can take
-/// `spare_tablets` more tablets.
+/// `down` is sorted by table. The map can take `spare_tablets` more tablets.
 pub(super) fn plan(
     down: &[Tablet],
     masters: &[Share],
-    sizes: &BTreeMap<TableId, usize>,
+    tables: impl Fn(TableId) -> LostTable,
     mut spare_tablets: usize,
 ) -> Vec<Parts> {
     if masters.is_empty() {
         return Vec::new();
     }
     let mut batches = Batches::default();
-    // The total hash width of the unsplit tablets that each master got.
+    // The total hash width of the unsplit tablets that each master got, and the bytes of the whole tables.
     let mut given = vec![0_u128; masters.len()];
-    for own in down.chunk_by(|tablet, next| tablet.table == next.table) {
-        let table = own[0].table;
+    let mut kept = vec![0_u128; masters.len()];
+    let least = |sums: &[u128]| {
+        let filled = |at: &usize| sums[*at] as f64 / masters[*at].weight as f64;
+        (0..masters.len()).min_by(|at, other| filled(at).total_cmp(&filled(other))).unwrap_or(0)
+    };
+    let by_table = down.chunk_by(|tablet, next| tablet.table == next.table);
+    let mut by_table = Vec::from_iter(by_table.map(|own| (tables(own[0].table), own)));
+    by_table.sort_by_key(|(table, _)| Reverse(table.whole));
+    for (table, own) in by_table {
         let own: Vec<&Tablet> = own.iter().collect();
-        // Each table is shared by itself, because the sizes of tables are unknown here. Its n
-        // shares have n - 1 borders, and each border adds at most one tablet.
+        // Each other table is shared by itself. Its n shares have n - 1 borders, and each border adds at
+        // most one tablet.
         let more = masters.len() - 1;
-        let size = sizes.get(&table).copied().unwrap_or(own.len());
-        if size + more <= MAX_TABLETS_PER_TABLE && more <= spare_tablets {
+        if let Some(bytes) = table.whole {
+            let least = least(&kept);
+            // Empty tables are shared out too.
+            kept[least] += u128::from(bytes) + 1;
+            own.iter().for_each(|tablet| batches.add(vec![(grant(tablet), masters[least].by)]));
+        } else if table.tablets + more <= MAX_TABLETS_PER_TABLE && more <= spare_tablets {
             spare_tablets -= more;
             for tablet in &own {
                 batches.add(split(tablet, &own, masters));
@@ -182,25 +221,14 @@ pub(super) fn plan(
         } else {
             // The table or the map is full, so each tablet goes whole to the least loaded master.
             for tablet in own {
-                let filled = |at: &usize| given[*at] / u128::from(masters[*at].weight);
-                let least = (0..masters.len()).min_by_key(filled).unwrap_or(0);
+                let least = least(&given);
                 // A whole table is 2^64 wide, so the sum over all tables fits `u128`.
                 given[least] += width(tablet);
-                let range = range(tablet, tablet.first, tablet.last);
-                batches.add(vec![(range, masters[least].by)]);
+                batches.add(vec![(grant(tablet), masters[least].by)]);
             }
         }
     }
     batches.into_parts()
-}
-
-fn range(tablet: &Tablet, first: KeyHash, last: KeyHash) -> TabletGrant {
-    let table = tablet.table;
-    TabletGrant { table, first, last }
-}
-
-fn width(tablet: &Tablet) -> u128 {
-    u128::from(tablet.last.0 - tablet.first.0) + 1
 }
 
 /// The pieces of `tablet`, when the tablets `own` are laid end to end and shared by weight.
@@ -222,7 +250,10 @@ fn split(tablet: &Tablet, own: &[&Tablet], masters: &[Share]) -> Vec<(TabletGran
         if from < to {
             let first = tablet.first.0 + (from - start) as u64;
             let last = tablet.first.0 + (to - 1 - start) as u64;
-            pieces.push((range(tablet, KeyHash(first), KeyHash(last)), *by));
+            pieces.push((
+                TabletGrant { first: KeyHash(first), last: KeyHash(last), ..grant(tablet) },
+                *by,
+            ));
         }
     }
     let widths = pieces.iter().map(|(piece, _)| u128::from(piece.last.0 - piece.first.0) + 1);
@@ -294,6 +325,33 @@ mod tests {
         ids.iter().map(even).collect()
     }
 
+    fn spread(tablets: usize) -> impl Fn(TableId) -> LostTable {
+        move |_| LostTable { tablets, whole: None }
+    }
+
+    #[test]
+    fn small_tables_stay_whole_and_are_shared_out_by_their_bytes() {
+        let down: Vec<_> = (1..=120).map(|table| tablet(table, 0, u64::MAX)).collect();
+        let bytes = |table: TableId| u64::from(table.0).pow(2);
+        let kept = |table| LostTable { tablets: 1, whole: Some(bytes(table)) };
+        let parts = plan(&down, &shares(&[1, 2, 3]), kept, 1_000).concat();
+        assert_eq!(parts.iter().map(|(grants, _)| grants.len()).sum::<usize>(), 120);
+        let third = down.iter().map(|tablet| bytes(tablet.table)).sum::<u64>() / 3;
+        for (grants, _) in parts {
+            let sum: u64 = grants.iter().map(|grant| bytes(grant.table)).sum();
+            assert!(sum.abs_diff(third) < third / 100, "{sum} of {third}");
+        }
+    }
+
+    #[test]
+    fn a_table_stays_whole_only_if_every_master_has_room_for_it() {
+        let limit = |free: u64| {
+            whole_table_limit(&candidates(&[u64::MAX, free << 20]), &shares(&[1, 2]), 640 << 20)
+                >> 20
+        };
+        assert_eq!([1_000, 400, 320].map(limit), [320, 80, 10]);
+    }
+
     #[test]
     fn a_small_log_goes_to_one_master_and_a_large_one_to_as_many_as_it_needs() {
         let plenty = candidates(&[u64::MAX; 5]);
@@ -334,8 +392,7 @@ mod tests {
         let down =
             [tablet(1, 0, (1 << 62) - 1), tablet(1, 3 << 62, u64::MAX), tablet(2, 0, u64::MAX)];
         let masters = shares(&[1, 2, 3]);
-        let sizes = BTreeMap::from([(TableId(1), 4), (TableId(2), 1)]);
-        let plans = plan(&down, &masters, &sizes, 1_000);
+        let plans = plan(&down, &masters, spread(4), 1_000);
         let [parts] = plans.as_slice() else {
             panic!("{plans:?}");
         };
@@ -387,9 +444,8 @@ mod tests {
             .map(|at| tablet(1, at << 54, ((at + 1) << 54).wrapping_sub(1)))
             .collect();
         let masters = shares(&[1, 2]);
-        let sizes = BTreeMap::from([(TableId(1), 1_024)]);
         for room in [0, 1_000] {
-            let plans = plan(&down, &masters, &sizes, room);
+            let plans = plan(&down, &masters, spread(1_024), room);
             let given: Vec<usize> = plans.iter().flatten().map(|(g, _)| g.len()).collect();
             assert_eq!(given, [512, 512]);
         }
@@ -398,8 +454,7 @@ mod tests {
     #[test]
     fn very_many_tablets_take_several_commands() {
         let down: Vec<_> = (1..=12_000).map(|table| tablet(table, 0, u64::MAX)).collect();
-        let sizes = (1..=12_000).map(|table| (TableId(table), 1)).collect();
-        let plans = plan(&down, &shares(&[1, 2]), &sizes, 1_000);
+        let plans = plan(&down, &shares(&[1, 2]), spread(1), 1_000);
         assert!(plans.len() > 3);
         let per: Vec<usize> =
             plans.iter().map(|parts| parts.iter().map(|(grants, _)| grants.len()).sum()).collect();

@@ -9,6 +9,7 @@ use super::partitions::Partitioning;
 use super::search::LiveBackup;
 use crate::core::cuts::{Cuts, LinkWatch};
 use crate::core::detector::FailureDetector;
+use crate::core::moves::TableSizes;
 use crate::core::standbys::Standbys;
 use crate::core::view::LeaderView;
 use crate::state::State;
@@ -28,6 +29,7 @@ pub(super) struct RecoveryView<'a> {
     pub(super) partitioning: Partitioning,
     pub(super) accepts_power_losses: bool,
     pub(super) standbys: &'a Standbys,
+    pub(super) sizes: &'a TableSizes,
     /// Whether enough coordinators follow the leader, so that moves may begin.
     pub(super) can_move: bool,
 }
@@ -47,6 +49,7 @@ impl<'a> RecoveryView<'a> {
             partitioning: view.policy.partitioning,
             accepts_power_losses: view.policy.accepts_power_losses,
             standbys: view.standbys,
+            sizes: view.sizes,
             can_move: view.can_move(),
         }
     }

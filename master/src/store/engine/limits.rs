@@ -166,7 +166,7 @@ impl Writer {
     }
 
     /// Whether moves are about to take parts of a table away.
-    pub(crate) fn is_spreading(&self) -> bool {
+    pub fn is_spreading(&self) -> bool {
         self.moves.is_spreading()
     }
 

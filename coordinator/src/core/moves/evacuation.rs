@@ -1,0 +1,128 @@
+//! Empties draining masters, and relieves a standby that has taken over more than fits in its memory.
+//! These moves come before balancing, also run while that is off, and need no sizes of tables: the leader
+//! names an amount, and the source *offers* ranges.
+
+use std::cmp::Reverse;
+
+use ramkeep_wire::ServerId;
+
+use super::fills::{Fills, MasterFill};
+use crate::core::standbys::Standbys;
+use crate::limits::MAX_OPEN_MOVES;
+
+/// No move of a standby gives a master less than `1 / MIN_MOVE_DIVISOR` of its capacity.
+const MIN_MOVE_DIVISOR: u64 = 64;
+/// A drain may take a target `1 / SURPLUS_DIVISOR` above its share, if that saves a move.
+const SURPLUS_DIVISOR: u64 = 40;
+
+/// A move whose ranges the source is to choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WantedMove {
+    pub(super) from: ServerId,
+    pub(super) to: ServerId,
+    /// The bytes to move; `u64::MAX` means all tablets.
+    pub(super) bytes: u64,
+}
+
+/// The next moves of this kind, of which no two share a master.
+///
+/// # Errors
+/// Why no master can take anything.
+pub(super) fn next_moves(
+    fills: &Fills,
+    standbys: &Standbys,
+    segment_size: u32,
+) -> Result<Vec<WantedMove>, String> {
+    match standbys.overfull() {
+        Some(from) => Ok(vec![relief(from, fills, standbys)?]),
+        None => drains(fills, segment_size),
+    }
+}
+
+/// Each draining master fills another one up to its *share*: the same part of its memory for all that stay.
+/// That leaves the most room for a recovery.
+fn drains(fills: &Fills, segment_size: u32) -> Result<Vec<WantedMove>, String> {
+    let sources = fills.masters.iter().filter(|master| master.drains && master.has_tablets);
+    let size = |master: &MasterFill| u128::from(master.live) + u128::from(master.room);
+    let live: u128 = fills.masters.iter().map(|master| u128::from(master.live)).sum();
+    let all = fills.staying().map(size).sum::<u128>().max(1);
+    let share = |master: &MasterFill| (live.saturating_mul(size(master)) / all) as u64;
+    let deficit = |master: &MasterFill| share(master).saturating_sub(master.live);
+    let surplus = |master| (share(master) / SURPLUS_DIVISOR).max(u64::from(segment_size) / 2);
+    let mut targets = Vec::from_iter(fills.staying());
+    targets.sort_by_key(|it| Reverse((!it.has_failed, deficit(it), it.room, it.server)));
+    if let (Some(source), []) = (sources.clone().next(), &targets[..]) {
+        return Err(format!(
+            "no other master is ready for the tablets of server {0}: add a server, or run \
+             `ramkeep undrain {0}`",
+            source.server
+        ));
+    }
+    // A further source waits for a target that needs its data.
+    let needs_data = |target| deficit(target) > 2 * surplus(target);
+    let pairs = sources.zip(targets).take(MAX_OPEN_MOVES).enumerate();
+    let due = pairs.take_while(|(at, (_, target))| *at == 0 || needs_data(*target));
+    let wanted = |(_, (source, target)): (usize, (&MasterFill, _))| {
+        let takes_all = source.live <= deficit(target).saturating_add(surplus(target));
+        let bytes = if takes_all { u64::MAX } else { deficit(target).max(surplus(target)) };
+        WantedMove { from: source.server, to: target.server, bytes }
+    };
+    Ok(due.map(wanted).collect())
+}
+
+/// The next move from the standby `from`. It goes to the master with the most room, and leaves that
+/// one as much as all masters will have on average.
+fn relief(from: ServerId, fills: &Fills, standbys: &Standbys) -> Result<WantedMove, String> {
+    let room = fills.staying().fold(0, |sum: u64, fill| sum.saturating_add(fill.room));
+    // These standbys have reserved nothing yet, so their room is not free.
+    let overfull = || standbys.absorbing().filter(|(_, progress)| progress.excess > 0);
+    let mean = overfull().fold(room, |room, (_, progress)| room.saturating_sub(progress.left))
+        / fills.staying().count().max(1) as u64;
+    let min_bytes = |fill: &MasterFill| fill.capacity / MIN_MOVE_DIVISOR;
+    let targets = fills.staying().filter(|fill| {
+        overfull().all(|(by, _)| by != fill.server) && fill.room > 4 * min_bytes(fill)
+    });
+    let Some(target) = targets.max_by_key(|fill| (!fill.has_failed, fill.room)) else {
+        return Err(format!(
+            "server {from} serves more data of a crashed master than fits in its memory, and no \
+             other master has room: add a server"
+        ));
+    };
+    let max_bytes = target.room - 3 * min_bytes(target);
+    let bytes = target.room.saturating_sub(mean).clamp(min_bytes(target), max_bytes);
+    // Bytes of entries also need room in the index.
+    Ok(WantedMove { from, to: target.server, bytes: bytes - bytes / 8 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fills::tests::{fills, master};
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+    const SEGMENT: u32 = 2 << 20;
+
+    #[test]
+    fn drains_run_side_by_side_while_targets_need_their_data() {
+        let round = |draining: &[u64]| {
+            let fill = |(id, mib): (u64, u64)| MasterFill {
+                drains: draining.contains(&id),
+                ..master(id, GIB, mib << 20)
+            };
+            let all = fills((0..).zip([400, 300, 202, 198, 100, 0]).map(fill));
+            let moves = drains(&all, SEGMENT).unwrap();
+            Vec::from_iter(moves.iter().map(|it| (it.from.0, it.to.0, it.bytes == u64::MAX)))
+        };
+        assert_eq!(round(&[]), []);
+        assert_eq!(round(&[0]), [(0, 5, false)]);
+        assert_eq!(round(&[2, 3]), [(2, 5, true), (3, 4, true)]);
+        assert_eq!(round(&[2, 3, 4]), [(2, 5, true), (3, 1, false)]);
+    }
+
+    #[test]
+    fn a_drain_without_another_master_says_so() {
+        let alone = MasterFill { drains: true, ..master(7, GIB, GIB / 2) };
+        let why = drains(&fills([alone]), SEGMENT).unwrap_err();
+        assert!(why.contains("`ramkeep undrain 7`"), "{why}");
+    }
+}

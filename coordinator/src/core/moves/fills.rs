@@ -1,0 +1,201 @@
+//! The masters as the planner sees them: how large and how full they are, and which are away.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
+
+use crate::core::view::LeaderView;
+use crate::state::{Server, State};
+
+/// Balancing leaves `1 / HEADROOM_DIVISOR` of a target free.
+const HEADROOM_DIVISOR: u64 = 7;
+/// A target refuses a move that would leave it less than `1 / REQUIRED_DIVISOR` of its memory.
+const REQUIRED_DIVISOR: u64 = 8;
+/// Memory is *tight* if less than `1 / TIGHT_DIVISOR` of it is free.
+const TIGHT_DIVISOR: u64 = 3;
+
+/// A master that is ready, with its last report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct MasterFill {
+    pub(super) server: ServerId,
+    pub(super) memory: u64,
+    /// The bytes for objects and indexes. They follow from its memory alone, so no move changes them.
+    pub(super) capacity: u64,
+    pub(super) live: u64,
+    /// What its objects take besides their entries.
+    pub(super) overhead: u64,
+    pub(super) room: u64,
+    pub(super) drains: bool,
+    pub(super) has_tablets: bool,
+    /// Whether the master was the target of the last move and that failed, or cannot reach a
+    /// draining server. Other targets are then preferred.
+    pub(super) has_failed: bool,
+}
+
+impl MasterFill {
+    /// The live bytes that balancing may add. Their index and tombstones may take as much again.
+    pub(super) fn headroom(&self) -> u64 {
+        let kept = self.live.saturating_add(self.room) / HEADROOM_DIVISOR;
+        self.room.saturating_sub(kept.max(self.memory / REQUIRED_DIVISOR)) / 2
+    }
+
+    /// Whether it would soon refuse the moves that spread a table.
+    pub(super) fn is_tight(&self) -> bool {
+        self.room < self.live.saturating_add(self.room) / TIGHT_DIVISOR
+    }
+}
+
+/// The masters of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Fills {
+    /// Those that may give or get data, by id.
+    pub(super) masters: Vec<MasterFill>,
+    /// The capacities of those that are expected back.
+    pub(super) absent: Vec<u64>,
+    /// One of these that runs, but keeps failing.
+    pub(super) avoided: Option<ServerId>,
+}
+
+impl Fills {
+    /// # Errors
+    /// Why no move can be planned.
+    pub(super) fn of(view: &LeaderView<'_>) -> Result<Self, String> {
+        let state = view.state;
+        if state.tables().lost().next().is_some() {
+            return Err("a table is being recovered".to_owned());
+        } else if state.moves().searches_after().is_some() {
+            return Err("the leader asks for the moves that a rescue has lost".to_owned());
+        } else if view.detector.holds_crashes(view.now) {
+            return Err("the cluster is stopping".to_owned());
+        }
+        let is_silent = |(id, server): &(ServerId, &Server)| {
+            server.is_ready_master()
+                && view.detector.heartbeat(*id).is_none_or(|it| it.master.is_none())
+        };
+        if let Some((server, _)) = state.servers().iter().find(is_silent) {
+            return Err(format!("server {server} has not reported yet"));
+        }
+        let mut fills = Self::reported(view);
+        fills.leave_out(|id| view.addresses.backoff_of(view.now, state, id).is_some());
+        Ok(fills)
+    }
+
+    /// The masters that have reported, whether or not anything may move.
+    pub(super) fn reported(view: &LeaderView<'_>) -> Self {
+        let state = view.state;
+        let owners = state.tables().owners();
+        let draining = state.moves().draining();
+        let last = state.moves().reports().last();
+        let fill = |(server, record): (ServerId, &Server)| {
+            let MasterStats { live, room, index, reserved, unused, .. } =
+                view.detector.heartbeat(server)?.master?;
+            Some(MasterFill {
+                server,
+                memory: record.memory,
+                capacity: capacity(state, record),
+                live,
+                overhead: index.saturating_add(reserved).saturating_add(unused),
+                room,
+                drains: draining.contains(&server),
+                has_tablets: owners.contains(&server),
+                has_failed: last.is_some_and(|last| last.why.is_some() && last.what.to == server)
+                    || draining.iter().any(|source| view.cuts.is_link_failing(server, *source)),
+            })
+        };
+        let ready = state.servers().iter().filter(|(_, server)| server.is_ready_master());
+        let masters = ready.filter_map(fill).collect();
+        Self { masters, absent: absent_capacities(state), avoided: None }
+    }
+
+    /// Counts the masters that keep failing as absent, unless they are full or a drain needs their room.
+    fn leave_out(&mut self, keeps_failing: impl Fn(ServerId) -> bool) {
+        let (failing, healthy): (Vec<MasterFill>, Vec<_>) = (self.masters.iter())
+            .partition(|it| !it.drains && it.headroom() > 0 && keeps_failing(it.server));
+        let staying = healthy.iter().filter(|master| !master.drains);
+        let room = staying.map(MasterFill::headroom).fold(0, u64::saturating_add);
+        if !healthy.iter().any(|master| master.drains && master.has_tablets && master.live >= room)
+        {
+            self.masters = healthy;
+            self.absent.extend(failing.iter().map(|master| master.capacity));
+            self.avoided = failing.first().map(|master| master.server);
+        }
+    }
+
+    /// The masters that do not drain.
+    pub(super) fn staying(&self) -> impl Iterator<Item = &MasterFill> {
+        self.masters.iter().filter(|master| !master.drains)
+    }
+
+    /// Whether the memory would be tight also with the absent masters.
+    pub(super) fn is_whole_cluster_tight(&self) -> bool {
+        let absent: u128 = self.absent.iter().copied().map(u128::from).sum();
+        let room = absent + self.masters.iter().map(|it| u128::from(it.room)).sum::<u128>();
+        let live: u128 = self.masters.iter().map(|master| u128::from(master.live)).sum();
+        room < (live + room) / u128::from(TIGHT_DIVISOR)
+    }
+}
+
+fn capacity(state: &State, server: &Server) -> u64 {
+    let overhead = OVERHEAD_SEGMENTS as u64 * u64::from(state.segment_size());
+    server.memory.saturating_sub(overhead).max(1)
+}
+
+/// The capacities of the masters that are joining, and of crashed ones in whose place none has come.
+fn absent_capacities(state: &State) -> Vec<u64> {
+    let masters = || state.servers().iter().filter(|(_, server)| server.roles.master);
+    let replaced = BTreeSet::from_iter(masters().filter_map(|(_, server)| server.replaces));
+    let newest_at = BTreeMap::from_iter(masters().map(|(id, it)| (it.addresses.first(), id)));
+    let newcomers = masters().filter(|(_, server)| server.replaces.is_none());
+    let last_join = newcomers.map(|(_, server)| server.enlisted_in).max();
+    let is_absent = |(id, server): &(ServerId, &Server)| match server.crashed_in {
+        None => !server.is_ready_master(),
+        crashed => {
+            !replaced.contains(id)
+                && newest_at[&server.addresses.first()] == *id
+                && last_join < crashed
+        }
+    };
+    masters().filter(is_absent).map(|(_, server)| capacity(state, server)).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    pub(crate) fn master(id: u64, capacity: u64, live: u64) -> MasterFill {
+        MasterFill {
+            server: ServerId(id),
+            memory: capacity,
+            capacity,
+            live,
+            overhead: 0,
+            room: capacity.saturating_sub(live),
+            drains: false,
+            has_tablets: true,
+            has_failed: false,
+        }
+    }
+
+    pub(crate) fn fills(masters: impl IntoIterator<Item = MasterFill>) -> Fills {
+        Fills { masters: masters.into_iter().collect(), ..Fills::default() }
+    }
+
+    #[test]
+    fn a_master_that_keeps_failing_is_used_only_if_it_is_full_or_a_drain_needs_its_room() {
+        let is_avoided = |live, drains, of_failing| {
+            let first = MasterFill { drains, ..master(0, GIB, live) };
+            let mut all = fills([first, master(1, GIB, live), master(2, GIB, of_failing)]);
+            all.leave_out(|server| server == ServerId(2));
+            assert_eq!(all.masters.len() + all.absent.len(), 3);
+            all.avoided.is_some()
+        };
+        assert!(is_avoided(GIB / 2, false, 0));
+        assert!(is_avoided(GIB / 8, true, 0));
+        assert!(!is_avoided(GIB / 2, true, 0));
+        assert!(!is_avoided(GIB / 2, false, GIB));
+    }
+}

@@ -1,0 +1,170 @@
+//! Finds the kept tables that must spread for the sake of memory, while there is still room to move them.
+//!
+//! *Large* kept tables may take a quarter of what the other tables leave free. The other three quarters take
+//! the writes that arrive while they spread, and the parts that come from other masters. Small tables have no
+//! such limit, because moving them whole keeps the masters even.
+//!
+//! # Invariants
+//! 1. A spread is never undone, so it does not depend on where tables lie at the moment, nor on which
+//!    masters are away. The exception is a master that writes are about to fill.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use ramkeep_wire::placement::SpreadCause;
+use ramkeep_wire::{ServerId, TableId};
+
+use super::{Growth, Layout, PlanDraft, PlannedTable};
+
+/// Tables may take `1 / FREE_DIVISOR` of what the other tables leave free.
+const FREE_DIVISOR: u64 = 4;
+/// A table is large above `1 / CAPACITY_DIVISOR` of a master.
+const CAPACITY_DIVISOR: u64 = 64;
+/// A table may take `1 / FRAMES_DIVISOR` of the smallest backup. Among three servers, each backup of its
+/// master holds all of it, and a move needs frames for another copy.
+const FRAMES_DIVISOR: u64 = 8;
+
+/// Kept tables that lie on one master, and count as one.
+#[derive(Clone, Copy, Debug)]
+struct KeptGroup {
+    bytes: u64,
+    /// The table that spreads first.
+    largest: TableId,
+    owner: ServerId,
+    growth: Growth,
+}
+
+/// The limits of a cluster in which all masters are present.
+#[derive(Debug)]
+struct SizeLimits {
+    masters: u64,
+    /// The bytes that no table takes.
+    free: u64,
+    /// The bytes up to which a table is small.
+    small: u64,
+    /// The limit that the backups set for each master.
+    of_frames: u64,
+}
+
+impl SizeLimits {
+    fn of(layout: &Layout<'_>) -> Self {
+        let present = &layout.fills.masters;
+        let mut absent = &layout.fills.absent[..];
+        planted::hook!(SPREAD_WHILE_AWAY => absent = &[]);
+        let masters = (present.len() + absent.len()).max(1) as u64;
+        let capacity = sum(present.iter().map(|it| it.capacity).chain(absent.iter().copied()));
+        let overheads = present.iter().map(|master| master.overhead);
+        let taken = sum(layout.tables.iter().map(PlannedTable::bytes).chain(overheads));
+        let of_frames = layout.backup_bytes.map_or(u64::MAX, |bytes| bytes / FRAMES_DIVISOR);
+        let small = of_frames.min(capacity / masters / CAPACITY_DIVISOR);
+        Self { masters, free: capacity.saturating_sub(taken), small, of_frames }
+    }
+
+    /// The bytes that large tables may have on one master, if they have `bytes` in the whole cluster.
+    fn on_each_master(&self, bytes: u64) -> u64 {
+        let free = self.free.saturating_add(bytes) / self.masters;
+        (free / FREE_DIVISOR).min(self.of_frames).max(self.small)
+    }
+}
+
+fn sum(bytes: impl Iterator<Item = u64>) -> u64 {
+    bytes.fold(0, u64::saturating_add)
+}
+
+/// Kept tables that must spread, and why.
+pub(super) fn tables_to_spread(
+    layout: &Layout<'_>,
+    draft: &PlanDraft,
+) -> Option<(Vec<TableId>, SpreadCause)> {
+    let limits = SizeLimits::of(layout);
+    let mut groups = Vec::from_iter(layout.kept_groups().iter().filter_map(|tables| {
+        let largest = tables.iter().max_by_key(|table| table.bytes())?;
+        Some(KeptGroup {
+            bytes: sum(tables.iter().map(|table| table.bytes())),
+            largest: largest.id,
+            owner: largest.tablets[0].owner,
+            growth: tables.iter().map(|table| layout.growth(table)).max()?,
+        })
+    }));
+    groups.retain(|group| group.bytes > limits.small);
+    groups.sort_by_key(|group| Reverse(group.bytes));
+
+    let mut for_size = too_large(&groups, &limits);
+    for_size.extend(filling_their_masters(layout, draft, &groups, &limits));
+    let by_cause = [
+        (large_caches(layout, &limits), SpreadCause::Eviction),
+        (Vec::from_iter(for_size), SpreadCause::Size),
+        (last_in_tight_memory(layout), SpreadCause::Memory),
+    ];
+    by_cause.into_iter().find(|(tables, _)| !tables.is_empty())
+}
+
+/// The largest of the `large` tables, until the others fit alone and all together.
+fn too_large(large: &[KeptGroup], limits: &SizeLimits) -> BTreeSet<TableId> {
+    let mut kept = sum(large.iter().map(|group| group.bytes));
+    let exceeding = large.iter().take_while(|group| {
+        let limit = limits.on_each_master(kept);
+        let exceeds = group.bytes > limit || kept / limits.masters > limit;
+        kept = kept.saturating_sub(group.bytes);
+        exceeds
+    });
+    exceeding.map(|group| group.largest).collect()
+}
+
+/// The `large` tables on masters whose memory would run out before whole tables have moved away.
+fn filling_their_masters(
+    layout: &Layout<'_>,
+    draft: &PlanDraft,
+    large: &[KeptGroup],
+    limits: &SizeLimits,
+) -> Vec<TableId> {
+    let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+    large.iter().for_each(|group| by_owner.entry(group.owner).or_default().push(group));
+    let growing = layout.tables.iter().filter(|table| layout.growth(table) > Growth::None);
+    let filling = BTreeSet::from_iter(growing.flat_map(|table| table.size.parts.keys()));
+    let mut tables = Vec::new();
+    for master in layout.fills.masters.iter().filter(|master| filling.contains(&master.server)) {
+        let Some(groups) = by_owner.get(&master.server) else { continue };
+        let fast = || groups.iter().filter(|group| group.growth == Growth::Fast);
+        let bytes = sum(fast().map(|group| group.bytes));
+        if bytes > limits.of_frames.min(master.room.saturating_add(bytes) / FREE_DIVISOR) {
+            tables.extend(fast().map(|group| group.largest));
+        } else if layout.is_fresh
+            && master.headroom() == 0
+            && !draft.has_source(master.server, layout.last_goal)
+        {
+            tables.push(groups[0].largest);
+        }
+    }
+    tables
+}
+
+/// The kept tables that evict, and that no quota keeps small. A master evicts without waiting for a
+/// move, so such a table must not begin to spread only when it is large.
+fn large_caches(layout: &Layout<'_>, limits: &SizeLimits) -> Vec<TableId> {
+    let is_large =
+        |table: &&PlannedTable<'_>| table.cache_limit > Some(limits.on_each_master(table.bytes()));
+    unmarked(layout).filter(is_large).map(|table| table.id).collect()
+}
+
+/// The kept tables of a cluster whose memory gets tight, if they are cheap to move. One that began to grow
+/// later could use only its own master.
+fn last_in_tight_memory(layout: &Layout<'_>) -> Vec<TableId> {
+    let masters = &layout.fills.masters;
+    let is_tight = masters.iter().all(|it| it.is_tight()) && layout.fills.is_whole_cluster_tight();
+    let is_cheap = || {
+        let room = sum(masters.iter().map(|master| master.room));
+        unmarked(layout).all(|table| table.size.bytes.is_some())
+            && sum(unmarked(layout).map(PlannedTable::bytes)) <= room / FREE_DIVISOR
+    };
+    if masters.len() > 1 && layout.is_fresh && is_tight && is_cheap() {
+        unmarked(layout).map(|table| table.id).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+/// The kept tables that no operator wants together.
+fn unmarked<'a>(layout: &'a Layout<'a>) -> impl Iterator<Item = &'a PlannedTable<'a>> {
+    layout.tables.iter().filter(|table| table.is_kept() && !table.has_together_mark)
+}

@@ -1,0 +1,309 @@
+//! Gives each master its share of each spread table.
+//!
+//! Masters differ in memory, so equal parts would fill the small ones first. With a table of 400 MiB:
+//!
+//! ```text
+//! master   capacity   part   share   slack
+//! 1         400 MiB    200     100       5     100 too much
+//! 2         400 MiB    100     100       5     even
+//! 3         800 MiB    100     200      10     100 too little
+//! ```
+//!
+//! The next move takes half of the first master's hashes to the third.
+//!
+//! The parts of a large table are measured in bytes. Those of a small one are measured in key hashes, because
+//! a few objects would decide its bytes, and its load follows the hashes. So are those of a table that is
+//! spreading, whose bytes of today say nothing about the writes to come.
+//!
+//! # Invariants
+//! 1. Each step follows from the tablet map, so a new leader or a crash does not start a spread again.
+//! 2. A master keeps some hashes of each table, and a move takes at least a fixed part of a share. So even a
+//!    table with all its bytes under one hash comes to rest after few moves.
+
+use std::cmp::Reverse;
+
+use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::placement::{Placement, SpreadCause};
+use ramkeep_wire::{KeyHash, ServerId};
+
+use super::{Layout, MoveGoal, NO_ROOM, PlanDraft, PlannedTable};
+use crate::core::moves::fills::MasterFill;
+use crate::limits::MAX_OPEN_MOVES;
+use crate::state::{grant, width};
+
+/// Parts are even if each is within its *slack* of its share. For bytes, that is this part of the share.
+const BYTES_SLACK: f64 = 0.05;
+/// The same for hashes. It is wider, so that a join does not cut each small table in many places.
+const WIDTH_SLACK: f64 = 0.125;
+/// A table is measured in bytes if a share has this many times the least slack.
+const LARGE_SHARE_SLACKS: u64 = 4;
+/// A master keeps at least this part of its share of a table's hashes.
+const MIN_KEPT_WIDTH: f64 = 0.25;
+/// A move takes at least this part of a share of the hashes.
+const MIN_MOVED_WIDTH: f64 = 1.0 / 64.0;
+/// A master with less than `1 / NEARLY_FULL_DIVISOR` free gives that much away in one short move. So all
+/// full masters accept writes again soon.
+const NEARLY_FULL_DIVISOR: u64 = 16;
+/// Small tables leave this many tablets of the map to those that need the memory of all masters.
+const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
+/// A range may be `1 / TOLERANCE_DIVISOR` wider or narrower than planned, if that saves a cut.
+const TOLERANCE_DIVISOR: u128 = 8;
+
+/// One master's part of a table, in the unit by which that table is measured.
+#[derive(Clone, Copy, Debug)]
+struct MeasuredPart<'a> {
+    master: &'a MasterFill,
+    width: f64,
+    /// Its share of the table's hashes.
+    due_width: f64,
+    amount: f64,
+    /// What it has above its share, or below if negative.
+    excess: f64,
+    slack: f64,
+}
+
+struct PartPlanner<'a> {
+    layout: &'a Layout<'a>,
+    draft: &'a mut PlanDraft,
+    /// The masters that stay, the best target first.
+    targets: Vec<&'a MasterFill>,
+    /// The sum of their capacities.
+    capacity: f64,
+    spare_tablets: usize,
+}
+
+/// Plans the moves of all tables that are not kept. Returns those that lack an owner and cannot be cut,
+/// because the map is full.
+pub(super) fn share_out<'a>(
+    layout: &'a Layout<'a>,
+    draft: &mut PlanDraft,
+) -> Vec<&'a PlannedTable<'a>> {
+    let mut targets = Vec::from_iter(layout.fills.staying());
+    targets.sort_by_key(|it| Reverse((it.headroom() > 0, !it.has_failed, it.room, it.server)));
+    let capacity = targets.iter().map(|master| master.capacity as f64).sum();
+    let mut planner =
+        PartPlanner { layout, draft, targets, capacity, spare_tablets: layout.spare_tablets };
+    let mut spread =
+        Vec::from_iter(layout.tables.iter().filter(|it| it.is_served && !it.is_kept()));
+    // If tablets are scarce, they go to the tables that are spreading, and then to the largest.
+    spread.sort_by_key(|table| Reverse((spreading(table).is_some(), table.bytes())));
+    let mut uncut = Vec::new();
+    for table in &spread {
+        let lacks_owner = planner.without_part(table).next().is_some();
+        let can_cut = layout.spare_tablets > 0 && table.tablets.len() < MAX_TABLETS_PER_TABLE;
+        match spreading(table) {
+            Some(cause) if !(lacks_owner && can_cut) => {
+                planner.draft.spread.push((table.id, cause))
+            }
+            Some(_) => planner.even_out(table, MoveGoal::Spread),
+            None if lacks_owner && layout.spare_tablets <= planner.reserved_from(table) => {
+                uncut.push(*table)
+            }
+            None => {
+                planted::hook!(SPREAD_LOSES_OWNERS if lacks_owner => continue);
+                planner.even_out(table, MoveGoal::Even);
+            }
+        }
+    }
+    planner.relieve_full_masters(&spread);
+    uncut
+}
+
+fn spreading(table: &PlannedTable<'_>) -> Option<SpreadCause> {
+    match table.placement {
+        Some(Placement::Spreading(cause)) => Some(cause),
+        _ => None,
+    }
+}
+
+impl<'a> PartPlanner<'a> {
+    fn is_large(&self, table: &PlannedTable<'_>) -> bool {
+        let share = table.bytes() / self.targets.len().max(1) as u64;
+        share >= LARGE_SHARE_SLACKS * self.layout.min_slack()
+    }
+
+    /// The spare tablets that a table must leave to others.
+    fn reserved_from(&self, table: &PlannedTable<'_>) -> usize {
+        if self.is_large(table) || spreading(table).is_some() {
+            0
+        } else {
+            TABLETS_FOR_LARGE_TABLES
+        }
+    }
+
+    /// The targets that have nothing of a table.
+    fn without_part(&self, table: &PlannedTable<'_>) -> impl Iterator<Item = &'a MasterFill> {
+        self.targets.iter().copied().filter(|master| !table.size.parts.contains_key(&master.server))
+    }
+
+    /// The parts of a table's owners, and of the first masters that have none. The fullest comes first.
+    fn measure(&self, table: &PlannedTable<'_>, in_bytes: bool) -> Vec<MeasuredPart<'a>> {
+        let masters = &self.layout.fills.masters;
+        let owners = table.size.parts.iter().filter_map(|(server, part)| {
+            let width = part.width as f64;
+            let amount = if in_bytes { part.bytes? as f64 } else { width };
+            Some((&masters[self.layout.index_of(*server)?], width, amount))
+        });
+        let mut parts = Vec::from_iter(owners);
+        let (all_width, all) =
+            parts.iter().fold((0.0, 0.0), |sum, it| (sum.0 + it.1, sum.1 + it.2));
+        parts
+            .extend(self.without_part(table).take(MAX_OPEN_MOVES).map(|master| (master, 0.0, 0.0)));
+        let mut measured = Vec::from_iter(parts.into_iter().map(|(master, width, amount)| {
+            let fraction = if master.drains { 0.0 } else { master.capacity as f64 / self.capacity };
+            let share = all * fraction;
+            let slack = if in_bytes {
+                (share * BYTES_SLACK).max(self.layout.min_slack() as f64)
+            } else {
+                share * WIDTH_SLACK
+            };
+            let due_width = all_width * fraction;
+            MeasuredPart { master, width, due_width, amount, excess: amount - share, slack }
+        }));
+        measured.sort_by(|part, other| other.excess.total_cmp(&part.excess));
+        measured
+    }
+
+    /// Pairs the masters with too much of a table with those that have too little.
+    fn even_out(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
+        // What an operator has moved stays, unless its bytes are uneven.
+        let is_moved = table.placement == Some(Placement::Spread(SpreadCause::Moved));
+        let in_bytes = goal == MoveGoal::Even && (self.is_large(table) || is_moved);
+        if in_bytes && table.size.parts.values().any(|part| part.bytes.is_none()) {
+            self.draft.waits.insert(goal, "the masters have not reported their new sizes yet");
+            return;
+        }
+        let adds_owners_only =
+            goal == MoveGoal::Spread || (!in_bytes && self.layout.trails.has_hot_range(table.id));
+        let parts = self.measure(table, in_bytes);
+        let mut targets = parts.clone();
+        targets.retain(|part| !part.master.drains && (part.width == 0.0 || !adds_owners_only));
+        targets.sort_by(|part, other| {
+            let rank = |it: &MeasuredPart<'_>| {
+                (it.master.headroom() == 0, it.width > 0.0, it.master.has_failed)
+            };
+            rank(part).cmp(&rank(other)).then(part.excess.total_cmp(&other.excess))
+        });
+        targets.truncate(MAX_OPEN_MOVES);
+        let mut tablets = table.tablets.len();
+        for source in parts.iter().take(MAX_OPEN_MOVES).filter(|part| part.excess > 0.0) {
+            let is_first = tablets == table.tablets.len();
+            let taken = targets.iter().position(|target| {
+                let is_over = source.excess > source.slack;
+                let is_under = -target.excess > target.slack || (target.width == 0.0 && !is_moved);
+                // The best partner of either master may be taken, so both must need a further move.
+                let is_due = if is_first { is_over || is_under } else { is_over && is_under };
+                is_due && target.excess < 0.0 && self.give(table, goal, source, target, tablets)
+            });
+            if let Some(at) = taken {
+                targets.remove(at);
+                tablets += 1;
+            }
+        }
+    }
+
+    /// Plans the move that brings two parts of a table with so many `tablets` nearer to their shares.
+    fn give(
+        &mut self,
+        table: &PlannedTable<'_>,
+        goal: MoveGoal,
+        source: &MeasuredPart<'_>,
+        target: &MeasuredPart<'_>,
+        tablets: usize,
+    ) -> bool {
+        // A new master lacks much, while each of many others has only a tiny excess. Giving at least
+        // half the slack fills it with a few moves, instead of one move from every master.
+        let gives = source.excess.max(source.slack / 2.0);
+        let amount = gives.min((-target.excess).max(target.slack / 2.0));
+        let spare = source.width - source.due_width * MIN_KEPT_WIDTH;
+        let wanted = (source.width * amount / source.amount).min(spare);
+        let least = source.due_width.min(target.due_width) * MIN_MOVED_WIDTH;
+        let from = source.master;
+        let to = target.master;
+        let free = |master: &MasterFill| master.room as f64 / master.capacity as f64;
+        // Other data may fill the target, and the move would undo its relief.
+        let is_fuller = to.is_tight() && free(to) < free(from) && target.width > 0.0;
+        if wanted < least || is_fuller {
+            return false;
+        }
+        let key = (goal, from.server, to.server);
+        let room = to.headroom().saturating_sub(self.draft.bytes_of(key));
+        let bytes = table.bytes_in(wanted as u128);
+        let fitting = wanted * (room as f64 / bytes.max(1) as f64).min(1.0);
+        if room == 0 || fitting < least {
+            self.draft.waits.insert(goal, NO_ROOM);
+            return false;
+        }
+        self.add_ranges(table, goal, from, to.server, fitting as u128, tablets) > 0
+    }
+
+    /// Adds about `wanted` hashes to a move: the source's narrowest tablets, and then the end of one more.
+    /// Returns their bytes, and at least 1 if there are any.
+    fn add_ranges(
+        &mut self,
+        table: &PlannedTable<'_>,
+        goal: MoveGoal,
+        from: &MasterFill,
+        to: ServerId,
+        wanted: u128,
+        tablets: usize,
+    ) -> u64 {
+        let mut own =
+            Vec::from_iter(table.tablets.iter().filter(|tablet| tablet.owner == from.server));
+        own.retain(|tablet| !self.layout.trails.bars(to, &grant(tablet)));
+        own.sort_by_key(|tablet| width(tablet));
+        let tolerance = wanted / TOLERANCE_DIVISOR;
+        let owned = table.size.parts.get(&from.server).map_or(0, |part| part.width);
+        let mut ranges = Vec::new();
+        let mut taken = 0;
+        for tablet in own {
+            let left = wanted.saturating_sub(taken);
+            let after = taken + width(tablet);
+            if left <= tolerance {
+                break;
+            } else if after <= wanted + tolerance && (after < owned || from.drains) {
+                ranges.push(grant(tablet));
+                taken = after;
+            } else if self.spare_tablets > self.reserved_from(table)
+                && tablets < MAX_TABLETS_PER_TABLE
+                && left < width(tablet)
+            {
+                let first = KeyHash(tablet.last.0 - (left - 1) as u64);
+                ranges.push(TabletGrant { first, ..grant(tablet) });
+                self.spare_tablets -= 1;
+                taken = wanted;
+            }
+        }
+        if ranges.is_empty() {
+            return 0;
+        }
+        self.draft.add((goal, from.server, to), &ranges, table.bytes_in(taken));
+        table.bytes_in(taken).max(1)
+    }
+
+    /// Moves parts from nearly full masters to those with the most room, whatever has filled them.
+    fn relieve_full_masters(&mut self, spread: &[&PlannedTable<'_>]) {
+        let portion =
+            |master: &MasterFill| master.live.saturating_add(master.room) / NEARLY_FULL_DIVISOR;
+        let mut roomy = self.targets.clone();
+        roomy.retain(|master| master.headroom() > 0);
+        let full = self.layout.fills.staying().filter(|master| master.room < portion(master));
+        for (from, to) in full.zip(roomy.iter().cycle()).take(MAX_OPEN_MOVES) {
+            let mut left = portion(from).min(to.headroom());
+            // Less would not be worth a move, and ever smaller ones would follow.
+            let least = portion(from) / NEARLY_FULL_DIVISOR;
+            for table in spread.iter().filter(|table| spreading(table).is_none()) {
+                let Some(part) = table.size.parts.get(&from.server) else { continue };
+                let bytes = left.min(table.bytes_in(part.width) / 2);
+                if bytes > least {
+                    let wanted = (u128::from(bytes) << u64::BITS) / u128::from(table.bytes());
+                    let tablets = table.tablets.len();
+                    let moved =
+                        self.add_ranges(table, MoveGoal::Relieve, from, to.server, wanted, tablets);
+                    left = left.saturating_sub(moved);
+                }
+            }
+        }
+    }
+}

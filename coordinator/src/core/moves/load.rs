@@ -1,0 +1,303 @@
+//! The load of masters and tables, and the two cases that moving whole tables cannot mend.
+//!
+//! **A hot master** has far more operations in its parts of spread tables than the others. Say that three
+//! masters serve 60,000, 20,000 and 10,000 a second. The first is at twice the mean of 30,000. The third can
+//! take 20,000 before it reaches the mean, so the first is asked for a range with a third of its operations.
+//!
+//! **A saturated master** is the bottleneck because of its kept tables, while the others have time. A rate
+//! cannot tell that, because a single request costs ten times as much as one in a batch. So masters report
+//! the time that their workers spend on requests. Spreading splits every batch, and is not undone. So a
+//! master that is merely busy keeps its tables.
+//!
+//! # Invariants
+//! 1. A load counts only if it has lasted for [`LASTING_COUNTS`] counts.
+//! 2. A move of a hot range takes neither master across the mean.
+//!
+//! # Limits
+//! - Balancing counts operations, and ignores their size.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use ramkeep_wire::placement::{MasterLoad, TableSamples};
+use ramkeep_wire::{Micros, ServerId, TableId};
+
+use super::evacuation::WantedMove;
+use super::fills::{Fills, MasterFill};
+
+/// Minimum operations per second of a hot master.
+pub(super) const HOT_RATE: u64 = 10_000;
+/// Minimum rate of a hot master, in percent of the mean.
+const HOT_PERCENT: u64 = 150;
+/// A hot range has at most `1 / HOT_RANGE_DIVISOR` of its master's bytes, which leaves the parts even.
+const HOT_RANGE_DIVISOR: u64 = 40;
+/// A master is saturated if a worker spends this much of its time on requests.
+const SATURATED_PERCENT: u8 = 90;
+/// The other masters have time if they are on average no busier than this.
+const SPARE_PERCENT: usize = 50;
+/// Tables spread only if together they have this much of their master's operations.
+const MIN_LOAD_PERCENT: u64 = 25;
+/// While a master is away, others have its tables too. A table must then have this much by itself.
+const OWN_LOAD_PERCENT: u64 = 75;
+const LASTING_COUNTS: usize = 5;
+/// Number of count intervals after which a rate is no longer reported.
+const STALE_COUNTS: u32 = 3;
+
+#[derive(Debug)]
+struct MasterCount {
+    at: Micros,
+    load: MasterLoad,
+    /// Operations per second since the previous count.
+    rate: Option<u64>,
+    /// The counts in a row in which it was saturated.
+    saturated: usize,
+}
+
+impl MasterCount {
+    /// Its operations a second in the tables with so many samples.
+    fn rate_of(&self, samples: u64) -> Option<u64> {
+        Some(self.rate?.saturating_mul(samples) / self.load.samples(|_| true).max(1))
+    }
+}
+
+/// The leader's counts of operations.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Traffic {
+    /// The masters' counts since the last move.
+    counts: BTreeMap<ServerId, MasterCount>,
+    next_count: Micros,
+    /// The hottest master, and in how many counts in a row it was too far above the mean.
+    hottest: Option<(ServerId, usize)>,
+    /// The rates of the busy tables at the last counts. They outlast moves, because they belong to the tables.
+    tables: VecDeque<BTreeMap<TableId, u64>>,
+}
+
+impl Traffic {
+    /// Whether the next count is due. If so, it takes the tables' rates from the last one.
+    pub(super) fn begin_count(&mut self, now: Micros, interval: Duration) -> bool {
+        if now < self.next_count {
+            return false;
+        }
+        self.next_count = now + interval;
+        self.counts.retain(|_, count| now.since(count.at) < interval * STALE_COUNTS);
+        if !self.counts.is_empty() && self.counts.values().all(|count| count.rate.is_some()) {
+            let mut rates = BTreeMap::<TableId, u64>::new();
+            for count in self.counts.values().filter(|count| count.rate > Some(0)) {
+                for of in &count.load.tables {
+                    let rate = rates.entry(of.table).or_default();
+                    *rate = rate.saturating_add(count.rate_of(of.samples.into()).unwrap_or(0));
+                }
+            }
+            self.tables.push_front(rates);
+            self.tables.truncate(LASTING_COUNTS);
+        }
+        true
+    }
+
+    pub(in crate::core) fn counted(&mut self, now: Micros, server: ServerId, load: MasterLoad) {
+        let last = self.counts.get(&server);
+        let rate = last.and_then(|last| {
+            let served = load.operations.saturating_sub(last.load.operations);
+            served.saturating_mul(1_000_000).checked_div(now.0.saturating_sub(last.at.0))
+        });
+        // Without new operations the samples are old, and the worker is busy as a backup.
+        let is_saturated = load.busy_percent >= SATURATED_PERCENT && rate != Some(0);
+        let saturated = if is_saturated { last.map_or(0, |last| last.saturated) + 1 } else { 0 };
+        self.counts.insert(server, MasterCount { at: now, load, rate, saturated });
+    }
+
+    /// Forgets the masters' counts, because their tablets have changed.
+    pub(super) fn forget_masters(&mut self) {
+        self.counts.clear();
+        self.hottest = None;
+    }
+
+    /// The masters' rates that are not stale, given the `interval` between counts.
+    pub(super) fn rates(&self, now: Micros, interval: Duration) -> Vec<(ServerId, u64)> {
+        let fresh =
+            self.counts.iter().filter(|(_, count)| now.since(count.at) < interval * STALE_COUNTS);
+        fresh.filter_map(|(server, count)| Some((*server, count.rate?))).collect()
+    }
+
+    /// The operations a second that a table has kept up.
+    pub(super) fn lasting_rate(&self, table: TableId) -> u64 {
+        let at = |count: usize| self.tables.get(count).and_then(|rates| rates.get(&table)).copied();
+        (0..LASTING_COUNTS).map(at).min().flatten().unwrap_or(0)
+    }
+
+    pub(super) fn is_any_table_busy(&self) -> bool {
+        self.tables.iter().any(|rates| !rates.is_empty())
+    }
+
+    pub(super) fn hot_master(&self) -> Option<ServerId> {
+        self.hottest.filter(|(_, counts)| *counts >= LASTING_COUNTS).map(|(server, _)| server)
+    }
+
+    /// The move that relieves a hot master, with the thousandths of its operations that it may take. Call it
+    /// once for each count.
+    pub(super) fn hot_move(
+        &mut self,
+        fills: &Fills,
+        min_bytes: u64,
+        is_kept: impl Fn(TableId) -> bool,
+    ) -> Option<(WantedMove, u16)> {
+        let last = self.hottest.take();
+        let spread_rate = |master: &MasterFill| {
+            let count = self.counts.get(&master.server)?;
+            count.rate?.checked_sub(count.rate_of(count.load.samples(&is_kept))?)
+        };
+        // Without the rates of all masters the mean would be wrong.
+        let rated = fills.staying().map(|master| Some((spread_rate(master)?, master)));
+        let rated: Vec<_> = rated.collect::<Option<_>>()?;
+        let all: u128 = rated.iter().map(|(rate, _)| u128::from(*rate)).sum();
+        let mean = all.checked_div(rated.len() as u128)? as u64;
+        let &(max_rate, source) = rated.iter().max_by_key(|(rate, _)| *rate)?;
+        let &(min_rate, target) = rated.iter().min_by_key(|(rate, _)| *rate)?;
+        if max_rate < HOT_RATE || max_rate / HOT_PERCENT < mean / 100 {
+            return None;
+        }
+        let counts = last.filter(|(server, _)| *server == source.server).map_or(0, |last| last.1);
+        self.hottest = Some((source.server, counts + 1));
+        let all_of_source = self.counts.get(&source.server)?.rate?;
+        let per_mille =
+            u128::from((max_rate - mean).min(mean - min_rate)) * 1_000 / u128::from(all_of_source);
+        let bytes = (source.live / HOT_RANGE_DIVISOR).max(min_bytes).min(target.headroom());
+        let wanted = WantedMove { from: source.server, to: target.server, bytes };
+        self.hot_master().map(|_| (wanted, per_mille as u16))
+    }
+
+    /// The kept tables that should spread, because they saturate their masters.
+    pub(super) fn saturating_tables(
+        &self,
+        fills: &Fills,
+        is_kept: impl Fn(TableId) -> bool,
+    ) -> Vec<TableId> {
+        let counts = Vec::from_iter(fills.staying().filter_map(|it| self.counts.get(&it.server)));
+        let busy = |count: &MasterCount| usize::from(count.load.busy_percent);
+        let all_busy: usize = counts.iter().copied().map(busy).sum();
+        let others = counts.len().saturating_sub(1);
+        let saturated = counts.iter().filter(|count| {
+            let have_others_time = others > 0 && all_busy - busy(count) <= others * SPARE_PERCENT;
+            count.saturated >= LASTING_COUNTS && have_others_time
+        });
+        let own_percent = if fills.absent.is_empty() { 0 } else { OWN_LOAD_PERCENT };
+        saturated.flat_map(|count| busiest_tables(&count.load, own_percent, &is_kept)).collect()
+    }
+}
+
+/// The busiest kept tables with at least `own_percent` of a master's operations each, up to half of those. A
+/// table whose load is mostly on one key is left out, because that key would saturate its next master too.
+fn busiest_tables(
+    load: &MasterLoad,
+    own_percent: u64,
+    is_kept: impl Fn(TableId) -> bool,
+) -> Vec<TableId> {
+    let all = load.samples(|_| true);
+    let may_spread = |of: &&TableSamples| {
+        is_kept(of.table)
+            && u64::from(of.of_hottest_key) <= all / 2
+            && u64::from(of.samples) >= all * own_percent / 100
+    };
+    let mut candidates = Vec::from_iter(load.tables.iter().filter(may_spread));
+    candidates.sort_unstable_by_key(|of| (Reverse(of.samples), of.table));
+    let mut tables = Vec::new();
+    let mut taken = 0;
+    for candidate in candidates {
+        if taken < all / 2 {
+            taken += u64::from(candidate.samples);
+            tables.push(candidate.table);
+        }
+    }
+    if taken < all * MIN_LOAD_PERCENT / 100 { Vec::new() } else { tables }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fills::tests::{fills, master};
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn three_masters() -> Fills {
+        fills([0, 1, 2].map(|id| master(id, 1 << 30, 100 << 20)))
+    }
+
+    fn samples(table: u32, samples: u16, of_hottest_key: u16) -> TableSamples {
+        TableSamples { table: TableId(table), samples, of_hottest_key }
+    }
+
+    /// Counts a second for each of these rates. Master `n` has only table `n`.
+    fn after_each_second<T>(seconds: &[[u64; 3]], look: impl Fn(&mut Traffic) -> T) -> Vec<T> {
+        let mut traffic = Traffic::default();
+        let mut served = [0; 3];
+        let after = |(second, rates): (u64, &[u64; 3])| {
+            let now = Micros(second * 1_000_000);
+            for (id, rate) in rates.iter().enumerate() {
+                served[id] += rate;
+                let tables = vec![samples(id as u32, 100, 1)];
+                let load = MasterLoad { operations: served[id], busy_percent: 0, tables };
+                traffic.counted(now, ServerId(id as u64), load);
+            }
+            assert!(traffic.begin_count(now, SECOND));
+            look(&mut traffic)
+        };
+        (0..).zip(seconds).map(after).collect()
+    }
+
+    fn moves(seconds: &[[u64; 3]]) -> Vec<Option<(u64, u64, u16)>> {
+        after_each_second(seconds, |traffic| {
+            let (wanted, per_mille) = traffic.hot_move(&three_masters(), 0, |_| false)?;
+            assert_eq!(wanted.bytes, 5 << 19, "half of the slack");
+            Some((wanted.from.0, wanted.to.0, per_mille))
+        })
+    }
+
+    #[test]
+    fn a_master_that_stays_hot_gives_the_coldest_what_that_one_lacks() {
+        let made = moves(&[[20_000, 90_000, 10_000]; 6]);
+        assert_eq!(made, [None, None, None, None, None, Some((1, 2, 333))]);
+    }
+
+    #[test]
+    fn nothing_moves_for_little_load_a_small_difference_or_a_peak_that_wanders() {
+        let wanders = [[90_000, 0, 0], [0, 90_000, 0]].repeat(6);
+        for seconds in [&[[9_000, 0, 0]; 12], &[[56_000, 32_000, 32_000]; 12], &wanders[..]] {
+            assert_eq!(moves(seconds), [None; 12]);
+        }
+    }
+
+    #[test]
+    fn a_table_has_the_rate_that_it_has_kept_up() {
+        let seconds = [0, 500, 900, 700, 800, 600, 650, 0].map(|rate| [rate, 1, 1]);
+        let rates = after_each_second(&seconds, |traffic| traffic.lasting_rate(TableId(0)));
+        assert_eq!(rates, [0, 0, 0, 0, 0, 500, 600, 0]);
+    }
+
+    #[test]
+    fn a_table_spreads_by_load_only_if_that_can_help_and_the_load_is_its_own() {
+        let spreading = |counts: usize, busy: [u8; 3], tables: &[TableSamples], absent: &[u64]| {
+            let mut traffic = Traffic::default();
+            for second in 1..=counts as u64 {
+                for (id, busy_percent) in (0..).zip(busy) {
+                    let load =
+                        MasterLoad { operations: second, busy_percent, tables: tables.into() };
+                    traffic.counted(Micros(second * 1_000_000), ServerId(id), load);
+                }
+            }
+            let fills = Fills { absent: absent.into(), ..three_masters() };
+            traffic.saturating_tables(&fills, |_| true).len()
+        };
+        let one = [samples(1, 1_000, 80)];
+        let two = [samples(1, 500, 80), samples(2, 500, 80)];
+        assert_eq!(spreading(LASTING_COUNTS, [97, 20, 20], &one, &[]), 1);
+        assert_eq!(spreading(LASTING_COUNTS - 1, [97, 20, 20], &one, &[]), 0, "a peak");
+        assert_eq!(spreading(LASTING_COUNTS, [80, 20, 20], &one, &[]), 0, "the master has time");
+        assert_eq!(spreading(LASTING_COUNTS, [97, 70, 70], &one, &[]), 0, "the others have none");
+        let hot_key = [samples(1, 1_000, 900)];
+        assert_eq!(spreading(LASTING_COUNTS, [97, 20, 20], &hot_key, &[]), 0);
+        assert_eq!(spreading(LASTING_COUNTS, [97, 20, 20], &two, &[]), 1);
+        assert_eq!(spreading(LASTING_COUNTS, [97, 20, 20], &two, &[1]), 0, "one is a guest");
+        assert_eq!(spreading(LASTING_COUNTS, [97, 20, 20], &one, &[1]), 1);
+    }
+}

@@ -1,0 +1,67 @@
+//! The commands that set the placement of a table (`docs/design/placement.md`).
+
+use ramkeep_wire::moves::MAX_MOVED_RANGES;
+use ramkeep_wire::placement::{Placement, SpreadCause};
+use ramkeep_wire::{MoveId, ProtocolVersion, TableId};
+
+use super::fills::{Fills, MasterFill};
+use crate::command::{Command, Principal};
+use crate::core::view::LeaderView;
+use crate::state::State;
+
+/// The command that creates a table. It begins spread if there may be no room to spread it later.
+pub(in crate::core) fn creation(view: &LeaderView<'_>, name: String, by: Principal) -> Command {
+    let fills = Fills::reported(view);
+    // A master that stands in for another is full only until that one returns.
+    let is_whole = fills.absent.is_empty() && view.state.adoptions().next().is_none();
+    let lacks_room =
+        fills.staying().any(MasterFill::is_tight) && (is_whole || fills.is_whole_cluster_tight());
+    if view.state.cluster_version() >= ProtocolVersion::V17 && !lacks_room {
+        Command::CreateOnOneMaster { name, by }
+    } else {
+        Command::CreateTable { name, by }
+    }
+}
+
+/// The command for `table together` or `table spread`.
+pub(in crate::core) fn on_request(
+    state: &State,
+    name: String,
+    is_together: bool,
+    by: Principal,
+) -> Command {
+    if is_together || state.cluster_version() < ProtocolVersion::V17 {
+        Command::SetTogether { name, is_together, by }
+    } else {
+        Command::SpreadTable { name, by }
+    }
+}
+
+/// The command that keeps the planner from undoing an operator's move.
+pub(in crate::core) fn after_manual_move(state: &State, id: MoveId) -> Option<Command> {
+    let ranges = &state.moves().open().find(|open| open.id == id)?.ranges;
+    let mut tables = Vec::from_iter(ranges.iter().map(|range| range.table));
+    tables.dedup();
+    let placement = Placement::Spread(SpreadCause::Moved);
+    (state.cluster_version() >= ProtocolVersion::V17)
+        .then_some(Command::SetPlacement { tables, placement })
+}
+
+/// The command by which tables begin or end their spread.
+pub(super) fn change(
+    state: &State,
+    mut tables: Vec<TableId>,
+    placement: Placement,
+) -> Option<Command> {
+    tables.truncate(MAX_MOVED_RANGES);
+    let name = state.table(*tables.first()?)?.table.name.clone();
+    if let Placement::Spreading(cause) = placement {
+        let others = tables.len() - 1;
+        tracing::info!(table = name, others, why = cause.explanation(), "a table spreads");
+    }
+    Some(if state.cluster_version() >= ProtocolVersion::V17 {
+        Command::SetPlacement { tables, placement }
+    } else {
+        Command::SetTogether { name, is_together: false, by: Principal::default() }
+    })
+}
