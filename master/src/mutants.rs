@@ -131,6 +131,10 @@ planted::mutants! {
     REPLAY_FORGETS_SAFE_VERSION = "replay-forgets-safe-version",
     /// Recovery master: what a replayed tombstone takes out of its own log gets no tombstone there.
     REPLAY_LEAVES_NO_TOMBSTONE = "replay-leaves-no-tombstone",
+    /// Source of a move: freezes its ranges although no leader asks for the move.
+    FREEZE_WITHOUT_LEADER = "freeze-without-leader",
+    /// Master: slows inserts for a spread until a leader ends that.
+    SLOW_INSERTS_FOR_EVER = "slow-inserts-for-ever",
     /// Recovery master: a batch that has waited begins again.
     REPLAY_REPEATS_BATCH = "replay-repeats-batch",
     /// Recovery master: entries before the takeover are replayed.

@@ -101,8 +101,8 @@ impl Mover {
                 Err(reply) => return reply,
             }
         }
-        match self.current.as_ref().filter(|(current, _)| current.id == order.id) {
-            Some((_, Side::Source(source))) => source.report(),
+        match self.current.as_mut().filter(|(current, _)| current.id == order.id) {
+            Some((_, Side::Source(source))) => source.report(store),
             Some((_, Side::Target(target))) => target.report(is_synced),
             None => OrderReply::CannotMove("it takes part in another move".to_owned()),
         }

@@ -6,6 +6,7 @@
 //! 3. Only a decided abort thaws the ranges (SAFETY 58).
 //! 4. The last part is made only when this log is synced up to the freeze. A commit may have changed
 //!    a key that leaves together with one that stays (SAFETY 57).
+//! 5. The freeze begins only while a leader asks for the move's progress. No other could end it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,6 +25,8 @@ use crate::store::Store;
 
 /// After this time without a decision, a frozen source asks for an abort.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader asks for the progress several times within this time, as long as it has a majority.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(200);
 /// After this many parts without a smaller backlog, the source freezes anyway.
 const MAX_PARTS_WITHOUT_PROGRESS: u32 = 64;
 /// The bytes of a part while clients wait behind each one, on both masters.
@@ -47,6 +50,8 @@ pub(crate) struct Source {
     /// The number of those pages that are in parts.
     sent_departures: usize,
     failure: Option<String>,
+    /// When the leader last asked for the progress. `None` until the next tick or pull after that.
+    ordered_at: Option<Micros>,
 }
 
 /// Asks the backups to sync the log up to its end, and returns that position.
@@ -71,13 +76,17 @@ impl Source {
         store.thaw();
     }
 
-    pub(super) fn report(&self) -> OrderReply {
+    /// Answers an order of the leader.
+    pub(super) fn report(&mut self, store: &Store) -> OrderReply {
+        self.ordered_at = None;
+        store.writer().moves_mut().renew_limits();
         let failure = self.failure.clone();
         failure.map_or(OrderReply::Moving(0), OrderReply::CannotMove)
     }
 
     /// Fails the move if the freeze times out.
     pub(crate) fn watch(&mut self, now: Micros, store: &Store) {
+        self.ordered_at.get_or_insert(now);
         let is_overdue = |(since, _): &(Micros, _)| now.since(*since) >= FREEZE_TIMEOUT;
         if self.frozen.as_ref().is_some_and(is_overdue) && self.failure.is_none() {
             let cause = if store.durability().synced_position() < self.frozen_at {
@@ -121,6 +130,11 @@ impl Source {
         self.min_backlog.is_some_and(is_caught_up)
     }
 
+    fn has_leader(&mut self, now: Micros) -> bool {
+        planted::hook!(FREEZE_WITHOUT_LEADER => return true);
+        now.since(*self.ordered_at.get_or_insert(now)) < LEADER_TIMEOUT
+    }
+
     /// Lets the disks write their backlog while the ranges are still served, so that the sync within the
     /// freeze is short. Returns whether they have.
     fn sync_backlog(&mut self, store: &Store) -> bool {
@@ -144,8 +158,8 @@ impl Source {
         }
         // Clients wait during the freeze. So it begins only when little is left to send, and to
         // sync on either side.
-        if pull.is_ready && self.frozen.is_none() && self.is_caught_up() && self.sync_backlog(store)
-        {
+        let is_ready = pull.is_ready && self.frozen.is_none() && self.is_caught_up();
+        if is_ready && self.sync_backlog(store) && self.has_leader(now) {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = request_sync(store);
             if pull.takes_departures {

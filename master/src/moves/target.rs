@@ -228,7 +228,7 @@ impl Target {
     fn awaited(&self) -> &'static str {
         match self.step {
             TargetStep::Purging => "the sweep of old objects",
-            _ if self.walked.is_some() => "its backups' disks, or the source's writers",
+            _ if self.walked.is_some() => "its backups' disks, the source's writers, or a leader",
             TargetStep::Waiting if !self.puller.has_part() => "the source",
             _ => "its own backups or its cleaner",
         }

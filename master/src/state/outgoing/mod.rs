@@ -32,8 +32,11 @@ pub(crate) struct OutgoingMoves {
     shedding: Shedding,
     /// Whether balancing would move data away if this master were full.
     is_balanced: bool,
-    /// Whether a table spreads from this master. Its next move may have to wait for others.
-    is_spreading: bool,
+    /// What the leader has said last, and this master's memory.
+    limits: GrowthLimits,
+    memory: u64,
+    /// When the leader has last shown that it works on a spread. `None` until the next tick after that.
+    renewed_at: Option<Micros>,
     /// Set while a table of this master spreads, or may have to.
     inflow: Option<InflowLimit>,
 }
@@ -51,9 +54,14 @@ impl ChangeObserver for OutgoingMoves {
 }
 
 impl OutgoingMoves {
-    /// Advances the timeout of the writers that wait for a move.
+    /// Advances the `timeout` within which the leader must act. Without a leader no table spreads, so
+    /// inserts are no longer slowed for that.
     pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
-        self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_spreading);
+        self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_spreading());
+        planted::hook!(SLOW_INSERTS_FOR_EVER => return);
+        if self.is_spreading() && now.since(*self.renewed_at.get_or_insert(now)) >= timeout {
+            self.limit_growth(GrowthLimits { slows_inserts: false, ..self.limits }, self.memory);
+        }
     }
 
     /// Sets whether balancing would move data away if this master were full.
@@ -85,20 +93,31 @@ impl OutgoingMoves {
 
     /// Takes what the leader says about the tables that spread from this master, which has `memory` bytes.
     pub(crate) fn limit_growth(&mut self, limits: GrowthLimits, memory: u64) {
-        self.is_spreading = limits.slows_inserts;
+        self.renew_limits();
+        self.memory = memory;
+        // A repeated order must not forgive what writers owe.
+        if std::mem::replace(&mut self.limits, limits) == limits {
+            return;
+        }
         let last = std::mem::replace(&mut self.inflow, InflowLimit::of(limits, memory));
         if last.is_some() != limits.may_spread && !self.is_balanced {
             self.set_balanced(false);
         }
     }
 
+    /// Records that the leader is at work, so that its limits go on.
+    pub(crate) fn renew_limits(&mut self) {
+        self.renewed_at = None;
+    }
+
+    /// Whether a table spreads from this master. Its next move may have to wait for others.
     pub(crate) fn is_spreading(&self) -> bool {
-        self.is_spreading
+        self.limits.slows_inserts
     }
 
     /// Whether inserts wait for a table to spread.
     pub(crate) fn holds_up_inserts(&self, now: Micros) -> bool {
-        self.is_spreading && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
+        self.is_spreading() && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
     }
 
     #[inline]
