@@ -14,7 +14,7 @@ use sim::check::redis::RedisCounts;
 use sim::check::waits::WaitCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Fault, VictimRole};
-use sim::run::{Options, PowerCounts, RescueCounts, RunReport, StandbyCounts, run};
+use sim::run::{LayoutEnd, Options, PowerCounts, RescueCounts, RunReport, StandbyCounts, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
@@ -280,6 +280,8 @@ struct Totals {
     snapshots: (usize, usize),
     moves: (usize, usize),
     joins: usize,
+    /// Runs that have ended with even masters, and with moves that wait for a reason.
+    layouts: [usize; 2],
     /// The attempts of transactions with changes: committed, aborted, and with an unknown outcome.
     attempts: [u64; 3],
     redis: RedisCounts,
@@ -313,6 +315,8 @@ impl Totals {
         self.raised += u64::from(report.raised == Some(true));
         self.moves = (self.moves.0 + report.moves.0, self.moves.1 + report.moves.1);
         self.joins += report.joins;
+        self.layouts[0] += usize::from(report.layout == Some(LayoutEnd::Even));
+        self.layouts[1] += usize::from(report.layout == Some(LayoutEnd::Waits));
         self.attempts = [0, 1, 2].map(|at| self.attempts[at] + report.attempts[at]);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
@@ -403,6 +407,8 @@ impl Totals {
             "at least {committed} moves were committed, and {aborted} aborted; {} servers joined",
             self.joins
         );
+        let [even, waiting] = self.layouts;
+        println!("balancing has ended even in {even} seeds, and waits for a reason in {waiting}");
         let (checked, failed) = self.snapshots;
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         let [committed, aborted, unknown] = self.attempts;

@@ -5,6 +5,7 @@ mod durability;
 mod fronts;
 mod group;
 mod hosts;
+mod layout;
 mod moves;
 mod network;
 mod operator;
@@ -19,6 +20,8 @@ mod transactions;
 
 use self::clients::RunClients;
 use self::fronts::RunFronts;
+pub use self::layout::LayoutEnd;
+use self::layout::LayoutWatch;
 use self::moves::RunMoves;
 use self::network::Trial;
 pub use self::power::PowerCounts;
@@ -34,6 +37,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use planted::Mutant;
+use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use crate::check::check_history;
@@ -181,6 +185,8 @@ pub struct RunReport {
     pub snapshots: (usize, usize),
     /// Of the last moves, those that were committed and those that were aborted.
     pub moves: (usize, usize),
+    /// How the layout has come to rest, if the cluster balances in the end.
+    pub layout: Option<LayoutEnd>,
     /// Servers that were added while tablets moved.
     pub joins: usize,
     /// The attempts of transactions with changes: committed, aborted, and with an unknown outcome.
@@ -242,6 +248,7 @@ struct Run {
     admins: Vec<usize>,
     snapshots: RunSnapshots,
     moves: Option<RunMoves>,
+    layout: LayoutWatch,
     fronts: Option<RunFronts>,
     standbys: Option<RunStandbys>,
     rescue: Option<RunRescue>,
@@ -255,6 +262,8 @@ struct Run {
     quiet: bool,
     /// The history stamp at which the final reads began.
     read_since: Option<u64>,
+    /// The tablets whose masters have been full since then. Moves may have relieved them later.
+    full_tablets: Vec<Tablet>,
     has_begun_last_audit: bool,
     deaths: u64,
     /// The last decided slot that was looked at.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::Request;
-use ramkeep_wire::moves::{Move, MoveStage};
+use ramkeep_wire::moves::{Balancing, Move, MoveStage};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, MoveId, ProtocolVersion};
 
@@ -97,8 +97,8 @@ impl Run {
         }
     }
 
-    /// Sends the next request, or adds a server. When the faults are over, it ends all drains and the
-    /// balancing.
+    /// Sends the next request, or adds a server. When the faults are over, it ends all drains, and
+    /// turns balancing on.
     pub(super) fn step_moves(&mut self) {
         let Some(RunMoves { rng, machine, gap, joins_left, .. }) = &mut self.moves else {
             return;
@@ -107,7 +107,7 @@ impl Run {
         let world = &mut self.world;
         let state = state.filter(|state| state.cluster_version() >= ProtocolVersion::V13);
         let request = state.and_then(|state| match self.quiet {
-            true => undo(&state),
+            true => last_request(&state),
             false if *joins_left > 0 && rng.percent((5 + *gap / 30_000).min(50)) => {
                 let like = rng.pick(&Vec::from_iter(world.server_machines()))?;
                 world.log(format_args!("-- one more server joins"));
@@ -131,10 +131,12 @@ impl Run {
 
     pub(super) fn pending_moves(&self) -> Option<String> {
         let state = inspect::recorded(&self.world)?;
-        let operator = self.moves.as_ref().and_then(|moves| self.world.admin(moves.machine?));
-        let is_busy = operator.is_some_and(|driver| !driver.is_idle()) || undo(&state).is_some();
+        let is_busy = self.moves.as_ref().is_some_and(|moves| {
+            let operator = moves.machine.and_then(|machine| self.world.admin(machine));
+            operator.is_some_and(|driver| !driver.is_idle()) || last_request(&state).is_some()
+        });
         let open = state.moves().open().next().map(|open_move| format!("{open_move:?} is open"));
-        open.or(is_busy.then(|| "drains or balancing go on".to_owned()))
+        open.or(is_busy.then(|| "the operator has not finished".to_owned()))
     }
 
     /// Counts the last moves that were committed, and those that were aborted.
@@ -149,10 +151,14 @@ impl Run {
     }
 }
 
-fn undo(state: &State) -> Option<Request> {
-    let undrain = |&server| Request::SetDraining { server, drains: false };
-    let stop = state.moves().is_balancing().then_some(Request::SetBalancing(false));
-    stop.or(state.moves().draining().first().map(undrain))
+fn last_request(state: &State) -> Option<Request> {
+    let is_off = state.cluster_version() >= ProtocolVersion::V13
+        && state.moves().balancing() != Some(Balancing::On);
+    undrain(state).or(is_off.then_some(Request::SetBalancing(true)))
+}
+
+fn undrain(state: &State) -> Option<Request> {
+    state.moves().draining().first().map(|&server| Request::SetDraining { server, drains: false })
 }
 
 fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
@@ -165,7 +171,13 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
         1 => {
             return Some(rng.choose(&[Request::SetBalancing(true), Request::BalanceOnce]).clone());
         }
-        2 | 3 => return undo(state),
+        2 | 3 => {
+            return state
+                .moves()
+                .is_balancing()
+                .then_some(Request::SetBalancing(false))
+                .or(undrain(state));
+        }
         4 | 5 if state.cluster_version() >= ProtocolVersion::V15 => {
             let name = (*rng.choose(&[TABLES[0], TABLES[1], "db0"])).to_owned();
             return Some(Request::SetTogether { name, is_together: rng.percent(80) });

@@ -152,8 +152,6 @@ impl Run {
         self.world.links().shape = LinkShape::FAST;
         self.stop_workloads();
         self.clients.insert(0, self.client_pool.start_reader(&mut self.world));
-        let operator = self.world.add_admin(AdminConfig::default());
-        self.world.instruct_admin(operator, |driver| driver.ask_for(Request::SetBalancing(false)));
     }
 }
 

@@ -38,7 +38,14 @@ impl Run {
             self.world.schedule(now + POLL, DriverStep::Health);
             return false;
         }
-        let lacking = self.lacking();
+        let mut lacking = self.lacking();
+        match self.layout.poll(&self.world) {
+            Ok(end) => self.report.layout = end,
+            Err(why) => lacking.push(why),
+        }
+        if lacking.is_empty() || self.read_since.is_some() {
+            self.record_full_tablets();
+        }
         if lacking.is_empty() {
             if let Some(since) = self.read_since {
                 // Tablets that the promise does not cover may have come back during the last reads.
@@ -214,16 +221,21 @@ impl Run {
         lacking
     }
 
+    fn record_full_tablets(&mut self) {
+        let Some(state) = inspect::recorded(&self.world) else { return };
+        for owner in inspect::full_masters(&self.world, &state) {
+            let mut tablets = inspect::tablets(&state, owner);
+            tablets.retain(|tablet| !self.full_tablets.contains(tablet));
+            self.full_tablets.extend(tablets);
+        }
+    }
+
     /// Nothing is broken any more: every key that is served can be read, and written where there is
     /// memory.
     fn check_last_calls(&mut self, since: u64) {
         let Some(state) = inspect::recorded(&self.world) else {
             return;
         };
-        let full: Vec<Tablet> = inspect::full_masters(&self.world, &state)
-            .into_iter()
-            .flat_map(|owner| inspect::tablets(&state, owner))
-            .collect();
         let has_failed = |operation: &RecordedOp| {
             operation.invoked > since
                 && matches!(operation.outcome, Observed::Failed | Observed::Unknown)
@@ -236,7 +248,8 @@ impl Run {
             // A remove frees memory, so it must always succeed.
             let grows = operation.action.mutates()
                 && !matches!(operation.action, Invocation::Remove { .. });
-            let may_fail = grows && inspect::tablet_of(&hasher, &full, place).is_some();
+            let may_fail =
+                grows && inspect::tablet_of(&hasher, &self.full_tablets, place).is_some();
             has_failed(operation) && !may_fail
         };
         let lost: Vec<String> = self

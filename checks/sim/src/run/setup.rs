@@ -11,6 +11,7 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Roles, Settings};
 
 use super::clients::RunClients;
+use super::layout::LayoutWatch;
 use super::moves::RunMoves;
 use super::power::{PowerKind, PowerPlan};
 use super::rescue::{RESCUE_DURATION, RunRescue};
@@ -166,6 +167,8 @@ impl Run {
             clients: Vec::new(),
             quiet: false,
             read_since: None,
+            full_tablets: Vec::new(),
+            layout: LayoutWatch::default(),
             has_begun_last_audit: false,
             deaths: 0,
             slot: 0,

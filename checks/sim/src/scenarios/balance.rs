@@ -18,7 +18,7 @@ impl ScenarioStage {
     }
 
     /// Runs until the masters are even, and checks that nothing moves afterwards.
-    fn settle(&mut self) -> Played {
+    pub(super) fn settle(&mut self) -> Played {
         for _ in 0..60 {
             self.pass(300);
             let before = self.moves()?;

@@ -8,7 +8,7 @@ use ramkeep_wire::order::{LogEnd, LostTablet, OrderCommand, OrderReply, Recovery
 use ramkeep_wire::{CertificateKey, EndedClients, KeyHash, LogPosition, MoveId, ProtocolVersion};
 
 use super::power::LONG_SYNC_INTERVAL;
-use super::stage::{disk, ensure};
+use super::stage::{StandbyPlan, disk, ensure};
 use super::{Played, ScenarioStage};
 use crate::history::{Invocation, Observed};
 use crate::network::Direction;
@@ -406,6 +406,17 @@ pub(super) fn drain_empties_a_master_and_a_backup_with_k_copies_throughout(lines
     stage.pass(1_000);
     ensure(stage.status()?.recovered.is_empty(), "nothing is recovered")?;
     stage.has_all_keys()?;
+    stage.close()
+}
+
+pub(super) fn drain_of_a_standby_does_not_wait_for_its_follower(lines: Lines) -> Played {
+    let (mut stage, standby) = ScenarioStage::with_standby(StandbyPlan::USUAL, lines)?;
+    stage.overwrite(KEYS, KEYS)?;
+    stage.until_followed()?;
+    stage.ask(Request::SetDraining { server: stage.server_of(standby), drains: true })?;
+    stage.pass(2_000);
+    let used = stage.world.backup(standby).map(|backup| backup.stats().used);
+    ensure(used == Some(0), &format!("{used:?} frames are in use"))?;
     stage.close()
 }
 

@@ -1,10 +1,14 @@
 //! Scenarios in which a table begins on one master, and spreads.
 
-use ramkeep_wire::coordinator::Request;
+use std::time::Duration;
+
+use ramkeep_master::core::Master;
+use ramkeep_wire::coordinator::{Request, Roles};
 use ramkeep_wire::placement::{Placement, SpreadCause};
 
-use super::stage::ensure;
+use super::stage::{SEGMENT, ensure};
 use super::{Played, ScenarioStage};
+use crate::network::Direction;
 use crate::trace::Lines;
 
 impl ScenarioStage {
@@ -92,5 +96,63 @@ pub(super) fn placement_an_operators_move_is_not_undone(lines: Lines) -> Played 
     stage.pass(2_000);
     ensure(stage.placement() == Some(Placement::Spread(SpreadCause::Moved)), "it is not kept")?;
     ensure(stage.objects(second) > 0, "the range stays")?;
+    stage.close()
+}
+
+pub(super) fn placement_a_restart_spreads_no_table(lines: Lines) -> Played {
+    let (mut stage, [second, _]) = ScenarioStage::with_table_on_one_of_three(lines)?;
+    let large =
+        stage.world.add_server(Roles { master: true, backup: false }, 1, 130 * u64::from(SEGMENT));
+    stage.pass(500);
+    // The table slowly grows beyond a quarter of the small masters, but not of the average one.
+    for key in 30..119 {
+        stage.write(&format!("k{key}"), &"x".repeat(800))?;
+        stage.pass(100);
+    }
+    for victim in [large, second] {
+        stage.kill(victim);
+        stage.pass(2_000);
+        stage.world.start(victim);
+        stage.settle()?;
+        ensure(stage.placement() == Some(Placement::OneMaster), "the table has not grown")?;
+    }
+    stage.reads_back(119)?;
+    stage.close()
+}
+
+pub(super) fn placement_a_stream_of_new_tables_holds_up_no_move(lines: Lines) -> Played {
+    let (mut stage, _) = ScenarioStage::with_table_on_one_of_three(lines)?;
+    let name = stage.state()?.table(stage.table()).ok_or("no table")?.table.name.clone();
+    stage.ask(Request::SetTogether { name, is_together: false })?;
+    stage.until_spread(SpreadCause::Requested, 3)?;
+    let new = stage.add_master()?;
+    for number in 0..50 {
+        stage.ask(Request::CreateTable { name: format!("t{number}"), once: None })?;
+        stage.pass(20);
+    }
+    ensure(stage.objects(new) > 0, "the new master has its part")?;
+    stage.close()
+}
+
+pub(super) fn placement_a_spread_does_not_block_clients_without_a_leader(lines: Lines) -> Played {
+    let (mut stage, [second, _]) = ScenarioStage::with_table_on_one_of_three(lines)?;
+    let name = stage.state()?.table(stage.table()).ok_or("no table")?.table.name.clone();
+    // The targets cannot catch up without their backups, so the leader is gone before any freeze.
+    for target in Vec::from_iter(stage.world.server_machines().filter(|it| *it >= second)) {
+        stage.cut_from_backups(target, Direction::Both, 450);
+    }
+    stage.ask(Request::SetTogether { name, is_together: false })?;
+    let is_slowed = |stage: &ScenarioStage| {
+        stage.world.master(stage.master).is_some_and(|it| it.store().writer().is_spreading())
+    };
+    stage.until("the move has begun", |stage| {
+        is_slowed(stage) && stage.world.master(stage.master).is_some_and(Master::moves)
+    })?;
+    stage.pause(stage.coordinator, Duration::from_secs(8));
+    stage.pass(1_000);
+    ensure(!is_slowed(&stage), "inserts are no longer slowed")?;
+    stage.overwrite(30, 30)?;
+    stage.reads_back(30)?;
+    stage.until_spread(SpreadCause::Requested, 3)?;
     stage.close()
 }

@@ -33,7 +33,7 @@ use crate::world::{Death, World, WorldConfig};
 
 /// Replicas of each segment.
 pub(super) const REPLICAS: u8 = 2;
-const SEGMENT: u32 = 8 << 10;
+pub(super) const SEGMENT: u32 = 8 << 10;
 /// Frames of each backup.
 const FRAMES: u32 = 256;
 /// Bytes of a partition: more than any log has.
