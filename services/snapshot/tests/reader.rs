@@ -82,6 +82,8 @@ fn survey(tablets: &[Tablet], segments: &[Segment], wanted: TableId) -> Survey {
         tables: vec![MappedTable { table: TABLE, name: "table".into(), tablets: tablets.to_vec() }],
         access: Access::default(),
         indexes: Default::default(),
+        together: Default::default(),
+        spread: Default::default(),
         masters: vec![master.clone()],
     };
     Survey::new(&cut, &master, |table| table == wanted)

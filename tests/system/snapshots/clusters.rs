@@ -55,3 +55,24 @@ fn a_place_with_nothing_but_empty_snapshots_is_listed_and_restored() {
     place.run_on(&empty, "create").json();
     assert_eq!(place.run_on(&empty, "restore").json()["objects"], 0);
 }
+
+#[test]
+fn a_new_cluster_gets_the_requests_to_keep_tables_together_or_to_spread_them() {
+    let lost = cluster(2, 0);
+    for (name, request) in [("a", "together"), ("b", "together"), ("wide", "spread")] {
+        fill(&lost, name, 1);
+        lost.json(&["table", request, name]);
+    }
+    fill(&lost, "plain", 1);
+    let place = Place::new();
+    place.run_on(&lost, "create").json();
+    drop(lost);
+
+    let new = cluster(2, 0);
+    place.run_on(&new, "restore").json();
+    new.json(&["balance", "now"]);
+    let [a, b, wide, plain] = ["a", "b", "wide", "plain"].map(|name| new.listed_table(name));
+    let placements = [&a, &b, &wide, &plain].map(|table| &table["placement"]);
+    assert_eq!(placements, ["together", "together", "spread", "one_master"]);
+    assert_eq!((&a["servers"], &wide["cause"]), (&b["servers"], &"requested".into()));
+}

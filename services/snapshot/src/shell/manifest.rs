@@ -14,7 +14,7 @@
 //! 2. These types are the stored format, and none of them is a type of the protocol. Every later
 //!    release reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use ramkeep_wire::access::{Access, Holder, Rights};
@@ -83,6 +83,12 @@ pub struct SavedTable {
     pub ordered: bool,
     #[serde(default)]
     pub indexes: Vec<SavedIndex>,
+    /// Whether it is kept on one master with the other such tables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub together: bool,
+    /// Whether it is spread on request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spread: bool,
     tablets: Vec<SavedTablet>,
 }
 
@@ -176,6 +182,8 @@ impl Manifest {
                 .of(table.table)
                 .filter_map(|(name, by)| SavedIndex::of(name, by))
                 .collect(),
+            together: cut.together.contains(&table.name),
+            spread: cut.spread.contains(&table.table),
             tablets: table.tablets.iter().map(tablet).collect(),
         };
         let log = |log: &MasterCut| SavedLog {
@@ -225,6 +233,8 @@ impl Manifest {
             tables,
             access: Access::default(),
             indexes: Indexes::default(),
+            together: BTreeSet::new(),
+            spread: BTreeSet::new(),
             masters: self.logs.iter().map(log).collect(),
         }
     }
@@ -367,6 +377,8 @@ mod tests {
             tables: [(1, ".restoring-000000010000-t"), (2, "t")].map(table).into(),
             access: Access::default(),
             indexes: Indexes::default(),
+            together: BTreeSet::new(),
+            spread: BTreeSet::new(),
             masters: vec![MasterCut { master: ServerId(1), segments: vec![name] }],
         };
         let files = [(name, SavedSegment::new(name, file, blake3::hash(b"")))];

@@ -1,6 +1,6 @@
 //! A copy of the tablet map and of the rights, which is brought up to date on request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_coordinator_client::{CoordinatorClient, Sequencing};
@@ -8,7 +8,8 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{
     Answer, MappedTable, Request, ServerList, TabletOwner, TabletState,
 };
-use ramkeep_wire::{HashSeed, ListVersion, MapVersion, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::placement::{Placement, SpreadCause};
+use ramkeep_wire::{HashSeed, ListVersion, MapVersion, Micros, ProtocolVersion, ServerId, TableId};
 
 use super::cut::{Cut, MasterCut};
 use super::error::Obstacle;
@@ -31,6 +32,10 @@ pub(super) struct Catalog {
     tables: Vec<MappedTable>,
     owners: Vec<TabletOwner>,
     list: ServerList,
+    together: BTreeSet<String>,
+    spread: BTreeSet<TableId>,
+    /// The map for whose tables these two were asked. They are hints, so they need not be of the instant.
+    placed_at: Option<MapVersion>,
 }
 
 impl Catalog {
@@ -48,6 +53,9 @@ impl Catalog {
             tables: Vec::new(),
             owners: Vec::new(),
             list: ServerList::default(),
+            together: BTreeSet::new(),
+            spread: BTreeSet::new(),
+            placed_at: None,
         }
     }
 
@@ -60,6 +68,15 @@ impl Catalog {
     fn ask(&mut self, now: Micros, request: Request) {
         let asked = self.asking.ask(now, (), request, Some(now + REQUEST_TIMEOUT));
         asked.expect("one request is under way at a time");
+    }
+
+    /// Goes on with `request`, or ends the refresh if the cluster does not know that.
+    fn ask_if_known(&mut self, now: Micros, request: Request) -> Option<Result<(), Obstacle>> {
+        if self.cluster_version() < request.since() {
+            return Some(Ok(()));
+        }
+        self.ask(now, request);
+        None
     }
 
     /// Processes a response. Returns the outcome once the refresh is complete.
@@ -91,14 +108,27 @@ impl Catalog {
                         .set_known_servers(names.map(|entry| (entry.server, entry.name.clone())));
                     self.list = list;
                 }
-                if self.cluster_version() < Request::Indexes.since() {
-                    return Some(Ok(()));
-                }
-                self.ask(now, Request::Indexes);
-                None
+                self.ask_if_known(now, Request::Indexes)
             }
             Answer::Indexes(indexes) => {
                 self.list.indexes = indexes;
+                if self.placed_at == Some(self.version) {
+                    return Some(Ok(()));
+                }
+                self.ask_if_known(now, Request::Together)
+            }
+            Answer::Together(names) => {
+                self.together = names.into_iter().collect();
+                self.ask_if_known(now, Request::Placements)
+            }
+            Answer::Placements(placements) => {
+                let requested = |(table, placement)| match placement {
+                    Placement::Spreading(SpreadCause::Requested)
+                    | Placement::Spread(SpreadCause::Requested) => Some(table),
+                    _ => None,
+                };
+                self.spread = placements.into_iter().filter_map(requested).collect();
+                self.placed_at = Some(self.version);
                 Some(Ok(()))
             }
             Answer::Refused(why) => {
@@ -146,6 +176,8 @@ impl Catalog {
             tables: self.tables.clone(),
             access: self.list.access.clone(),
             indexes: self.list.indexes.clone(),
+            together: self.together.clone(),
+            spread: self.spread.clone(),
             masters,
         }
     }

@@ -1,10 +1,12 @@
 //! The metadata of a snapshot: everything but the bytes of its segments.
 
+use std::collections::BTreeSet;
+
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::snapshot::LogId;
-use ramkeep_wire::{ClusterId, HashSeed, SegmentId, ServerId};
+use ramkeep_wire::{ClusterId, HashSeed, SegmentId, ServerId, TableId};
 
 /// A cluster at one instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,10 @@ pub struct Cut {
     pub access: Access,
     /// The indexes of the tables.
     pub indexes: Indexes,
+    /// The names of the tables that lie together.
+    pub together: BTreeSet<String>,
+    /// The tables that are spread on request.
+    pub spread: BTreeSet<TableId>,
     /// The owners of the tablets, by id.
     pub masters: Vec<MasterCut>,
 }

@@ -98,9 +98,10 @@ impl<'a> Staging<'a> {
         let create = |(index, wanted): (usize, &'a WantedTable<'a>)| async move {
             let target = self.target;
             let name = self.name(index).to_string();
-            let created = match masters {
-                MastersNeeded::Any => target.client.create_table(&name).await,
-                MastersNeeded::All => target.client.create_spread_table(&name).await,
+            let created = if masters == MastersNeeded::All || wanted.saved.spread {
+                target.client.create_spread_table(&name).await
+            } else {
+                target.client.create_table(&name).await
             };
             let table = target.explain(wanted.name, created).await?;
             Ok(StagedTable { wanted, table })
@@ -126,7 +127,23 @@ impl<'a> Staging<'a> {
             self.drop_all(vec![staged.table.name().to_owned()]).await?;
             left_out.push(staged.wanted);
         }
+        self.keep_together(&tables).await;
         Ok(left_out)
+    }
+
+    /// Restores the marks of the tables that lie together. A mark belongs to a name, so it comes last.
+    /// No result depends on it, so a failure is only a warning.
+    async fn keep_together(&self, tables: &[StagedTable<'a>]) {
+        for wanted in tables.iter().map(|staged| staged.wanted).filter(|it| it.saved.together) {
+            let name = wanted.name;
+            if let Err(error) = self.target.client.keep_together(name, true).await {
+                let text = format!(
+                    "table {name} and perhaps others do not lie together as in the snapshot: \
+                     {error}; see `ramkeep table together`"
+                );
+                return self.target.observer.warn("together", &text);
+            }
+        }
     }
 
     /// The index of an optional table whose name another table has.
