@@ -2,6 +2,7 @@
 //! arguments for each section.
 #![forbid(unsafe_code)]
 
+mod ageing;
 mod bullmq;
 mod collections;
 mod compare;
@@ -46,6 +47,8 @@ enum Benchmark {
     Repair(repair::RepairArgs),
     /// Repairs with other sizes and loads, in a folder on a disk. Needs root and iproute2
     RepairEdges { data: String },
+    /// Placements and throughput through restarts, a kill, a join and a drain, in a folder on a disk
+    Ageing { data: PathBuf },
     /// The RAM of three copies
     Footprint,
     /// Overwrites in more and less full masters
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Benchmark::Network => network::run(),
         Benchmark::Repair(args) => repair::run(&args),
         Benchmark::RepairEdges { data } => repair::edges(&data),
+        Benchmark::Ageing { data } => ageing::run(&data),
         Benchmark::Footprint => footprint::run(),
         Benchmark::Utilization => utilization::run(),
     };
