@@ -69,7 +69,7 @@ fn json_names(placement: Option<Placement>, is_together: bool) -> (&'static str,
 }
 
 fn describe(placement: Option<Placement>, is_together: bool, owners: usize) -> String {
-    let gathered = "to be gathered on one master, when balancing finds room";
+    let gathered = "to be gathered on one master, when balancing is on and finds room";
     match placement {
         _ if is_together && owners > 1 => format!("together: {gathered}"),
         _ if is_together => "together: a front or another client requested that".to_owned(),

@@ -64,7 +64,7 @@ impl MoveArgs {
         if coordinators.moves().await?.balancing != Balancing::Off {
             output.warn(
                 "balancing",
-                "balancing is on, and may move the range away again; see `ramkeep balance off`",
+                "balancing is on, and may share a moved table out among all masters; see `ramkeep balance off`",
             );
         }
         let mut made = Vec::new();

@@ -92,6 +92,44 @@ fn restarts_spread_no_table_and_leave_each_master_its_part() {
 
 #[test]
 #[ignore = "long"]
+fn tables_return_to_a_master_whose_large_table_is_dropped() {
+    let (cluster, client) = start(&["--servers=3"]);
+    (0..6).for_each(|number| {
+        fill(&client.create_table(&format!("t{number}")).unwrap(), 1_200, 1_000)
+    });
+    for _ in 0..4 {
+        fill(&client.create_table("staging").unwrap(), 9_000, 1_000);
+        until_even(&cluster);
+        client.drop_table("staging").unwrap();
+        until_even(&cluster);
+        assert_eq!(kept_counts(&cluster), [2, 2, 2]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn no_table_spreads_while_a_drained_server_is_away() {
+    let (cluster, client) = start(&["--servers=4"]);
+    for name in ["a", "b", "c", "d"] {
+        fill(&client.create_table(name).unwrap(), 600, MEMORY as usize / 6 / 600);
+    }
+    let server = cluster.of_role("server")[0];
+    cluster.json(&["drain", &server.id.to_string()]);
+    send(server.pid, Signal::TERM);
+    await_that("it is forgotten", || {
+        cluster.json(&["status"])["servers"].as_array().unwrap().len() == 3
+    });
+    until_even(&cluster);
+    let data = tempfile::tempdir().unwrap();
+    let _back = add_server(&cluster, data.path(), "--memory 64MiB");
+    await_that("each master has its table", || {
+        until_even(&cluster);
+        kept_counts(&cluster) == [1, 1, 1, 1]
+    });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_table_of_short_values_does_not_move_back_and_forth() {
     let (cluster, client) = start(&["--servers=3"]);
     for name in ["a", "b", "c"] {
@@ -107,7 +145,7 @@ fn a_table_of_short_values_does_not_move_back_and_forth() {
 
 #[test]
 #[ignore = "long"]
-fn a_new_server_gets_data_while_tables_are_created_and_dropped() {
+fn a_join_and_a_drain_go_on_while_tables_are_created_spread_and_dropped() {
     let (cluster, client) = start(&["--servers=3"]);
     fill(&client.create_spread_table("wide").unwrap(), 1_000, 1_000);
     let is_over = AtomicBool::new(false);
@@ -116,6 +154,7 @@ fn a_new_server_gets_data_while_tables_are_created_and_dropped() {
         scope.spawn(|| {
             for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
                 fill(&client.create_table(&format!("t{number}")).unwrap(), 1, 1);
+                client.keep_together(&format!("t{number}"), false).unwrap();
                 if number >= 10 {
                     client.drop_table(&format!("t{}", number - 10)).unwrap();
                 }
@@ -126,6 +165,7 @@ fn a_new_server_gets_data_while_tables_are_created_and_dropped() {
         await_that("it has a part", || {
             cluster.listed_table("wide")["servers"].as_array().unwrap().len() == 4
         });
+        cluster.json(&["drain", &cluster.of_role("server")[0].id.to_string()]);
     });
 }
 

@@ -142,6 +142,12 @@ fn capacity(state: &State, server: &Server) -> u64 {
     server.memory.saturating_sub(overhead).max(1)
 }
 
+/// The capacities of all masters, whether they are present or absent.
+pub(super) fn all_capacities(state: &State) -> Vec<u64> {
+    let ready = state.servers().iter().filter(|(_, server)| server.is_ready_master());
+    ready.map(|(_, server)| capacity(state, server)).chain(absent_capacities(state)).collect()
+}
+
 /// The capacities of the masters that are joining, and of crashed ones in whose place none has come.
 fn absent_capacities(state: &State) -> Vec<u64> {
     let masters = || state.servers().iter().filter(|(_, server)| server.roles.master);

@@ -17,6 +17,7 @@
 //!    tell a rescue which end is safe (SAFETY 63).
 
 mod absence;
+mod departed;
 mod evacuation;
 mod fills;
 mod handback;

@@ -18,11 +18,12 @@ use paxos::Slot;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId, TableId};
 
 use super::absence::ServerAbsence;
-use super::fills::Fills;
-use super::layout::{Layout, LayoutPlan, MoveGoal};
+use super::departed::DepartedMasters;
+use super::fills::{Fills, all_capacities};
+use super::layout::{KeptBurden, Layout, LayoutPlan, MoveGoal};
 use super::load::Traffic;
 use super::merging::MergeRound;
 use super::placement;
@@ -52,6 +53,7 @@ pub(in crate::core) struct Planner {
     keepers: BTreeSet<ServerId>,
     spreaders: BTreeSet<ServerId>,
     absence: ServerAbsence,
+    departed: DepartedMasters,
     merging: MergeRound,
     pub(in crate::core) rounds: MoveRounds,
     pub(in crate::core) traffic: Traffic,
@@ -89,15 +91,16 @@ impl Planner {
             self.rounds.forget_history();
         }
         self.absence.observe(view);
+        self.departed.observe(view.now, &all_capacities(state));
         view.sizes.request(view, effects);
         // Followers of a busy leader always lack the newest slot, so ask for that of the last check.
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
-        let Ok(fills) = Fills::of(view) else {
+        let Ok(fills) = self.fills(view) else {
             // A recovery may wait for long, and nothing moves meanwhile. No client must be slowed for that.
             return self.spreaders.clear();
         };
-        let priorities = Priorities::of(view, &fills, &self.absence);
+        let priorities = Priorities::of(view, &fills, &self.absence, &self.rounds);
         let last_goal = priorities.last_goal;
         let plan = self.plan_unless_resting(view, &fills, last_goal);
         let is_fresh = self.rounds.is_fresh(view, &fills);
@@ -131,6 +134,12 @@ impl Planner {
         }
     }
 
+    fn fills(&self, view: &LeaderView<'_>) -> Result<Fills, String> {
+        let mut fills = Fills::of(view)?;
+        fills.absent.extend(self.departed.capacities());
+        Ok(fills)
+    }
+
     fn layout<'a>(
         &'a self,
         view: &LeaderView<'a>,
@@ -151,7 +160,7 @@ impl Planner {
         if self.rests_at == inputs && !self.traffic.is_any_table_busy() {
             return LayoutPlan::default();
         }
-        self.rounds.trails.expire(|table| view.sizes.of(table));
+        self.expire_trails(view);
         let layout = self.layout(view, fills, last_goal);
         let plan = layout.plan();
         let is_calm = layout.tables.iter().all(|table| table.size.growth(view.now) == Growth::None);
@@ -162,6 +171,18 @@ impl Planner {
         let rests = plan.is_at_rest() && is_calm && self.rounds.is_fresh(view, fills);
         self.rests_at = inputs.filter(|_| rests);
         plan
+    }
+
+    fn expire_trails(&mut self, view: &LeaderView<'_>) {
+        let is_kept = |table: TableId| view.state.is_kept(table);
+        let mut kept = KeptBurden::default();
+        let tables = view.state.tables().iter().map(|record| record.table.table);
+        for table in tables.filter(|table| is_kept(*table)) {
+            let bytes = view.sizes.of(table).and_then(|size| size.bytes).unwrap_or(0);
+            kept.add(bytes, self.traffic.lasting_rate(table));
+        }
+        self.rounds.trails.follow_kept(kept, is_kept);
+        self.rounds.trails.expire(|table| view.sizes.of(table));
     }
 
     /// Counts the masters' operations if that is due, and acts on the last counts.
@@ -242,7 +263,7 @@ impl Planner {
     ) -> MovesReport {
         let decided = view.state.moves();
         let wants_moves = decided.is_balancing() || !decided.draining().is_empty();
-        let (is_even, obstacle) = match Fills::of(view) {
+        let (is_even, obstacle) = match self.fills(view) {
             _ if decided.open().next().is_some() => (false, None),
             Ok(fills) => self.verdict(view, &fills),
             Err(why) => (false, wants_moves.then_some(why)),
@@ -261,7 +282,7 @@ impl Planner {
 
     /// Whether the masters are even, and why a move that is due does not begin.
     fn verdict(&self, view: &LeaderView<'_>, fills: &Fills) -> (bool, Option<String>) {
-        let priorities = Priorities::of(view, fills, &self.absence);
+        let priorities = Priorities::of(view, fills, &self.absence, &self.rounds);
         let plan = self.layout(view, fills, priorities.last_goal).plan();
         let is_placed = plan.is_at_rest()
             && self.rounds.is_fresh(view, fills)

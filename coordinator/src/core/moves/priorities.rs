@@ -11,6 +11,8 @@
 //!
 //! # Invariants
 //! 1. Whenever a move is due and does not begin, there is a reason for operators.
+//! 2. Spreads take turns with the other moves, unless their tables are being filled. So a stream of new
+//!    tables that spread holds up no drain.
 
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{ServerId, TableId};
@@ -19,6 +21,7 @@ use super::absence::{AWAITS_SERVER, ServerAbsence};
 use super::evacuation::{self, WantedMove};
 use super::fills::Fills;
 use super::layout::{LayoutPlan, MoveGoal, PlannedMove};
+use super::rounds::MoveRounds;
 use crate::core::view::LeaderView;
 
 /// What the leader does when no move is open.
@@ -36,6 +39,7 @@ pub(super) enum NextWork {
 pub(super) struct Priorities {
     evacuations: Vec<WantedMove>,
     is_overfull: bool,
+    was_last_round_spread: bool,
     /// The least urgent goal of the layout that is pursued.
     pub(super) last_goal: MoveGoal,
     /// Why other moves do not begin, although the settings ask for them.
@@ -43,12 +47,18 @@ pub(super) struct Priorities {
 }
 
 impl Priorities {
-    pub(super) fn of(view: &LeaderView<'_>, fills: &Fills, absence: &ServerAbsence) -> Self {
+    pub(super) fn of(
+        view: &LeaderView<'_>,
+        fills: &Fills,
+        absence: &ServerAbsence,
+        rounds: &MoveRounds,
+    ) -> Self {
         let state = view.state;
         let is_overfull = view.standbys.overfull().is_some();
         let spreads_only = |hold, evacuations| Self {
             evacuations,
             is_overfull,
+            was_last_round_spread: rounds.was_last_spread,
             last_goal: MoveGoal::Spread,
             hold,
         };
@@ -100,6 +110,11 @@ impl Priorities {
         let mut evacuations = self.evacuations;
         let failed_evacuation = evacuations.iter().find_map(|it| backoff(it.from));
         evacuations.retain(|it| backoff(it.from).is_none());
+        let others_wait =
+            !evacuations.is_empty() || plan.moves.iter().any(|it| it.goal != MoveGoal::Spread);
+        if self.was_last_round_spread && others_wait && !plan.is_spread_urgent {
+            plan.moves.retain(|it| it.goal != MoveGoal::Spread);
+        }
         if !plan.moves.is_empty() {
             return NextWork::Move(plan.moves);
         } else if !evacuations.is_empty() {

@@ -34,6 +34,8 @@ pub(in crate::core) struct MoveRounds {
     /// The masters of the last moves that have not reported since their end.
     awaited: BTreeSet<ServerId>,
     split: SplitPolicy,
+    /// Whether the last round has spread tables.
+    pub(super) was_last_spread: bool,
     pub(super) retries: MoveRetries,
     /// A master may stay hot for long, which must not delay its other moves.
     pub(super) hot_retries: MoveRetries,
@@ -86,6 +88,7 @@ impl MoveRounds {
         self.beginning.retain(|_, until| now < *until);
         self.moves.retain(|source, _| self.beginning.contains_key(source));
         self.moves.insert(from, (to, kind));
+        self.was_last_spread = kind == MoveKind::Layout(MoveGoal::Spread);
         self.beginning.insert(from, now + MOVE_BACKOFF.min);
     }
 

@@ -33,7 +33,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::{Placement, SpreadCause};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
-pub(super) use self::trails::Trails;
+pub(super) use self::trails::{KeptBurden, Trails};
 use super::fills::Fills;
 use super::load::Traffic;
 use super::rounds::MoveRounds;
@@ -113,6 +113,8 @@ pub(super) struct LayoutPlan {
     pub(super) moves: Vec<PlannedMove>,
     /// Why a move with this goal is due, but not planned.
     pub(super) waits: BTreeMap<MoveGoal, &'static str>,
+    /// Whether a table that spreads is being filled.
+    pub(super) is_spread_urgent: bool,
 }
 
 impl LayoutPlan {
@@ -228,7 +230,12 @@ impl<'a> Layout<'a> {
         moves.sort_by_key(|it| {
             (it.goal, self.index_of(it.from).map(|at| self.fills.masters[at].room))
         });
-        LayoutPlan { placed, moves, waits: draft.waits }
+        let is_spread_urgent = self.tables.iter().any(|table| {
+            matches!(table.placement, Some(Placement::Spreading(_)))
+                && self.growth(table) > Growth::None
+                && table.bytes() > self.min_slack()
+        });
+        LayoutPlan { placed, moves, waits: draft.waits, is_spread_urgent }
     }
 
     /// Where a master is in `fills.masters`.

@@ -1,0 +1,48 @@
+//! Expects drained masters back for a while. The cluster forgets such a server seconds after its stop, but a
+//! drain is also the careful way to restart one. No table must spread for good meanwhile.
+
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+
+/// Long enough for a reboot or a small repair.
+const EXPECTED_BACK: Duration = Duration::from_secs(60 * 60);
+
+#[derive(Debug, Default)]
+pub(super) struct DepartedMasters {
+    /// The most masters that the cluster has had lately, and until when that counts.
+    most: (usize, Micros),
+    /// A capacity for each that is missing from those.
+    capacities: Vec<u64>,
+}
+
+impl DepartedMasters {
+    /// Takes the capacities of the masters that the cluster knows.
+    pub(super) fn observe(&mut self, now: Micros, known: &[u64]) {
+        if known.len() >= self.most.0 || now >= self.most.1 {
+            self.most = (known.len(), now + EXPECTED_BACK);
+        }
+        let sum = known.iter().copied().fold(0, u64::saturating_add);
+        self.capacities = vec![sum / known.len().max(1) as u64; self.most.0 - known.len()];
+    }
+
+    pub(super) fn capacities(&self) -> &[u64] {
+        &self.capacities
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_is_expected_until_another_joins_or_its_time_is_over() {
+        let mut departed = DepartedMasters::default();
+        let mut expected = |minutes: u64, masters| {
+            departed.observe(Micros(minutes * 60_000_000), &vec![7; masters]);
+            departed.capacities().to_vec()
+        };
+        assert_eq!([expected(0, 4), expected(1, 3), expected(2, 4)], [vec![], vec![7], vec![]]);
+        assert_eq!([expected(61, 2), expected(62, 2)], [vec![7, 7], vec![]]);
+    }
+}
