@@ -28,6 +28,16 @@ pub fn release_large_buffers_on_free() {
     }
 }
 
+/// Gives the free pages within the heap back to the system. Other threads may wait meanwhile, so this is for
+/// the rare end of a large structure of small allocations.
+pub fn release_free_heap() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: glibc allows this call at any time and from any thread. It touches only free memory.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Makes room for `capacity` bytes in an empty buffer, and asks for huge pages under it. Filling a
 /// fresh buffer of megabytes then takes a few page faults instead of thousands.
 pub fn reserve_huge(buffer: &mut Vec<u8>, capacity: usize) {

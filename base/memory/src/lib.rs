@@ -40,7 +40,7 @@ pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 pub use epoch::reuse_under_readers;
 pub use fork::{count_forks, fork_generation, run_forked};
 pub use guard::Guard;
-pub use heap::{release_large_buffers_on_free, reserve_huge};
+pub use heap::{release_free_heap, release_large_buffers_on_free, reserve_huge};
 pub use lent::LentBytes;
 pub use mapping::prefetch_start;
 pub use peak::{RecentPeak, slack_under_writes};

@@ -19,6 +19,7 @@
 //!    touch one page only.
 //! 5. A ring uses [`NARROW_BYTES`] until its sender widens it. The width changes only while the
 //!    ring is empty.
+//! 6. A *confined* sender touches only the bytes that a trim keeps. It then waits until its ring is empty.
 
 #![allow(unsafe_code)]
 
@@ -44,6 +45,8 @@ pub const NARROW_BYTES: usize = (256 << 10) - size_of::<RingHeader>();
 const MAX_SEND_BYTES: usize = 64 << 10;
 /// Bytes at the start of a half that [`Rings::trim`] keeps.
 const RETAINED_BYTES: usize = 8 << 10;
+/// The part of a ring that a confined sender uses.
+const CONFINED_BYTES: usize = RETAINED_BYTES - size_of::<RingHeader>();
 
 /// The state that one side publishes. Positions count the bytes of a direction since its start.
 #[repr(C)]
@@ -91,6 +94,7 @@ pub struct Rings {
     written: AtomicU64,
     origin: AtomicU64,
     is_wide: AtomicBool,
+    is_confined: AtomicBool,
     read: AtomicU64,
     /// How far the outgoing ring was used since the last trim.
     touched: AtomicUsize,
@@ -131,6 +135,7 @@ impl Rings {
             written: AtomicU64::new(0),
             origin: AtomicU64::new(0),
             is_wide: AtomicBool::new(false),
+            is_confined: AtomicBool::new(false),
             read: AtomicU64::new(0),
             touched: AtomicUsize::new(0),
         })
@@ -176,9 +181,38 @@ impl Rings {
     /// did.
     pub fn widen(&self) -> bool {
         // Offsets depend on the capacity, so unread bytes would seem to move.
-        let is_empty = self.outgoing() == Ok(0);
+        let is_empty = self.is_drained();
         self.is_wide.fetch_or(is_empty, Ordering::Relaxed);
         is_empty
+    }
+
+    /// Whether the peer has read all that was sent.
+    #[must_use]
+    #[inline]
+    pub fn is_drained(&self) -> bool {
+        self.outgoing() == Ok(0)
+    }
+
+    /// Whether sends touch only the first few KiB of the outgoing ring.
+    #[must_use]
+    #[inline]
+    pub fn is_confined(&self) -> bool {
+        self.is_confined.load(Ordering::Relaxed)
+    }
+
+    /// Confines the sender, or ends that. The ring then counts as grown until the next [`Rings::trim`].
+    pub fn set_confined(&self, is_confined: bool) {
+        if self.is_confined.swap(is_confined, Ordering::Relaxed) && !is_confined {
+            self.touched.fetch_max(RETAINED_BYTES, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a confined sender can send `bytes` at once.
+    #[must_use]
+    #[inline]
+    pub fn fits_confined(&self, bytes: usize) -> bool {
+        let end = offset(self.origin.load(Ordering::Relaxed), self.written(), self.is_wide());
+        bytes + if self.is_drained() { 0 } else { end } <= CONFINED_BYTES
     }
 
     /// Bytes in the outgoing ring.
@@ -212,7 +246,8 @@ impl Rings {
         let origin = self.origin.load(Ordering::Relaxed);
         let at = offset(origin, written, is_wide);
         // One copy ends at the unread bytes or at the ring's end, whichever comes first.
-        let space = capacity(is_wide).saturating_sub(used.max(at));
+        let end = if self.is_confined() { CONFINED_BYTES } else { capacity(is_wide) };
+        let space = end.saturating_sub(used.max(at));
         let count = bytes.len().min(MAX_SEND_BYTES).min(space);
         // SAFETY: `at + count` is at most `RING_BYTES`, and `count` at most `bytes.len()`. No
         // reference points into the ring (invariant 2).
@@ -263,6 +298,9 @@ impl Rings {
     pub fn has(&self, what: Awaited) -> bool {
         match what {
             Awaited::Bytes => self.incoming() != Ok(0),
+            Awaited::Writable if self.is_confined() => {
+                self.fits_confined(1) || self.outgoing().is_err()
+            }
             Awaited::Writable => self.outgoing() != Ok(capacity(self.is_wide())),
         }
     }
@@ -296,7 +334,7 @@ impl Rings {
 
     /// If the outgoing ring is empty, makes it narrow and gives most of its memory back.
     pub fn trim(&self) {
-        if self.outgoing() != Ok(0) {
+        if !self.is_drained() {
             return;
         }
         self.touched.store(0, Ordering::Relaxed);

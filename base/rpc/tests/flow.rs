@@ -13,7 +13,8 @@ use ramkeep_rpc::{
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_UNHANDLED, MAX_UNSENT};
+use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_UNSENT};
+use ramkeep_wire::ram::RamLimits;
 
 use crate::common::{Raw, Server, TIMEOUT, enveloped};
 
@@ -93,11 +94,11 @@ fn a_peer_that_never_reads_is_not_read_from_for_ever() {
 }
 
 #[test]
-fn unfinished_requests_pin_a_bounded_amount_of_memory() {
+fn large_requests_wait_for_memory_and_only_stalled_senders_are_evicted() {
     let server = Server::start(PollMode::Never);
     let small = enveloped(Kind::StatusRequest, b"x");
     let largest = enveloped(Kind::StatusRequest, &vec![7; MAX_PAYLOAD]);
-    let fitting = MAX_UNHANDLED / largest.len();
+    let fitting = RamLimits::LARGEST.requests.div_ceil(largest.len());
     let begin = |_| {
         let mut raw = Raw::open(&server.address);
         // The answer to the small request shows that the server has seen the large header.
@@ -105,16 +106,23 @@ fn unfinished_requests_pin_a_bounded_amount_of_memory() {
         assert_eq!(raw.receive().unwrap().1, b"x");
         raw
     };
-    let mut all: Vec<_> = (0..fitting + 5).map(begin).collect();
-    let mut honest = Raw::open(&server.address);
-    honest.0.write_all(&small).unwrap();
-    assert_eq!(honest.receive().unwrap().1, b"x");
-    let refusals = all.iter_mut().filter_map(|raw| {
+    let mut stalled: Vec<_> = (0..fitting).map(begin).collect();
+    let mut honest: Vec<_> = (0..5).map(begin).collect();
+    std::thread::scope(|scope| {
+        for raw in &mut honest {
+            scope.spawn(|| {
+                raw.0.write_all(&largest[100..]).unwrap();
+                assert_eq!(raw.receive().unwrap().1.len(), MAX_PAYLOAD);
+            });
+        }
+    });
+    let refusals = Vec::from_iter(stalled.iter_mut().filter_map(|raw| {
         // The server may have closed already.
         let _ = raw.0.shutdown(Shutdown::Write);
         raw.refusal()
-    });
-    assert_eq!(refusals.collect::<Vec<_>>(), vec![Refusal::Busy; 5]);
+    }));
+    assert!((1..fitting / 2).contains(&refusals.len()), "{} were evicted", refusals.len());
+    assert!(refusals.iter().all(|refusal| *refusal == Refusal::Busy));
 }
 
 /// Echoes, and counts the calls that it gets while its send queue is full.

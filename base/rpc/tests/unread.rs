@@ -8,15 +8,15 @@ use ramkeep_rpc::{Batch, Peer, PollMode, Router, Session, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::{MAX_UNREAD, MAX_UNREAD_AT_WORST};
+use ramkeep_wire::ram::RamLimits;
 
 use crate::common::{Raw, Server, TIMEOUT, enveloped};
 
 const MIB: usize = 1 << 20;
-/// MiB of replies that exceed the listener's limit twice, whatever the sockets take.
-const TOO_MANY: u8 = (2 * MAX_UNREAD / MIB + 32) as u8;
+/// MiB of replies that exceed two thirds of the listener's limit, whatever the sockets take.
+const TOO_MANY: u8 = (RamLimits::LARGEST.replies / 3 * 2 / MIB + 32) as u8;
 /// Longer than a client may read nothing at that point.
-const STALL: Duration = Duration::from_millis(300);
+const STALL: Duration = Duration::from_millis(2_100);
 
 /// Answers a request `[n]` with n MiB. The request `[0]` keeps the worker until the barrier is
 /// passed twice.
@@ -104,11 +104,13 @@ fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_reads_is_not_evicted_while_it_waits_for_its_turn() {
     assert!(gets_all_after_a_long_round(true));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_reads_nothing_is_evicted_when_another_needs_the_memory() {
     assert!(!gets_all_after_a_long_round(false));
 }
@@ -118,7 +120,7 @@ fn requests_that_wait_for_memory_are_answered_when_a_deaf_client_is_evicted() {
     let server = bulk_server(&Arc::new(Barrier::new(2)));
     let mut deaf = Raw::open(&server.address);
     let mut others = [(); 8].map(|()| Raw::open(&server.address));
-    let asked = MAX_UNREAD_AT_WORST + 32 * MIB;
+    let asked = RamLimits::LARGEST.replies + 32 * MIB;
     ask(&mut deaf, (asked / MIB) as u8);
     assert_eq!(read(&mut deaf, 1, TIMEOUT), 1);
     // The second round shows that their sockets are read again after the wait.

@@ -43,6 +43,7 @@ mod pace;
 pub mod placement;
 pub mod postcards;
 pub mod quota;
+pub mod ram;
 mod random;
 pub mod redis_keys;
 pub mod replicate;

@@ -43,11 +43,8 @@ pub const LARGE_VALUE: usize = 64 << 10;
 pub const MAX_ITEMS: usize = 1_024;
 /// Data items in flight on one connection; a client that has more waits.
 pub const MAX_IN_FLIGHT_ITEMS: usize = 8_192;
-/// Waits that a master keeps for one connection. They do not count as items in flight.
+/// Waits that a master keeps for one connection. They do not count as items in flight. Beyond it, clients poll.
 pub const MAX_WAITS: usize = 32_768;
-/// Bytes of the waits of all its connections. Each counts with its key and about 200 bytes. Beyond either
-/// limit, clients poll.
-pub const MAX_WAIT_BYTES: usize = 64 << 20;
 /// Within this time, a master answers one wait of each connection, so that its silence means a failure.
 pub const WAIT_HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time within which a master answers every wait.
@@ -62,20 +59,9 @@ pub const MAX_CLIENTS_PER_PAGE: usize = 1_024;
 pub const MAX_WORK: u64 = 1 << 20;
 /// Bytes of replies held or unsent on one connection, past which the server stops reading from it.
 pub const MAX_UNSENT: usize = 8 << 20;
-/// Bytes that all clients of a listener together may leave unread, before each of them may leave no
-/// more than [`MIN_UNSENT`].
-pub const MAX_UNREAD: usize = 64 << 20;
-/// Bytes that the held and unsent replies of a listener's clients may pin. Above this, their
-/// requests wait until some client has read its replies or is evicted.
-pub const MAX_UNREAD_AT_WORST: usize = 3 * MAX_UNREAD;
 /// Bytes that a client may leave unread however many others do; past that it gets one reply at a
 /// time.
 pub const MIN_UNSENT: usize = 256 << 10;
-/// Bytes of buffers that a listener keeps for requests that are incomplete or not handled yet.
-/// Above this, the name that holds the most loses connections.
-pub const MAX_UNHANDLED: usize = 256 << 20;
-/// The hard limit on those buffers, including evicted connections that have not closed yet.
-pub const MAX_UNHANDLED_AT_WORST: usize = MAX_UNHANDLED + (64 << 20);
 /// Largest page of a scan, in bytes, unless its first object alone is larger.
 pub const MAX_SCAN_PAGE: usize = 256 << 10;
 /// Ranges of hashes that one scan may ask for.
@@ -122,6 +108,8 @@ pub const MAX_INVENTORY: usize = 4_096;
 /// Attempts that one recovery master holds at a time: those that run, and those whose outcome it
 /// keeps.
 pub const MAX_HELD_ATTEMPTS: usize = 64;
+/// Segments that all recoveries of one master hold in buffers at a time.
+pub const MAX_RECOVERY_SEGMENTS: usize = 24;
 /// Segments of one log that can be given up.
 pub const MAX_GIVEN_UP: usize = 2_048;
 /// Servers that an operator can assert to be dead when accepting a loss.
@@ -230,7 +218,7 @@ const _: () = assert!(MAX_INVENTORY * 128 < MAX_PAYLOAD);
 const _: () = assert!(MAX_CLIENTS_PER_PAGE * 10 + 64 < (64 << 10));
 // A tablet with a position takes at most 45 bytes.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * 45 + 1_024 < MAX_PAYLOAD);
-const _: () = assert!(MIN_UNSENT < MAX_UNSENT && MAX_UNSENT <= MAX_UNREAD);
+const _: () = assert!(MIN_UNSENT < MAX_UNSENT);
 const _: () = assert!(HANDSHAKE_CONNECTIONS + ASSURED_CONNECTIONS < RESERVED_CONNECTIONS);
 // One request can release all segments; an id takes at most 6 bytes.
 const _: () = assert!(MAX_SEGMENTS_PER_LOG * 6 + 64 < MAX_PAYLOAD);

@@ -26,6 +26,7 @@ use paxos::limits::Timing;
 use paxos::{Record, Snapshot, Stored};
 use ramkeep_rpc::{Address, Identity, PollMode, Router, Serving, WorkerPool, clock};
 use ramkeep_wire::coordinator::Settings;
+use ramkeep_wire::ram::RamLimits;
 use ramkeep_wire::report::GroupReport;
 use ramkeep_wire::{Party, PeerId, postcards};
 use tokio::sync::SetOnce;
@@ -86,7 +87,7 @@ impl Running {
         let config = &with_port(config)?;
         let (core, files) = recover(config)?;
         let identity = config.identity.clone().with_party(Party::coordinator(config.peer));
-        let pool = WorkerPool::start(1, PollMode::Adaptive)?;
+        let pool = WorkerPool::start(1, PollMode::Adaptive)?.with_limits(RamLimits::COORDINATOR);
         let (hub, jobs) = Hub::new(Gateway::new(core), identity.clone(), &pool.first_worker());
         let router = Router::new().route(Gateway::KINDS, Arc::new(GatewayService(hub.clone())));
         let router = router.reporting(&identity);

@@ -116,6 +116,12 @@ impl Identity {
         self.is_insecure() || self.credentials().is_some()
     }
 
+    /// Whether connections of this process may use TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.credentials().is_some()
+    }
+
     /// The TLS credentials, if there is a certificate or a shared key.
     pub(crate) fn credentials(&self) -> Option<&Credentials> {
         let of_key = || self.key().map(Credentials::of_key);

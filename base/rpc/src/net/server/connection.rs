@@ -12,9 +12,9 @@
 //! # Invariants
 //! 1. All whole envelopes of one read are handled in one go, and their replies go out together,
 //!    unless that is too much for one turn.
-//! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
-//!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. Above `MAX_UNREAD_AT_WORST`,
-//!    no request of a client is handled. Only then does a connection wait for another's peer.
+//! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes, or `MIN_UNSENT` while
+//!    many replies are unread. At the listener's limit on replies, no request of a client is handled. Only then,
+//!    and at its limit on requests (`requests.rs`), does a connection wait for another's peer.
 //! 3. A connection runs only when it has bytes, can send, is woken or has work left. Between two of
 //!    its turns, the other connections of the worker have theirs.
 //! 4. A peer that half-closes its socket still gets its replies, within [`HALF_CLOSED_GRACE`].
@@ -31,6 +31,7 @@ use std::time::Duration;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Role};
 
+use super::requests::Unhandled;
 use super::shared::{ConnectionPermit, ListenerState, Unread};
 use crate::net::auth::handshake::{self, HandshakeError};
 use crate::net::clock;
@@ -66,6 +67,7 @@ pub(super) struct Connection {
     out: SendQueue,
     /// The accounting of unread replies. `None` for servers and coordinators.
     unread: Option<Unread>,
+    unhandled: Option<Unhandled>,
     dispatch: Dispatch,
     /// The value of `Identity::blocklist_version` when the peer was last checked.
     admitted: u64,
@@ -178,12 +180,16 @@ impl Connection {
     ) -> Self {
         let role = peer.principal.role(peer.party);
         let is_served = !matches!(role, Role::Server | Role::Coordinator);
+        if is_served {
+            socket.stream().confine(&shared.local_buffers);
+        }
         Self {
             socket,
             dispatch: Dispatch::new(shared.router.clone(), peer, permit.wake.clone()),
             // The first turn checks the peer again if any name was ever blocked.
             admitted: 0,
             unread: is_served.then(|| Unread::new(&permit)),
+            unhandled: Unhandled::new(&permit),
             permit,
             unseen: !first.is_empty(),
             received: ReceiveBuffer::new(first),
@@ -240,8 +246,10 @@ impl Connection {
             self.made_progress = true;
         }
         if (self.unseen || self.dispatch.left()) && self.may_read() {
-            if let Some(unread) = self.unread.as_ref().filter(|unread| unread.is_full()) {
-                self.retry_at = Some(unread.evict_for_memory(now));
+            self.retry_at = self.unread.as_mut().and_then(|unread| unread.must_wait(now));
+            if self.retry_at.is_some() {
+                // The clients whose replies fill the memory need the buffers more.
+                self.socket.stream().return_shares();
                 self.unseen = true;
                 return Ok(());
             }
@@ -264,7 +272,55 @@ impl Connection {
     /// Frees the receive buffer of a connection that takes no more requests.
     fn drop_requests(&mut self) {
         self.received = ReceiveBuffer::default();
-        self.permit.set_unhandled(0);
+        self.unhandled = None;
+    }
+
+    /// Makes room for a large envelope that has begun. Returns when to try again if there is none.
+    #[cold]
+    fn grow_for_envelope(&mut self, now: Micros) -> Option<Micros> {
+        let retry_at = self.unhandled.as_mut().and_then(|unhandled| unhandled.must_wait(now));
+        if retry_at.is_none() {
+            self.received.grow();
+            // The time that it has waited does not count as a stall.
+            self.permit.record_activity(now);
+        }
+        retry_at
+    }
+
+    /// Updates the count of the bytes that its requests pin.
+    #[inline]
+    fn count_unhandled(&mut self, awaits_peer: bool) {
+        if let Some(unhandled) = &mut self.unhandled {
+            unhandled.set(self.received.pinned(), awaits_peer);
+        }
+    }
+
+    /// When the connection has its next turn.
+    #[inline]
+    fn next_turn(&mut self, now: Micros, made_progress: bool, had_replies: bool) -> NextTurn {
+        if self.ending.is_some() || self.permit.is_evicted() {
+            return NextTurn::Never;
+        }
+        if let Some(at) = self.retry_at.take() {
+            return NextTurn::At(at);
+        }
+        let reads = self.may_read();
+        let left = self.dispatch.left();
+        // Sessions may have stopped because the send queue was full.
+        if (reads && self.unseen)
+            || (made_progress && (left || (had_replies && self.dispatch.holds())))
+        {
+            self.wait_for_turn();
+            return NextTurn::Soon;
+        }
+        let bytes = reads && !left;
+        if bytes
+            && self.received.must_grow()
+            && let Some(at) = self.grow_for_envelope(now)
+        {
+            return NextTurn::At(at);
+        }
+        NextTurn::When { bytes, writable: self.out.unsent() > 0 }
     }
 
     /// Updates the count of unread bytes. It includes held replies, which also take memory.
@@ -369,14 +425,26 @@ impl EventSource for Connection {
         {
             return None;
         }
+        if self.received.must_grow() {
+            return None;
+        }
+        let reads_ahead = self.unhandled.as_ref().is_none_or(Unhandled::may_read_ahead);
         // An error or the stream's end counts as an arrival, because closing needs a turn.
         let mut arrived = Some(0);
         self.step(|this| {
-            match this.received.fill(&this.socket)? {
+            let moved = match reads_ahead {
+                true => this.received.fill(&this.socket),
+                false => this.received.fill_sparingly(&this.socket),
+            };
+            match moved? {
                 Transferred::Bytes(0) => return Err(CloseReason::PeerClosed),
                 Transferred::Bytes(count) => {
                     this.unseen = true;
                     arrived = Some(count);
+                    if this.unhandled.as_mut().is_some_and(|it| it.is_progress(count)) {
+                        this.permit.record_activity(clock::now());
+                        this.count_unhandled(false);
+                    }
                 }
                 Transferred::Blocked => arrived = None,
             }
@@ -407,23 +475,11 @@ impl EventSource for Connection {
         self.count_unread();
         self.out.release_if_empty();
         self.received.shrink();
-        self.permit.set_unhandled(self.received.pinned());
-        if self.ending.is_some() || self.permit.is_evicted() {
-            return NextTurn::Never;
-        }
-        if let Some(at) = self.retry_at.take() {
-            return NextTurn::At(at);
-        }
-        let reads = self.may_read();
-        let left = self.dispatch.left();
-        // Sessions may have stopped because the send queue was full.
-        if (reads && self.unseen)
-            || (made_progress && (left || (had_replies && self.dispatch.holds())))
-        {
-            self.wait_for_turn();
-            return NextTurn::Soon;
-        }
-        NextTurn::When { bytes: reads && !left, writable: self.out.unsent() > 0 }
+        let next = self.next_turn(now, made_progress, had_replies);
+        self.count_unhandled(
+            matches!(next, NextTurn::When { bytes, writable } if bytes || writable),
+        );
+        next
     }
 
     fn deadline(&self) -> Option<Micros> {

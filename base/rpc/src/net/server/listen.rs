@@ -190,7 +190,7 @@ impl WorkerPool {
         }
         let mut serving = Serving {
             address: bound,
-            shared: ListenerState::new(identity, router),
+            shared: ListenerState::new(identity, router, self.limits),
             accepting: Vec::new(),
         };
         self.accept(&mut serving, listener);

@@ -2,6 +2,8 @@
 
 mod connection;
 mod listen;
+mod queue;
+mod requests;
 mod shared;
 mod slots;
 

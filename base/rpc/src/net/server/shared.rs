@@ -2,35 +2,29 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::{
-    MAX_UNHANDLED, MAX_UNREAD, MAX_UNREAD_AT_WORST, MAX_UNSENT, MIN_UNSENT,
-};
+use ramkeep_wire::limits::{MAX_UNSENT, MIN_UNSENT};
+use ramkeep_wire::ram::RamLimits;
 use tokio::sync::Notify;
 
+use super::queue::{EVICTIONS, MemoryQueue, STALL_TIMEOUT};
 use super::slots::{ConnectionSlots, SlotId, SlotUsage, Tenant};
 use crate::net::clock;
 use crate::net::throttle::LogThrottle;
+use crate::net::transport::budget::BufferBudget;
 use crate::net::transport::stream::Source;
 use crate::protocol::hello::Opened;
 use crate::protocol::identity::Identity;
 use crate::protocol::service::Router;
 use crate::protocol::wake::Wake;
 
-/// Above [`MAX_UNREAD`] unread bytes, each new reply evicts one client that has read nothing for
-/// this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The stall timeout above twice `MAX_UNREAD`. A client that reads makes progress within this time,
-/// even on a busy machine.
-const OVERLOAD_STALL_TIMEOUT: Duration = Duration::from_millis(100);
-/// The minimum time between two evictions above [`MAX_UNREAD_AT_WORST`], where no new replies are
-/// made. It does not depend on the number of waiting clients.
-const EVICTION_INTERVAL: Duration = Duration::from_millis(1);
+/// Above `1 / SOFT_DIVISOR` of the limit on replies, each client may leave only [`MIN_UNSENT`] unread.
+/// Each new reply then also evicts one client that has read nothing for [`STALL_TIMEOUT`].
+const SOFT_DIVISOR: usize = 3;
 
 pub(super) struct ListenerState {
     pub(super) identity: Identity,
@@ -38,29 +32,30 @@ pub(super) struct ListenerState {
     pub(super) stopping: AtomicBool,
     /// The deadline for closing all connections, once the listener stops.
     stop_by: Mutex<Micros>,
-    slots: Mutex<ConnectionSlots>,
+    pub(super) slots: Mutex<ConnectionSlots>,
+    pub(super) limits: RamLimits,
+    pub(super) local_buffers: BufferBudget,
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
     /// Bytes of buffers that the held and unsent replies of clients pin.
     pinned: AtomicUsize,
-    /// The microsecond from which a client that waits for memory may evict another.
-    next_eviction: AtomicU64,
+    reply_queue: MemoryQueue,
     /// Bytes of buffers that incomplete or waiting requests pin.
-    unhandled: AtomicUsize,
+    pub(super) unhandled: AtomicUsize,
+    pub(super) request_queue: MemoryQueue,
 }
 
 /// A connection's slot among those open, given back when dropped.
 pub(super) struct ConnectionPermit {
-    shared: Arc<ListenerState>,
-    id: SlotId,
-    used: Arc<SlotUsage>,
+    pub(super) shared: Arc<ListenerState>,
+    pub(super) id: SlotId,
+    pub(super) used: Arc<SlotUsage>,
     pub(super) wake: Wake,
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.set_unhandled(0);
         self.shared.slots.lock().give_back(self.id);
         self.shared.changed.notify_waiters();
     }
@@ -79,23 +74,6 @@ impl ConnectionPermit {
     #[inline]
     pub(super) fn record_activity(&self, now: Micros) {
         self.used.at.store(now.0, Ordering::Relaxed);
-    }
-
-    /// Sets the bytes that this connection's requests pin. May evict this connection or others.
-    #[inline]
-    pub(super) fn set_unhandled(&self, bytes: usize) {
-        let had = self.used.unhandled.load(Ordering::Relaxed);
-        if bytes == had {
-            return;
-        }
-        self.used.unhandled.store(bytes, Ordering::Relaxed);
-        // A decrease wraps around, and so does `fetch_add`.
-        let more = bytes.wrapping_sub(had);
-        let before = self.shared.unhandled.fetch_add(more, Ordering::Relaxed);
-        if bytes > had && before + more > MAX_UNHANDLED {
-            let mut slots = self.shared.slots.lock();
-            slots.evict_unhandled(clock::now(), self.id, before + more);
-        }
     }
 
     /// Waits until the connection is evicted.
@@ -120,11 +98,18 @@ pub(super) struct Unread {
     used: Arc<SlotUsage>,
     bytes: usize,
     pinned: usize,
+    waits_since: Option<Micros>,
 }
 
 impl Unread {
     pub(super) fn new(permit: &ConnectionPermit) -> Self {
-        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0, pinned: 0 }
+        Self {
+            shared: permit.shared.clone(),
+            used: permit.used.clone(),
+            bytes: 0,
+            pinned: 0,
+            waits_since: None,
+        }
     }
 
     /// Sets this client's bytes of unsent and of held replies.
@@ -138,8 +123,11 @@ impl Unread {
         // A decrease wraps around, and so does `fetch_add`.
         let more = bytes.wrapping_sub(self.bytes);
         let before = self.shared.unread.fetch_add(more, Ordering::Relaxed);
-        if bytes > self.bytes && before > MAX_UNREAD {
-            self.shared.evict_stalled(clock::now(), before);
+        if bytes > self.bytes && before > self.shared.soft_limit() {
+            self.shared
+                .slots
+                .lock()
+                .evict_stalled(clock::now(), STALL_TIMEOUT, 1, |used| &used.unread);
         }
         self.bytes = bytes;
     }
@@ -154,7 +142,7 @@ impl Unread {
     }
 
     /// Spares this client from eviction for not reading, until the next [`Self::set`]. A round over
-    /// hundreds of clients can outlast [`OVERLOAD_STALL_TIMEOUT`], and would evict them all in turn.
+    /// hundreds of clients can outlast its timeout, and would evict them all in turn.
     pub(super) fn exempt_from_eviction(&self) {
         self.used.unread.store(0, Ordering::Relaxed);
     }
@@ -163,34 +151,32 @@ impl Unread {
     /// made.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.shared.pinned.load(Ordering::Relaxed) > MAX_UNREAD_AT_WORST
+        self.shared.pinned.load(Ordering::Relaxed) > self.shared.limits.replies
     }
 
-    /// Evicts a client that does not read, because this client's requests wait for memory. Returns
-    /// when to retry. That time is the same for all waiting clients, so they keep their order.
-    #[cold]
-    pub(super) fn evict_for_memory(&self, now: Micros) -> Micros {
+    /// When to ask again for the memory of replies, unless the client's requests may run. Meanwhile, evicts
+    /// clients that do not read.
+    #[inline]
+    pub(super) fn must_wait(&mut self, now: Micros) -> Option<Micros> {
         static WAITS: LogThrottle = LogThrottle::new();
-        let next = &self.shared.next_eviction;
-        if now.0 >= next.load(Ordering::Relaxed) {
-            next.store((now + EVICTION_INTERVAL).0, Ordering::Relaxed);
-            self.shared.slots.lock().evict_stalled(now, OVERLOAD_STALL_TIMEOUT);
+        let shared = &self.shared;
+        shared.reply_queue.pass(now, self.is_full(), &mut self.waits_since, |timeout| {
+            shared.slots.lock().evict_stalled(now, timeout, EVICTIONS, |used| &used.unread);
             if let Some(times) = WAITS.count(now) {
                 tracing::warn!(
-                    limit = MAX_UNREAD_AT_WORST,
+                    limit = shared.limits.replies,
                     times,
                     "requests wait: too many bytes of replies are unread, or wait for backups"
                 );
             }
-        }
-        Micros(next.load(Ordering::Relaxed))
+        })
     }
 
     /// The bytes that one client may leave unread now. Never zero, so that a client that reads
     /// always makes progress.
     #[inline]
     pub(super) fn max_bytes(&self) -> usize {
-        if self.shared.unread.load(Ordering::Relaxed) > MAX_UNREAD {
+        if self.shared.unread.load(Ordering::Relaxed) > self.shared.soft_limit() {
             MIN_UNSENT
         } else {
             MAX_UNSENT
@@ -206,7 +192,7 @@ impl Drop for Unread {
 }
 
 impl ListenerState {
-    pub(super) fn new(identity: &Identity, router: Router) -> Arc<Self> {
+    pub(super) fn new(identity: &Identity, router: Router, limits: RamLimits) -> Arc<Self> {
         Arc::new(Self {
             identity: identity.clone(),
             router: Arc::new(router),
@@ -216,7 +202,10 @@ impl ListenerState {
             changed: Notify::new(),
             unread: AtomicUsize::new(0),
             pinned: AtomicUsize::new(0),
-            next_eviction: AtomicU64::new(0),
+            limits,
+            local_buffers: BufferBudget::new(limits.local_buffers),
+            reply_queue: MemoryQueue::default(),
+            request_queue: MemoryQueue::default(),
             unhandled: AtomicUsize::new(0),
         })
     }
@@ -234,10 +223,9 @@ impl ListenerState {
         Some(ConnectionPermit { shared: shared.clone(), id, used, wake })
     }
 
-    /// Evicts one client that does not read. `unread` is the total of all clients.
-    fn evict_stalled(&self, now: Micros, unread: usize) {
-        let timeout = if unread > 2 * MAX_UNREAD { OVERLOAD_STALL_TIMEOUT } else { STALL_TIMEOUT };
-        self.slots.lock().evict_stalled(now, timeout);
+    #[inline]
+    fn soft_limit(&self) -> usize {
+        self.limits.replies / SOFT_DIVISOR
     }
 
     pub(super) fn stop_by(&self) -> Micros {

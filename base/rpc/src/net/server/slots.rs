@@ -19,7 +19,6 @@
 //!    that has the most.
 //! 4. A server, coordinator or operator with at most [`ASSURED_CONNECTIONS`] gets in, and is never
 //!    evicted for lack of slots. No other peer takes the last [`HANDSHAKE_CONNECTIONS`] slots.
-//! 5. The unhandled requests of all other peers pin at most [`MAX_UNHANDLED`] bytes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ramkeep_wire::limits::{
-    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, MAX_UNHANDLED,
-    MAX_UNHANDLED_AT_WORST, RESERVED_CONNECTIONS,
+    ASSURED_CONNECTIONS, HANDSHAKE_CONNECTIONS, MAX_CONNECTIONS, RESERVED_CONNECTIONS,
 };
 use ramkeep_wire::{Micros, Role};
 
@@ -53,7 +51,7 @@ pub(super) struct SlotUsage {
     pub(super) at: AtomicU64,
     /// Bytes of replies that wait for the peer to read; 0 for servers and coordinators.
     pub(super) unread: AtomicUsize,
-    /// Bytes of buffer that incomplete or waiting requests pin.
+    /// Bytes of buffer that requests pin while the peer neither completes them nor reads.
     pub(super) unhandled: AtomicUsize,
     /// The connection is evicted and must close.
     pub(super) evicted: AtomicBool,
@@ -106,10 +104,6 @@ impl SlotEntry {
     fn idle(&self, now: Micros) -> Duration {
         now.since(Micros(self.used.at.load(Ordering::Relaxed)))
     }
-
-    fn unread(&self) -> usize {
-        self.used.unread.load(Ordering::Relaxed)
-    }
 }
 
 /// The slots of one listener.
@@ -118,6 +112,8 @@ pub(super) struct ConnectionSlots {
     taken: BTreeMap<SlotId, SlotEntry>,
     unauthenticated: BTreeMap<Source, BTreeSet<SlotId>>,
     tenants: BTreeMap<Tenant, BTreeSet<SlotId>>,
+    /// The bytes that the requests of each of these tenants pin.
+    requests: BTreeMap<Tenant, Arc<AtomicUsize>>,
     /// The number of connections in `tenants`, and how many of them are clients.
     authenticated: usize,
     clients: usize,
@@ -230,43 +226,31 @@ impl ConnectionSlots {
         }
     }
 
-    /// Evicts the connection with the most unread bytes among those that were idle for `timeout`.
-    pub(super) fn evict_stalled(&mut self, now: Micros, timeout: Duration) -> bool {
-        let stalls = |entry: &SlotEntry| {
-            let stays = entry.stage != ConnectionStage::Evicted;
-            stays && entry.unread() > 0 && entry.idle(now) >= timeout
-        };
-        let stalled = self.taken.iter().filter(|(_, entry)| stalls(entry));
-        match stalled.max_by_key(|(_, entry)| entry.unread()) {
-            Some((id, _)) => self.evict(*id),
-            None => false,
-        }
-    }
-
-    /// Evicts connections until unhandled requests fit into [`MAX_UNHANDLED`]. The connection
-    /// `grown` has just raised the bytes of all connections to `total`.
-    pub(super) fn evict_unhandled(&mut self, now: Micros, grown: SlotId, total: usize) {
-        // Evicted connections free their buffers only in their next turn.
-        if total > MAX_UNHANDLED_AT_WORST && self.evictable().any(|(_, ids)| ids.contains(&grown)) {
-            self.evict(grown);
-        }
-        while let Some(id) = self.next_over_budget(now, grown) {
+    /// Evicts the connections with the most `bytes` among those that were idle for `timeout`: at most `count`.
+    pub(super) fn evict_stalled(
+        &mut self,
+        now: Micros,
+        timeout: Duration,
+        count: usize,
+        bytes: fn(&SlotUsage) -> &AtomicUsize,
+    ) {
+        let stalled = self.taken.iter().filter_map(|(id, entry)| {
+            let bytes = bytes(&entry.used).load(Ordering::Relaxed);
+            let stalls = bytes > 0 && entry.idle(now) >= timeout;
+            (stalls && entry.stage != ConnectionStage::Evicted).then_some((Reverse(bytes), *id))
+        });
+        for (_, id) in BTreeSet::from_iter(stalled).into_iter().take(count) {
             self.evict(id);
         }
     }
 
-    /// A connection of the tenant that pins the most, if all together pin too much.
-    fn next_over_budget(&self, now: Micros, grown: SlotId) -> Option<SlotId> {
-        let pinned = |id: &SlotId| self.taken[id].used.unhandled.load(Ordering::Relaxed);
-        let sum = |ids: &BTreeSet<SlotId>| ids.iter().map(pinned).sum::<usize>();
-        if self.evictable().map(|(_, ids)| sum(ids)).sum::<usize>() <= MAX_UNHANDLED {
+    /// The count of request bytes of a connection's tenant, unless the connection is assured.
+    pub(super) fn requests_of_tenant(&mut self, id: SlotId) -> Option<Arc<AtomicUsize>> {
+        let ConnectionStage::Authenticated(tenant) = &self.taken.get(&id)?.stage else {
             return None;
-        }
-        let (_, ids) = self.evictable().max_by_key(|(_, ids)| sum(ids))?;
-        let idlest = self.idlest(now, ids.iter().filter(|id| pinned(id) > 0))?;
-        // If a tenant's new requests displaced those in progress, none might ever complete.
-        let yields = ids.contains(&grown) && self.taken[&idlest].idle(now) < IDLE_TIMEOUT;
-        Some(if yields { grown } else { idlest })
+        };
+        let is_assured = tenant.is_assured(self.tenants[tenant].len());
+        (!is_assured).then(|| self.requests.entry(tenant.clone()).or_default().clone())
     }
 
     /// Tells the connection to close.
@@ -294,6 +278,9 @@ impl ConnectionSlots {
                 self.authenticated -= 1;
                 self.clients -= usize::from(tenant.is_client());
                 remove_slot(&mut self.tenants, &tenant, id);
+                if !self.tenants.contains_key(&tenant) {
+                    self.requests.remove(&tenant);
+                }
             }
             ConnectionStage::Evicted => self.closing -= 1,
         }
@@ -462,10 +449,10 @@ mod tests {
             let at = NOW.0 - seconds * 1_000_000;
             client.used.at.store(at, Ordering::Relaxed);
         }
-        assert!(slots.evict_stalled(NOW, timeout));
+        slots.evict_stalled(NOW, timeout, 1, |used| &used.unread);
         assert_eq!(evicted_indexes(&clients), [2]);
-        assert!(slots.evict_stalled(NOW, timeout));
-        assert!(!slots.evict_stalled(NOW, timeout));
+        slots.evict_stalled(NOW, timeout, 1, |used| &used.unread);
+        slots.evict_stalled(NOW, timeout, 1, |used| &used.unread);
         assert_eq!(evicted_indexes(&clients), [1, 2]);
     }
 
@@ -507,28 +494,5 @@ mod tests {
             assert_eq!((slots.authenticated, slots.clients, slots.closing), (0, 0, 0));
             assert!(slots.tenants.is_empty());
         }
-    }
-
-    #[test]
-    fn the_name_with_the_most_unfinished_requests_loses_them() {
-        let mut slots = ConnectionSlots::default();
-        let mut all = Vec::new();
-        let mut begin = |role, name, now, total| {
-            let slot = enter(&mut slots, role, name, false).unwrap();
-            slot.used.unhandled.store(MAX_UNHANDLED / 4, Ordering::Relaxed);
-            slots.evict_unhandled(now, slot.id, total);
-            all.push(slot);
-            evicted_indexes(&all)
-        };
-        let over = MAX_UNHANDLED + 1;
-        let far_over = MAX_UNHANDLED_AT_WORST + 1;
-        for _ in 0..4 {
-            assert_eq!(begin(Role::Client, "greedy", NOW, over), []);
-        }
-        assert_eq!(begin(Role::Client, "greedy", NOW, over), [4]);
-        assert_eq!(begin(Role::Client, "honest", NOW, over), [0, 4]);
-        assert_eq!(begin(Role::Client, "greedy", NOW + IDLE_TIMEOUT, over), [0, 1, 4]);
-        assert_eq!(begin(Role::Server, "honest", NOW, far_over), [0, 1, 4]);
-        assert_eq!(begin(Role::Client, "late", NOW, far_over), [0, 1, 4, 8]);
     }
 }

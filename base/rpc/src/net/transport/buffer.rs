@@ -21,6 +21,8 @@ pub(crate) const RECEIVE_BUFFER: usize = 256 << 10;
 pub(crate) const MAX_RECEIVE_BUFFER: usize = HEADER_LEN + MAX_PAYLOAD;
 /// The largest remainder that is moved into an allocation of its own size.
 const MAX_REMAINDER: usize = 16 << 10;
+/// The size of a buffer while memory is short. Every connection may have one, so it is not counted.
+const SMALL_BUFFER: usize = 4 << 10;
 
 const _: () = assert!(RECEIVE_BUFFER <= MAX_RECEIVE_BUFFER);
 
@@ -46,14 +48,25 @@ impl ReceiveBuffer {
         &self.bytes[self.start..self.end]
     }
 
-    /// The memory that the pending bytes keep in use, including space for the rest of their
-    /// envelope.
+    /// The memory that the pending bytes keep in use, unless that is little.
     #[inline]
     pub(crate) fn pinned(&self) -> usize {
-        if self.start == self.end {
-            return 0;
+        if self.bytes.len() > SMALL_BUFFER { self.bytes.len() } else { 0 }
+    }
+
+    /// Whether an envelope has begun that fits neither this buffer nor a small one.
+    #[inline]
+    pub(crate) fn must_grow(&self) -> bool {
+        self.needed > self.bytes.len().max(SMALL_BUFFER)
+    }
+
+    /// Makes room for the envelope that has begun.
+    pub(crate) fn grow(&mut self) {
+        // Fresh memory costs a page fault for every 4 KiB.
+        if self.needed > RECEIVE_BUFFER / 4 {
+            self.borrow_buffer();
         }
-        self.bytes.len().max(self.needed)
+        self.make_room(self.needed);
     }
 
     /// Moves a small remainder out of the buffer, so that half a request pins little memory.
@@ -81,8 +94,20 @@ impl ReceiveBuffer {
     #[inline]
     pub(crate) fn fill(&mut self, socket: &Socket) -> io::Result<Transferred> {
         self.prepare_to_read();
-        debug_assert!(self.end < self.bytes.len(), "a whole envelope was left");
-        let moved = socket.receive(&mut self.bytes[self.end..])?;
+        self.receive(socket, self.bytes.len())
+    }
+
+    /// Reads the rest of the envelope at the front, or a few small ones.
+    pub(crate) fn fill_sparingly(&mut self, socket: &Socket) -> io::Result<Transferred> {
+        let len = self.needed.max(SMALL_BUFFER);
+        self.make_room(len);
+        self.receive(socket, len)
+    }
+
+    #[inline]
+    fn receive(&mut self, socket: &Socket, up_to: usize) -> io::Result<Transferred> {
+        debug_assert!(self.end < up_to, "a whole envelope was left");
+        let moved = socket.receive(&mut self.bytes[self.end..up_to])?;
         if let Transferred::Bytes(count) = moved {
             self.end += count;
             credit_arrival();
@@ -93,21 +118,32 @@ impl ReceiveBuffer {
 
     #[inline]
     fn prepare_to_read(&mut self) {
+        self.borrow_buffer();
+        self.make_room(self.needed);
+    }
+
+    #[inline]
+    fn borrow_buffer(&mut self) {
         if self.bytes.len() < RECEIVE_BUFFER {
             let mut buffer = spare::take(&RECEIVING).unwrap_or_else(|| vec![0; RECEIVE_BUFFER]);
             buffer[..self.end].copy_from_slice(&self.bytes[..self.end]);
             self.bytes = buffer;
         }
+    }
+
+    /// Moves the pending bytes to the front of a buffer with at least `len` bytes.
+    #[inline]
+    fn make_room(&mut self, len: usize) {
         if self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;
         }
-        if self.needed > self.bytes.len() {
-            debug_assert!(self.needed <= MAX_RECEIVE_BUFFER);
+        if len > self.bytes.len() {
+            debug_assert!(len <= MAX_RECEIVE_BUFFER);
             // `resize` alone may double the capacity, beyond what `pinned` reports.
-            self.bytes.reserve_exact(self.needed - self.bytes.len());
-            self.bytes.resize(self.needed, 0);
+            self.bytes.reserve_exact(len - self.bytes.len());
+            self.bytes.resize(len, 0);
         }
     }
 
@@ -173,7 +209,7 @@ mod tests {
         assert_eq!(pass(&mut next, begun), (0, None));
         assert_eq!((next.pending(), next.pinned()), (begun, MAX_RECEIVE_BUFFER));
         next.shrink();
-        assert!(next.pinned() <= HEADER_LEN);
+        assert!(next.bytes.len() <= HEADER_LEN);
         assert_eq!(pass(&mut next, &order(b"small")[5..]), (1, None));
     }
 

@@ -4,8 +4,12 @@
 //! Beside its TCP address, a server listens at abstract Unix sockets that are named after that
 //! address. Such names belong to one network namespace, and end with their process.
 
+#[cfg(target_os = "linux")]
+pub(super) mod budget;
 pub(super) mod buffer;
 pub(super) mod send;
+#[cfg(target_os = "linux")]
+mod send_buffer;
 #[cfg(target_os = "linux")]
 pub(super) mod shm;
 pub(super) mod socket;

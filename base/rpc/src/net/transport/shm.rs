@@ -8,6 +8,7 @@
 //! 2. Bytes that were sent before the end of the socket are received before the end of the stream.
 //! 3. A ring becomes wide only after it was full and its peer has emptied it, and a process has at
 //!    most [`MAX_WIDE_RINGS`]. So peers that read nothing pin little memory.
+//! 4. The ring to a client grows only by shares of its listener's budget.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -19,7 +20,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_memory::{Awaited, NARROW_BYTES, Rings};
+use ramkeep_memory::{Awaited, NARROW_BYTES, RING_BYTES, Rings};
 use rustix::io::Errno;
 use rustix::net::{
     self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -31,6 +32,7 @@ use tokio::task::AbortHandle;
 
 use crate::net::platform::ProcessMark;
 use crate::net::polling::poller::{Poller, Watched};
+use crate::net::transport::budget::{BufferBudget, BufferShare};
 use crate::net::transport::watched::WatchedSocket;
 
 /// A ring that has grown is trimmed if it carried less than [`NARROW_BYTES`] in this time.
@@ -57,7 +59,7 @@ struct ShmState {
     /// One for each [`Awaited`].
     sleepers: [Mutex<RingSleeper>; 2],
     /// Held while sending or trimming.
-    sending: Mutex<RingWidth>,
+    sending: Mutex<OutgoingRing>,
     /// Watched for reading only. Otherwise each doorbell that the peer reads would wake this side
     /// to report room.
     socket: WatchedSocket,
@@ -65,8 +67,28 @@ struct ShmState {
     listening: Mutex<Option<AbortHandle>>,
 }
 
+#[derive(Default)]
+struct OutgoingRing {
+    width: RingWidth,
+    /// `None` if the peer is no client.
+    budget: Option<BufferBudget>,
+    shares: Vec<BufferShare>,
+    /// Whether [`trim_when_idle`] runs.
+    is_watched: bool,
+}
+
+impl OutgoingRing {
+    /// Takes `bytes` more from the budget, and returns whether it had them.
+    fn pay(&mut self, bytes: usize) -> bool {
+        let Some(budget) = &self.budget else { return true };
+        budget.take(bytes).map(|share| self.shares.push(share)).is_some()
+    }
+}
+
 /// The width of the outgoing ring.
+#[derive(Default)]
 enum RingWidth {
+    #[default]
     Narrow,
     /// Narrow, and it has been full.
     TooNarrow,
@@ -112,7 +134,7 @@ impl ShmStream {
             ended: AtomicBool::new(false),
             arms: AtomicU32::new(0),
             sleepers: Default::default(),
-            sending: Mutex::new(RingWidth::Narrow),
+            sending: Mutex::default(),
             socket,
             listening: Mutex::new(None),
         }));
@@ -133,6 +155,20 @@ impl ShmStream {
         let task = self.0.listening.lock().take();
         task.inspect(AbortHandle::abort);
         self.0.socket.unwatch();
+    }
+
+    /// Lets the outgoing ring grow only by shares of `budget`.
+    pub(crate) fn confine(&self, budget: &BufferBudget) {
+        self.0.sending.lock().budget = Some(budget.clone());
+        self.0.rings.set_confined(true);
+    }
+
+    /// Trims the outgoing ring at once, if it has shares of a budget and is empty.
+    pub(crate) fn return_shares(&self) {
+        let mut ring = self.0.sending.lock();
+        if !ring.shares.is_empty() {
+            self.0.trim(&mut ring);
+        }
     }
 
     /// Ends the stream in both directions.
@@ -174,27 +210,33 @@ impl ShmStream {
         if state.ended.load(Ordering::Acquire) {
             return Err(Errno::PIPE);
         }
-        let mut width = state.sending.lock();
-        let had_grown = state.rings.has_grown();
-        if matches!(*width, RingWidth::TooNarrow)
+        let mut ring = state.sending.lock();
+        if state.rings.is_confined() {
+            if !state.rings.fits_confined(front.len() + back.len()) && ring.pay(NARROW_BYTES) {
+                state.rings.set_confined(false);
+            }
+        } else if matches!(ring.width, RingWidth::TooNarrow)
+            && state.rings.is_drained()
+            && ring.budget.as_ref().is_none_or(BufferBudget::is_ample)
             && let Ok(_permit) = WIDE_RINGS.try_acquire()
+            && ring.pay(RING_BYTES - NARROW_BYTES)
             && state.rings.widen()
         {
-            *width = RingWidth::Wide { _permit };
+            ring.width = RingWidth::Wide { _permit };
         }
         let send = |bytes| state.rings.send(bytes).map_err(|_| Errno::PROTO);
         let mut count = send(front)?;
         if count == front.len() && !back.is_empty() {
             count += send(back)?;
         }
-        if count == 0 && matches!(*width, RingWidth::Narrow) {
-            *width = RingWidth::TooNarrow;
+        if count == 0 && matches!(ring.width, RingWidth::Narrow) {
+            ring.width = RingWidth::TooNarrow;
         }
-        if !had_grown && state.rings.has_grown() {
+        if state.rings.has_grown() && !std::mem::replace(&mut ring.is_watched, true) {
             let trimming = ProcessMark::current().confine(trim_when_idle(Arc::downgrade(state)));
             state.socket.runtime.spawn(trimming);
         }
-        drop(width);
+        drop(ring);
         self.moved(count, Awaited::Bytes)
     }
 
@@ -282,6 +324,16 @@ impl Drop for DoorbellListener {
 }
 
 impl ShmState {
+    /// Gives the memory of the outgoing ring back, if that is empty.
+    fn trim(&self, ring: &mut OutgoingRing) {
+        self.rings.trim();
+        if !self.rings.has_grown() {
+            ring.width = RingWidth::Narrow;
+            ring.shares.clear();
+            self.rings.set_confined(ring.budget.is_some());
+        }
+    }
+
     fn drain_doorbells(&self) {
         match net::recv(&self.socket, &mut [0; MAX_DOORBELLS], RecvFlags::DONTWAIT) {
             Ok((1.., _)) | Err(Errno::AGAIN) => {}
@@ -332,17 +384,14 @@ impl Watched for ShmState {
 async fn trim_when_idle(stream: Weak<ShmState>) {
     let mut before = None;
     let mut is_trimmed = |state: Arc<ShmState>| {
-        let mut width = state.sending.lock();
+        let mut ring = state.sending.lock();
         let written = state.rings.written();
         let sent = before.replace(written).map(|before| written.wrapping_sub(before));
         if sent.is_some_and(|sent| sent < NARROW_BYTES as u64) {
-            state.rings.trim();
+            state.trim(&mut ring);
         }
-        let has_grown = state.rings.has_grown();
-        if !has_grown {
-            *width = RingWidth::Narrow;
-        }
-        !has_grown
+        ring.is_watched = state.rings.has_grown();
+        !ring.is_watched
     };
     while !stream.upgrade().is_none_or(&mut is_trimmed) {
         tokio::time::sleep(TRIM_AFTER).await;
@@ -365,9 +414,32 @@ fn receive_file(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
 mod tests {
     use std::os::unix::net::UnixStream;
 
-    use ramkeep_memory::RING_BYTES;
-
     use super::*;
+
+    #[tokio::test]
+    async fn the_rings_of_clients_hold_no_more_than_their_budget_and_still_carry_everything() {
+        let budget = BufferBudget::new(2 * NARROW_BYTES + 1);
+        let mut bytes = vec![0; RING_BYTES];
+        let mut pairs = Vec::new();
+        for number in 0..4 {
+            let (ours, theirs) = UnixStream::pair().unwrap();
+            let sender = ShmStream::offer(ours.into()).unwrap();
+            let receiver = ShmStream::take(theirs.into()).await.unwrap();
+            sender.confine(&budget);
+            for _ in 0..2 {
+                let held: usize = std::iter::from_fn(|| sender.send(&bytes, &[]).ok()).sum();
+                assert!(if number < 2 {
+                    held == NARROW_BYTES
+                } else {
+                    (1..8 << 10).contains(&held)
+                });
+                assert!(!sender.has(Awaited::Writable));
+                assert_eq!(receiver.receive(&mut bytes), Ok(held));
+                assert!(sender.has(Awaited::Writable));
+            }
+            pairs.push((sender, receiver));
+        }
+    }
 
     #[tokio::test]
     async fn only_a_few_rings_become_wide_and_none_whose_peer_never_read() {

@@ -10,8 +10,8 @@ use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream as StdTcp};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdUnix;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -26,12 +26,16 @@ use crate::net::auth::same_user;
 use crate::net::platform::stream::PortableStream;
 use crate::net::polling::PollMode;
 use crate::net::polling::poller::Poller;
+use crate::net::transport::budget::BufferBudget;
+use crate::net::transport::send_buffer::SendBuffer;
 use crate::net::transport::shm::ShmStream;
 use crate::net::transport::watched::WatchedSocket;
 use crate::net::transport::{Transferred, Transport, configure_tcp};
 
 /// The send buffer size of a Unix socket. The system may cap it.
 const SOCKET_BUFFER: usize = 1 << 20;
+/// The unsent bytes at which a client's TCP socket takes no more. The rest stays where it is counted.
+const TCP_UNSENT: u32 = 16 << 10;
 
 /// A TCP connection is closed when its peer acknowledges or reads nothing for this long. After a
 /// cut has healed, a new connection is up within a second. The old one would wait up to two minutes
@@ -66,6 +70,8 @@ pub(crate) struct Stream {
     /// The process at the other end of a Unix socket, as the kernel named it. It is read while tokio
     /// has the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
     peer: Option<UCred>,
+    /// Only for a client's Unix socket.
+    send_buffer: OnceLock<SendBuffer>,
 }
 
 enum Medium {
@@ -146,7 +152,26 @@ impl Stream {
 
     fn new(medium: Medium, peer: Option<UCred>) -> Self {
         let left = AtomicBool::new(false);
-        Self { medium, left, peer }
+        Self { medium, left, peer, send_buffer: OnceLock::new() }
+    }
+
+    /// Limits the bytes that a client which reads nothing can leave in this stream.
+    pub(crate) fn confine(&self, budget: &BufferBudget) {
+        match &self.medium {
+            Medium::Shm(rings, _) => rings.confine(budget),
+            // A socket that refuses this is closed already.
+            Medium::Tcp(_) => drop(SockRef::from(&self.fd()).set_tcp_notsent_lowat(TCP_UNSENT)),
+            Medium::Unix(_) => {
+                self.send_buffer.get_or_init(|| SendBuffer::new(self.fd(), budget));
+            }
+            Medium::Portable(_) => {}
+        }
+    }
+
+    /// Gives back the stream's shares of that budget, if its peer has read all.
+    pub(crate) fn return_shares(&self) {
+        self.rings().inspect(|rings| rings.return_shares());
+        self.send_buffer.get().inspect(|buffer| buffer.shrink(self.fd()));
     }
 
     pub(crate) fn transport(&self) -> Transport {
@@ -234,7 +259,11 @@ impl Stream {
         match &self.medium {
             Medium::Shm(rings, _) => nonblocking(|| rings.send(bytes, &[])),
             Medium::Portable(stream) => stream.send(bytes),
-            _ => nonblocking(|| rustix::net::send(self.fd(), bytes, flags)),
+            _ => nonblocking(|| rustix::net::send(self.fd(), bytes, flags)).inspect(|moved| {
+                if *moved != Transferred::Bytes(bytes.len()) {
+                    self.send_buffer.get().inspect(|buffer| buffer.enlarge(self.fd()));
+                }
+            }),
         }
     }
 

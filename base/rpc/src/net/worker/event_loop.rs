@@ -90,6 +90,7 @@ struct LoopEntry {
     is_client: bool,
     is_ready: bool,
     is_polled: bool,
+    is_timed: bool,
     is_woken: bool,
     /// Epoll has reported the socket, which has no rings, since the last turn.
     has_event: bool,
@@ -298,6 +299,7 @@ impl EventLoop {
             empty_polls: 0,
             is_ready: false,
             is_polled: false,
+            is_timed: false,
             is_woken: false,
             has_event: false,
             has_ended: false,
@@ -464,6 +466,7 @@ impl EventLoop {
                     true
                 }
                 _ => {
+                    entry.is_timed = false;
                     entry.make_ready(key, &mut self.ready);
                     false
                 }
@@ -553,7 +556,7 @@ impl EventLoop {
             NextTurn::When { bytes, writable } => self.await_stream(key, bytes, writable),
             NextTurn::At(due) => {
                 self.first_due = self.first_due.min(due);
-                if !self.timed.contains(&key) {
+                if !replace(&mut entry.is_timed, true) {
                     self.timed.push(key);
                 }
             }

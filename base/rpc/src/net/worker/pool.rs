@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::{fmt, io};
 
 use ramkeep_wire::Micros;
+use ramkeep_wire::ram::RamLimits;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 
@@ -65,6 +66,7 @@ pub struct WorkerPool {
     stop: Arc<Notify>,
     /// Counts the connections of all listeners, to assign workers round-robin.
     pub(crate) next: Arc<AtomicUsize>,
+    pub(crate) limits: RamLimits,
 }
 
 impl WorkerPool {
@@ -78,6 +80,7 @@ impl WorkerPool {
             threads: Vec::new(),
             stop: Arc::default(),
             next: Arc::default(),
+            limits: RamLimits::LARGEST,
         };
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -98,6 +101,13 @@ impl WorkerPool {
             pool.workers.push(WorkerHandle { runtime, inbox, busy_us: busy_us.clone() });
         }
         Ok(pool)
+    }
+
+    /// Sets what each listener of this pool may hold for its clients.
+    #[must_use]
+    pub fn with_limits(mut self, limits: RamLimits) -> Self {
+        self.limits = limits;
+        self
     }
 
     fn spawn(&mut self, name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
