@@ -135,6 +135,8 @@ planted::mutants! {
     FREEZE_WITHOUT_LEADER = "freeze-without-leader",
     /// Master: slows inserts for a spread until a leader ends that.
     SLOW_INSERTS_FOR_EVER = "slow-inserts-for-ever",
+    /// Recovery master: keys that did not fit in memory while it measured are never replayed.
+    MEASURE_ONE_PASS = "measure-one-pass",
     /// Recovery master: a batch that has waited begins again.
     REPLAY_REPEATS_BATCH = "replay-repeats-batch",
     /// Recovery master: entries before the takeover are replayed.

@@ -158,6 +158,8 @@ impl Master {
             is_over(master) || ((is_silent || drains) && !awaits_recovery(list, master))
         });
         self.store.forget_adoption(is_over);
+        let followed = self.following.bytes();
+        self.store.writer().set_followed_bytes(followed);
     }
 
     /// The masters that this server could take over from, or has taken over from.

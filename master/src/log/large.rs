@@ -17,7 +17,7 @@ pub(crate) struct SizeClasses {
 }
 
 impl SizeClasses {
-    pub(super) fn of_segments(size: usize) -> Self {
+    pub(crate) fn of_segments(size: usize) -> Self {
         Self { small: (size / SMALL).max(1) as u64 }
     }
 

@@ -29,6 +29,7 @@ pub(crate) struct OutflowProgress {
     pub(crate) is_walked: bool,
     /// Bytes of memory for the keys that must be sent again.
     pub(crate) behind: usize,
+    pub(crate) has_overflowed: bool,
 }
 
 pub(crate) fn put_entry(part: &mut Vec<u8>, entry: &NewEntry<'_>) {
@@ -70,9 +71,10 @@ pub(crate) fn read_outflow(
     }
     let is_walked = outflow.cursor.is_none();
     let behind = outflow.behind;
+    let has_overflowed = outflow.has_overflowed();
     writer.moves_mut().outflow = Some(outflow);
     parking_lot::MutexGuard::unlock_fair(writer);
-    Some(OutflowProgress { is_walked, behind })
+    Some(OutflowProgress { is_walked, behind, has_overflowed })
 }
 
 struct PartBuilder<'a> {

@@ -20,7 +20,7 @@ use super::MAX_PULLED;
 use super::offers::estimate;
 use super::parts::{PART_BYTES, put_entry, read_outflow};
 use crate::mutants;
-use crate::state::{Handover, MAX_BACKLOG};
+use crate::state::Handover;
 use crate::store::Store;
 
 /// After this time without a decision, a frozen source asks for an abort.
@@ -174,7 +174,7 @@ impl Source {
             size == PART_BYTES && window.is_some_and(|window| window.received == pull.part);
         let size = if gives_way && is_near { SLICED_PART_BYTES } else { size };
         let progress = read_outflow(store, part, size)?;
-        if progress.behind > MAX_BACKLOG {
+        if progress.has_overflowed {
             self.failure = Some("its keys change faster than they can be sent".to_owned());
             return None;
         }

@@ -42,7 +42,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{DamagedReplica, ServerList, ServerState};
-use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_HELD_ATTEMPTS};
+use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_HELD_ATTEMPTS, MAX_RECOVERY_SEGMENTS};
 use ramkeep_wire::order::{Estimate, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{
     AttemptId, ClusterId, EndedClients, EndedRound, HeldAttempt, LogPosition, Micros, ServerId,
@@ -60,6 +60,7 @@ pub use replayer::{Replayer, ReplayerOutcome, ReplayerStatus};
 pub const MAX_RECOVERIES: usize = 8;
 
 const _: () = assert!(MAX_RECOVERIES < MAX_HELD_ATTEMPTS);
+const _: () = assert!(MAX_RECOVERY_SEGMENTS / MAX_RECOVERIES >= 3);
 
 /// Identifies a recovery of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -293,7 +294,10 @@ impl RecoveryMaster {
 
     /// The next request to send.
     pub fn poll_backup_request(&mut self, now: Micros) -> Option<FetchRequest> {
+        let running = self.active.iter().filter(|active| active.is_running()).count();
         for active in self.active.iter_mut().filter(|active| active.is_running()) {
+            // Its replayer holds the end and one other segment.
+            active.gather.limit_fetches(MAX_RECOVERY_SEGMENTS / running - 2);
             match active.gather.poll_backup_request(now) {
                 Ok(Some((to, id, request))) => {
                     let id = FetchId { recovery: active.id, request_id: id };
@@ -348,6 +352,7 @@ impl RecoveryMaster {
                 }
             }
             ReplayerOutcome::Admitted => gather.handle_admitted(),
+            ReplayerOutcome::MeasureAgain => gather.verify_again(),
             ReplayerOutcome::NoRoom { needs, room } => {
                 active.fail(OrderReply::NoRoom { needs, room });
             }

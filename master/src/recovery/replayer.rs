@@ -47,6 +47,8 @@ pub enum ReplayerOutcome {
     },
     /// All segments are verified, and their live data fits in memory.
     Admitted,
+    /// The keys have not fitted in memory, so all segments must be verified once more.
+    MeasureAgain,
     /// The live data does not fit in memory. Nothing was appended.
     NoRoom {
         /// Bytes needed.
@@ -200,6 +202,12 @@ impl Replayer {
         }
     }
 
+    /// Whether the replay has measured the log, and freed the memory for that.
+    #[must_use]
+    pub fn has_measured(&self) -> bool {
+        self.replay.is_measured()
+    }
+
     fn report(
         &mut self,
         id: RecoveryId,
@@ -266,7 +274,7 @@ impl Replayer {
             ReplayerState::Job(job) => self.run_job(store, job),
             ReplayerState::Measure(verified) => {
                 self.work = ReplayerState::Idle;
-                self.measure(&verified);
+                self.measure(store, &verified);
                 let segment = verified.segment().claim().segment;
                 let memory = verified.into_contents();
                 Ok(ReplayerStep::Report(ReplayerOutcome::Verified { segment, memory }))
@@ -296,6 +304,13 @@ impl Replayer {
                 };
                 ReplayerStep::Worked
             })),
+            ReplayJob::Admit if self.replay.end_measuring_pass(store) => {
+                // The end is not fetched again.
+                let end = self.end.as_ref().ok_or(ReplayError::Ended)?;
+                self.replay.measure(store, &self.keys.own, &end.segment());
+                self.work = ReplayerState::Idle;
+                Ok(ReplayerStep::Report(ReplayerOutcome::MeasureAgain))
+            }
             ReplayJob::Admit => {
                 let Some(need) = self.replay.admit(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
@@ -352,10 +367,10 @@ impl Replayer {
         }
     }
 
-    fn measure(&mut self, verified: &OwnedSegment) {
+    fn measure(&mut self, store: &Store, verified: &OwnedSegment) {
         // After admission, segments are verified only to name the lost ones.
         if !self.admitted {
-            self.replay.measure(&self.keys.own, &verified.segment());
+            self.replay.measure(store, &self.keys.own, &verified.segment());
         }
     }
 
@@ -384,7 +399,7 @@ impl Replayer {
             self.replay.expect(store, estimate.objects);
         }
         self.admitted = is_admitted || mutants::REPLAY_BEFORE_PROOF.is_planted();
-        self.measure(&end);
+        self.measure(store, &end);
         self.end = Some(end);
         let admitted = self.admitted;
         ReplayerStep::Report(ReplayerOutcome::Digest { items, admitted })

@@ -18,7 +18,7 @@ use ramkeep_wire::standby::{DataSize, FollowProgress, Listing, MAX_FOLLOWED, Rea
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use crate::state::{DamagedLoan, LentReplica};
-use crate::store::{FollowedLog, Follower, Store};
+use crate::store::{FollowedLog, Follower, Store, Writer};
 
 /// A live master that sends no listing for this long has another standby, or is cut off.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -116,7 +116,8 @@ impl FollowedMasters {
         let own =
             memory_for(&listing.size, masters.get(&master).map_or(0, |followed| followed.sorted));
         let all = others().map(|followed| memory_for(&followed.log.size, followed.sorted));
-        if all.fold(own, u64::saturating_add) > store.writer().room_for_replays(0) {
+        let limit = |writer: &Writer| writer.room_for_replays(0).min(writer.side_limit());
+        if all.fold(own, u64::saturating_add) > limit(&store.writer()) {
             masters.remove(&master);
             return Err("it has no free memory for another index".to_owned());
         }
@@ -169,6 +170,12 @@ impl FollowedMasters {
         self.masters.lock().retain(|id, followed| {
             !is_over(*id, now.since(followed.last_listing) >= LISTING_TIMEOUT)
         });
+    }
+
+    /// The memory of all followers.
+    pub(crate) fn bytes(&self) -> u64 {
+        let masters = self.masters.lock();
+        masters.values().map(|it| memory_for(&it.log.size, it.sorted)).fold(0, u64::saturating_add)
     }
 
     pub(crate) fn has_work(&self) -> bool {

@@ -28,8 +28,6 @@ const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An answer counts as received if a front asks again this much later.
 const ANSWER_TIME: Duration = Duration::from_millis(40);
-/// Memory for the keys of all tables. Further ones are lost.
-const MAX_BYTES: usize = 16 << 20;
 /// Size in bytes at which an answer takes no further key.
 const PAGE_BYTES: usize = 64 << 10;
 
@@ -38,6 +36,8 @@ const PAGE_BYTES: usize = 64 << 10;
 pub(crate) struct Departures {
     tables: BTreeMap<TableId, SubscribedTable>,
     bytes: usize,
+    /// The most memory for the keys of all tables. Further ones are lost.
+    max_bytes: usize,
     /// The keys that a front wanted and that did not fit, since the last warning.
     lost: u64,
     pub(crate) is_paused: bool,
@@ -85,6 +85,10 @@ pub(crate) fn cause_of_expiry(value: &[u8]) -> DepartureCause {
 }
 
 impl Departures {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, ..Self::default() }
+    }
+
     pub(crate) fn has_subscriber(&self, table: TableId) -> bool {
         self.tables.contains_key(&table)
     }
@@ -118,7 +122,7 @@ impl Departures {
     ) {
         let subscribed = self.tables.entry(table).or_default();
         for departure in departures {
-            if self.bytes < MAX_BYTES {
+            if self.bytes < self.max_bytes {
                 self.bytes += size(&departure);
                 subscribed.queue.push_back((end, departure));
             } else if subscribed.is_asked {

@@ -49,6 +49,9 @@ pub(crate) struct Account {
     pub(crate) payload: u64,
     /// Temporary memory outside log and index: tombstones and completions that replays remember.
     pub(crate) kept: u64,
+    /// Side memory (`store/engine/side_memory.rs`): the indexes of other logs, and the keys that replays measure.
+    pub(crate) standby: u64,
+    pub(crate) measuring: u64,
     /// Memory reserved for all admitted replays.
     pub(crate) promised: MemoryNeed,
     pub(crate) cleaning: CleaningStats,

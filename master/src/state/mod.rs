@@ -64,7 +64,7 @@ pub(crate) use evictor::{
 };
 pub(crate) use marks::ObjectMarks;
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
-pub(crate) use outgoing::{Handover, MAX_BACKLOG, Outflow, OutgoingMoves};
+pub(crate) use outgoing::{Handover, Outflow, OutgoingMoves};
 pub(crate) use quotas::{Quotas, WriteId};
 pub(crate) use redis_garbage::RedisGarbage;
 pub(crate) use removals::Removals;

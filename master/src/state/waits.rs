@@ -20,9 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ramkeep_wire::data::KeyWait;
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::limits::{
-    MAX_IN_FLIGHT_ITEMS, MAX_WAIT_BYTES, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT,
-};
+use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
 use ramkeep_wire::{KeyHash, Micros, TableId};
 
 use crate::mutants;
@@ -141,6 +139,7 @@ pub(crate) struct ParkedWaits {
     all: BTreeMap<(TableId, KeyHash, u64), ParkedWait>,
     next: u64,
     bytes: usize,
+    max_bytes: usize,
     ticked: Micros,
 }
 
@@ -155,6 +154,10 @@ impl ChangeObserver for ParkedWaits {
 }
 
 impl ParkedWaits {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, ..Self::default() }
+    }
+
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
@@ -164,7 +167,7 @@ impl ParkedWaits {
     pub(crate) fn park(&mut self, wait: OpenWait, inbox: &Arc<WaitInbox>) -> bool {
         let parked = ParkedWait { wait, inbox: Arc::downgrade(inbox), since: None };
         let fits =
-            inbox.open.load(Relaxed) < MAX_WAITS && self.bytes + parked.bytes() <= MAX_WAIT_BYTES;
+            inbox.open.load(Relaxed) < MAX_WAITS && self.bytes + parked.bytes() <= self.max_bytes;
         if fits {
             inbox.open.fetch_add(1, Relaxed);
             self.bytes += parked.bytes();

@@ -7,10 +7,7 @@ use ramkeep_wire::backup::{BackupRequest, ReplicaInfo, part_lengths};
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{
-    BackupRequestId, Fetch, FetchTarget, FetchedReplica, Gather, GatherPhase, Inventory,
-    MAX_FETCHES,
-};
+use super::{BackupRequestId, Fetch, FetchTarget, FetchedReplica, Gather, GatherPhase, Inventory};
 use crate::recovery::windows::MIN_PART;
 
 impl Gather {
@@ -40,7 +37,7 @@ impl Gather {
 
     /// Starts to fetch the newest segment with a reachable replica, if below the fetch limit.
     pub(super) fn begin_fetch(&mut self, now: Micros) -> bool {
-        if self.fetches.len() + self.fetched.len() >= MAX_FETCHES {
+        if self.fetches.len() + self.fetched.len() >= self.max_fetches {
             return false;
         }
         let mut chosen = None;

@@ -149,6 +149,7 @@ pub(super) struct Gather {
     /// The end is verified, and not replayed.
     end_waits: bool,
     fetches: Vec<Fetch>,
+    max_fetches: usize,
     requests: BTreeMap<BackupRequestId, SentBackupRequest>,
     last_request: u64,
     /// Whole segments for the replayer.
@@ -188,6 +189,7 @@ impl Gather {
             has_digest: nothing,
             end_waits: false,
             fetches: Vec::new(),
+            max_fetches: MAX_FETCHES,
             requests: BTreeMap::new(),
             last_request: 0,
             fetched: VecDeque::new(),
@@ -204,6 +206,14 @@ impl Gather {
         let (segments, bytes) = self.replayed;
         let of = segments + (self.needed.len() + self.lost.len()) as u32;
         (segments, if self.has_digest { of } else { 0 }, bytes)
+    }
+
+    /// Sets the segments that may be fetched ahead, as far as that is below [`MAX_FETCHES`].
+    pub(super) fn limit_fetches(&mut self, segments: usize) {
+        self.max_fetches = segments.min(MAX_FETCHES);
+        self.spare.truncate(
+            (self.max_fetches + 1).saturating_sub(self.fetches.len() + self.fetched.len()),
+        );
     }
 
     /// Stops gathering and frees the buffers.
@@ -438,6 +448,15 @@ impl Gather {
         }
         for (segment, server) in mismatches {
             self.handle_damaged(segment, server);
+        }
+    }
+
+    /// Begins another pass over all segments but the end.
+    pub(super) fn verify_again(&mut self) {
+        self.phase = GatherPhase::Verify;
+        self.admission_requested = false;
+        for (segment, needed) in self.needed.iter_mut().chain(&mut self.lost) {
+            needed.verified = *segment == self.end.segment;
         }
     }
 

@@ -175,6 +175,11 @@ pub(crate) struct ReplicaIndex {
 }
 
 impl ReplicaIndex {
+    /// The memory of the hash index and the sorted ones.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.index.index().bytes() + self.sorted.bytes
+    }
+
     pub(crate) fn new(hasher: KeyHasher, max_buckets: usize) -> io::Result<Self> {
         let (_, index) = Index::new(max_buckets)?;
         let slots = ReplicaSlots { hasher, slots: Vec::new(), buffer: RefCell::default() };

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! # Invariants
-//! 1. The limit only starts cleaning. No write is refused or told to wait because of it.
+//! 1. The limit only starts cleaning. No write is refused because of it. Writers that outrun the cleaner
+//!    wait at the ceiling of `ceiling.rs`.
 //! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.
 //!
 //! # The limits
@@ -97,11 +98,11 @@ impl GarbageLimits {
         surplus_segments(log, usual + extra)
     }
 
-    /// The segments that writers should help to free.
-    pub(super) fn surplus_for_writers(&self, log: &Log, live: u64) -> u64 {
+    /// The bytes of log beyond which writers help the cleaner.
+    pub(super) fn limit_for_writers(&self, log: &Log, live: u64) -> u64 {
         let room = if self.since_heavy_writes() < HEAVY_ASSIST_LASTS { self.log_room } else { 0 };
         let heavy = HEAVY_ASSIST.log_bytes(log, live).min(room);
-        surplus_segments(log, ASSIST_THRESHOLD.log_bytes(log, live).max(heavy))
+        ASSIST_THRESHOLD.log_bytes(log, live).max(heavy)
     }
 
     fn since_heavy_writes(&self) -> Duration {
@@ -116,7 +117,7 @@ pub(crate) fn surplus_in_pause(log: &Log, live: u64) -> u64 {
 
 /// The segments beyond `max_bytes`. The head does not count, and neither do the segments that are
 /// about to leave.
-fn surplus_segments(log: &Log, max_bytes: u64) -> u64 {
+pub(super) fn surplus_segments(log: &Log, max_bytes: u64) -> u64 {
     let staying = log.segment_count().saturating_sub(1 + log.waiting_sources());
     (staying as u64).saturating_sub(max_bytes / log.segment_size() as u64)
 }

@@ -8,8 +8,12 @@
 //!  bytes cleaned per byte written           0   4   8   16
 //! ```
 
+mod ceiling;
 mod garbage_limit;
 mod write_rate;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ramkeep_memory::{RecentPeak, slack_under_writes};
 use ramkeep_wire::Micros;
@@ -17,7 +21,8 @@ use ramkeep_wire::coordinator::CleaningStats;
 
 use crate::log::Log;
 use crate::state::memory::Account;
-use garbage_limit::GarbageLimits;
+use ceiling::LogCeiling;
+use garbage_limit::{GarbageLimits, surplus_segments};
 use write_rate::WriteRate;
 
 pub(crate) use garbage_limit::surplus_in_pause;
@@ -50,6 +55,7 @@ pub(crate) struct CleanerPace {
     pub(crate) is_elastic: bool,
     pub(crate) write_rate: WriteRate,
     pub(crate) garbage: GarbageLimits,
+    pub(crate) ceiling: LogCeiling,
     /// Bytes that writers clean for each byte that they write, to keep an elastic log short.
     assist_rate: u64,
     /// The total bytes that the mutations of clients have appended.
@@ -63,6 +69,11 @@ pub(crate) struct CleanerPace {
 }
 
 impl CleanerPace {
+    /// `is_log_too_long` tells connections that their writes must wait.
+    pub(crate) fn new(is_log_too_long: Arc<AtomicBool>) -> Self {
+        Self { ceiling: LogCeiling::new(is_log_too_long), ..Self::default() }
+    }
+
     /// Counts bytes that a client's mutation has appended. Expiry and moves append too, but they slow
     /// down together with the cleaner.
     #[inline]
@@ -71,14 +82,25 @@ impl CleanerPace {
         self.mutations += 1;
     }
 
-    /// Updates the rates from the total bytes `written` to a log that has `live` bytes.
-    pub(crate) fn update(&mut self, now: Micros, log: &Log, written: u64, live: u64) {
-        self.write_rate.record_written(now, written, log.segment_size() as u64);
+    /// Updates the rates from the `work` on a log that has `live` bytes. Unless it `may_shrink`, its writers
+    /// have no ceiling.
+    pub(crate) fn update(
+        &mut self,
+        now: Micros,
+        log: &Log,
+        work: &CleaningStats,
+        live: u64,
+        may_shrink: bool,
+    ) {
+        self.write_rate.record_written(now, work.written, log.segment_size() as u64);
         self.write_rate.record_client_writes(now, self.client_bytes, self.mutations);
         if self.is_elastic {
             self.garbage.update(now, self.write_rate.is_heavy());
             let peak = self.live_bytes.record(now.since(Micros(0)), live as usize) as u64;
-            self.assist_rate = self.garbage.surplus_for_writers(log, peak).min(MAX_ASSIST_PER_BYTE);
+            let limit = self.garbage.limit_for_writers(log, peak);
+            self.assist_rate = surplus_segments(log, limit).min(MAX_ASSIST_PER_BYTE);
+            let segments = may_shrink.then_some((limit / log.segment_size() as u64) as usize);
+            self.ceiling.update(now, log.segment_count(), segments, work.emptied);
         }
     }
 
@@ -90,6 +112,7 @@ impl CleanerPace {
         account: &Account,
         clients: usize,
     ) -> u64 {
+        self.ceiling.review(log.segment_count());
         let work = account.cleaning;
         let before = std::mem::replace(&mut self.at_last_assist, work);
         // A refused write has appended nothing, so the rule below would ask no help of it.

@@ -18,7 +18,7 @@ use crate::state::tablets::{OwnedTablet, Tablets, overlap};
 use inflow::InflowLimit;
 use shedding::Shedding;
 
-pub(crate) use outflow::{MAX_BACKLOG, Outflow};
+pub(crate) use outflow::Outflow;
 
 /// The state of the ranges that are moving or have moved away from this master.
 #[derive(Debug, Default)]
@@ -29,6 +29,7 @@ pub(crate) struct OutgoingMoves {
     /// The ranges that have moved away, or whose replay was abandoned. The log may have stale
     /// entries of them.
     discarded: BTreeSet<TabletGrant>,
+    max_backlog: usize,
     shedding: Shedding,
     /// Whether balancing would move data away if this master were full.
     is_balanced: bool,
@@ -54,6 +55,11 @@ impl ChangeObserver for OutgoingMoves {
 }
 
 impl OutgoingMoves {
+    /// A move fails if its dirty keys take more than `max_backlog` bytes.
+    pub(crate) fn new(max_backlog: usize) -> Self {
+        Self { max_backlog, ..Self::default() }
+    }
+
     /// Advances the `timeout` within which the leader must act. Without a leader no table spreads, so
     /// inserts are no longer slowed for that.
     pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
@@ -86,7 +92,7 @@ impl OutgoingMoves {
             served.owns_range(range.table, range.first, range.last)
                 && leaving.take(*range, LogPosition::ZERO).is_ok()
         });
-        self.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
+        self.outflow = are_served.then(|| Box::new(Outflow::new(leaving, self.max_backlog)));
         self.shedding.renew();
         are_served
     }

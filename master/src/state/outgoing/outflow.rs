@@ -11,9 +11,6 @@ use ramkeep_wire::{Spot, TableId, Version};
 use crate::mutants;
 use crate::state::tablets::{Owned, Tablets};
 
-/// Maximum memory for dirty keys, which have changed since they were sent. Beyond it the move
-/// fails, so that clients never wait for it.
-pub(crate) const MAX_BACKLOG: usize = 32 << 20;
 /// Bytes of memory per dirty key, in addition to the key itself.
 const DIRTY_KEY_OVERHEAD: usize = 96;
 
@@ -25,15 +22,28 @@ pub(crate) struct Outflow {
     pub(crate) cursor: Option<Spot>,
     /// The dirty keys, each with its highest removed version.
     changed: BTreeMap<(TableId, Vec<u8>), Version>,
-    /// Bytes of memory for `changed`. Once above [`MAX_BACKLOG`], it never falls.
+    /// Bytes of memory for `changed`. Once above `max_backlog`, it never falls.
     pub(crate) behind: usize,
+    max_backlog: usize,
     /// Number of parts built.
     pub(crate) parts: u64,
 }
 
 impl Outflow {
-    pub(crate) fn new(ranges: Tablets) -> Self {
-        Self { ranges, cursor: Some(Spot(0)), changed: BTreeMap::new(), behind: 0, parts: 0 }
+    pub(crate) fn new(ranges: Tablets, max_backlog: usize) -> Self {
+        Self {
+            ranges,
+            cursor: Some(Spot(0)),
+            changed: BTreeMap::new(),
+            behind: 0,
+            max_backlog,
+            parts: 0,
+        }
+    }
+
+    /// Whether changes were dropped, because too many keys are dirty.
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.behind > self.max_backlog
     }
 
     /// Records a write to a key, or the removal of its version `removed`.
@@ -49,7 +59,7 @@ impl Outflow {
     }
 
     pub(crate) fn mark_dirty(&mut self, table: TableId, key: &[u8], removed: Version) {
-        if self.behind <= MAX_BACKLOG {
+        if !self.has_overflowed() {
             let known = self.changed.entry((table, key.to_vec())).or_insert_with(|| {
                 self.behind += DIRTY_KEY_OVERHEAD + key.len();
                 removed
@@ -61,7 +71,7 @@ impl Outflow {
     /// Takes one of the keys to send.
     pub(crate) fn pop(&mut self) -> Option<(TableId, Vec<u8>, Version)> {
         // Changes were dropped, so the move must fail. A falling backlog would hide that.
-        if self.behind > MAX_BACKLOG {
+        if self.has_overflowed() {
             return None;
         }
         let ((table, key), removed) = self.changed.pop_first()?;

@@ -46,6 +46,8 @@ struct RegisteredReplay {
     has_appended: bool,
     /// Bytes that the replay keeps outside the log.
     kept: u64,
+    /// Bytes of the keys that it has while it measures.
+    measuring: u64,
     /// The memory still reserved for the replay.
     promised: MemoryNeed,
     /// The safe version that its tablets need, once it is finished.
@@ -139,6 +141,7 @@ impl Replays {
             phase: ReplayPhase::Purging,
             has_appended: false,
             kept: 0,
+            measuring: 0,
             promised: MemoryNeed::default(),
             safe: Version(1),
         });
@@ -245,6 +248,19 @@ impl Replays {
         known.promised.off_log -= taken;
         account.promised.off_log -= taken;
         known.promised.off_log > 0
+    }
+
+    /// Sets the bytes with which a replay measures.
+    pub(crate) fn set_measuring(&mut self, account: &mut Account, id: ReplayId, bytes: u64) {
+        if let Some(known) = self.known_mut(id) {
+            account.measuring =
+                account.measuring + bytes - std::mem::replace(&mut known.measuring, bytes);
+        }
+    }
+
+    /// The number of replays that measure.
+    pub(crate) fn measuring_count(&self) -> u64 {
+        self.known.iter().filter(|known| known.measuring > 0).count() as u64
     }
 
     /// Sets the bytes that a replay keeps outside the log. Returns whether they grew.

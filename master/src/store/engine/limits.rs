@@ -113,7 +113,8 @@ impl Writer {
     /// The limit on segments for clients and replays. Reservations outside the log count as used.
     pub(crate) fn client_segment_limit(&self) -> usize {
         let account = &self.account;
-        let off_log = self.index_bytes() + account.kept + account.promised.off_log;
+        let off_log =
+            self.index_bytes() + account.kept + account.promised.off_log + self.side_excess();
         let segments = account.segments(&self.log, off_log);
         let kept = if mutants::FILL_THE_RESERVE.is_planted() { 0 } else { CLEANER_RESERVE };
         let segments = segments.saturating_sub(kept);

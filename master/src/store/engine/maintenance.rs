@@ -39,7 +39,9 @@ impl Store {
         let next_head = writer.pace.needs_next_head();
         let ahead = filled + usize::from(next_head) + POPULATED_FOR_REPLAYS.min(promised);
         let needed = writer.log.segment_count() + ahead;
-        let limit = writer.segments().min(writer.pace.resident_limit(now, needed));
+        let aside = writer.side_excess() as usize / self.memory().slot_size();
+        let limit =
+            writer.segments().saturating_sub(aside).min(writer.pace.resident_limit(now, needed));
         // Faulting in or releasing a segment takes too long to hold the lock.
         drop(writer);
         self.memory().release_beyond(limit) || self.memory().populate_next(ahead, limit)
@@ -121,12 +123,19 @@ impl Store {
     pub fn charge_inflow(&self, now: Micros, bytes: i64) -> Option<Micros> {
         self.writer().moves_mut().inflow_mut()?.charge(now, bytes)
     }
+
+    /// Whether connections that write should pause, because they have outrun the cleaner.
+    #[inline]
+    pub fn is_log_too_long(&self) -> bool {
+        self.is_log_too_long.load(std::sync::atomic::Ordering::Relaxed)
+    }
 }
 
 impl Writer {
     /// Samples the write rate, which decides whether the master is quiet. Updates the assist rate.
     pub fn update_write_rate(&mut self, now: Micros) {
-        self.pace.update(now, &self.log, self.account.cleaning.written, self.live_log_bytes());
+        let may_shrink = !self.replays.are_running() && self.log.next_exported().is_none();
+        self.pace.update(now, &self.log, &self.account.cleaning, self.live_log_bytes(), may_shrink);
     }
 
     /// Sets the bytes of this log for which backups have room, and up to which heavy writes may grow it.
@@ -167,6 +176,7 @@ impl Writer {
         self.log.free_omitted();
         self.log.omit_cleaned(segments);
         self.log.free_omitted();
+        self.pace.ceiling.review(self.log.segment_count());
     }
 
     /// Appends an entry of `len` bytes to a survivor. Returns its location.

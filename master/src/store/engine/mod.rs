@@ -14,6 +14,7 @@ mod objects;
 mod observers;
 mod ownership;
 mod replays;
+mod side_memory;
 mod snapshot;
 mod sorted_memory;
 mod surveys;
@@ -34,6 +35,7 @@ use ramkeep_wire::data::{DataError, Status};
 use ramkeep_wire::inspect::HotKeys;
 use ramkeep_wire::limits::{MAX_WORK, SEGMENT_SIZE};
 use ramkeep_wire::order::LastReport;
+use ramkeep_wire::ram::RamLimits;
 use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{
     ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
@@ -130,6 +132,7 @@ pub struct Store {
     pub(super) builds: AtomicBool,
     /// Whether a quota may need a survey.
     is_survey_due: Arc<AtomicBool>,
+    is_log_too_long: Arc<AtomicBool>,
     pub(super) counts: CachePadded<OperationCounts>,
     pub(crate) samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
@@ -208,10 +211,12 @@ impl Store {
         };
         let log = Log::new(log_config, memory.clone(), config.first_segment)?;
         let account = Account::new(config.memory);
+        let limits = RamLimits::for_memory(config.memory);
         let hasher = KeyHasher::new(config.secrets.hash_seed);
         let locks = Arc::<LockFilter>::default();
         let uses = Arc::new(AccessTimes::new(config.memory)?);
         let is_survey_due = Arc::<AtomicBool>::default();
+        let is_log_too_long = Arc::<AtomicBool>::default();
         Ok(Self {
             memory,
             index,
@@ -227,6 +232,7 @@ impl Store {
             uses: Arc::clone(&uses),
             builds: AtomicBool::new(false),
             is_survey_due: Arc::clone(&is_survey_due),
+            is_log_too_long: Arc::clone(&is_log_too_long),
             counts: CachePadded::default(),
             samples: CachePadded::default(),
             cleaner: Mutex::default(),
@@ -241,16 +247,16 @@ impl Store {
                 deadlines: Deadlines::default(),
                 evictor: Evictor::new(uses),
                 redis_garbage: RedisGarbage::default(),
-                departures: Departures::default(),
-                waits: ParkedWaits::default(),
+                departures: Departures::new(limits.departures),
+                waits: ParkedWaits::new(limits.waits),
                 charged: 0,
                 is_head_reserved: false,
                 replays: Replays::default(),
                 adoptions: Adoptions::default(),
                 quotas: Quotas::new(is_survey_due),
                 completions: Completions::with_limit(account.results()),
-                moves: OutgoingMoves::default(),
-                pace: CleanerPace::default(),
+                moves: OutgoingMoves::new(limits.move_backlog),
+                pace: CleanerPace::new(is_log_too_long),
                 transactions: Transactions::new(locks),
                 indexes: SortedIndexes::default(),
                 account,

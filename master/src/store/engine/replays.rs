@@ -149,6 +149,7 @@ impl Writer {
 
     /// Ends a replay, and schedules the sweep of its objects.
     pub(crate) fn end_replay(&mut self, id: ReplayId) {
+        self.replays.set_measuring(&mut self.account, id, 0);
         let Some((ranges, has_appended)) = self.replays.remove(&mut self.account, id) else {
             return;
         };

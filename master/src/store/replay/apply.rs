@@ -75,7 +75,7 @@ impl Replay {
         batch.end = contents.len();
         batch.next_object = 0;
         batch.next_tombstone = 0;
-        let mut chosen = chosen.map(|chosen| chosen.of(id, segment.origin(offset)));
+        let chosen = chosen.map(|chosen| chosen.of(id));
         let mut bytes = 0;
         for (at, entry) in segment.entries_from(offset) {
             if batch.entries.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
@@ -115,7 +115,7 @@ impl Replay {
             if !counts && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
                 continue;
             }
-            if chosen.as_mut().is_some_and(|chosen| !chosen.has(segment.origin(at))) {
+            if chosen.is_some_and(|chosen| !chosen.has(segment.origin(at))) {
                 continue;
             }
             if batch.entries.len() < PREFETCH_DISTANCE {

@@ -16,7 +16,7 @@ use ramkeep_wire::limits::MIN_KEY;
 use ramkeep_wire::order::{Estimate, LastReport};
 use ramkeep_wire::segment::VerifiedSegment;
 
-use super::winners::{ChosenObjects, Winner, Winners};
+use super::winners::{Winner, Winners};
 use super::{Replay, calls};
 use crate::index;
 use crate::state::{MemoryNeed, ReplayError, charged_len};
@@ -113,7 +113,12 @@ impl Replay {
     }
 
     /// Measures a segment for [`Self::admit`]. Segments may come in any order, and more than once.
-    pub(crate) fn measure(&mut self, key: &CertificateKey, segment: &VerifiedSegment<'_>) {
+    pub(crate) fn measure(
+        &mut self,
+        store: &Store,
+        key: &CertificateKey,
+        segment: &VerifiedSegment<'_>,
+    ) {
         let winners = self.winners.get_or_insert_with(|| Winners::new(*key));
         for (at, entry) in segment.entries() {
             let at_position = LogPosition::new(segment.claim().segment, segment.origin(at));
@@ -145,6 +150,22 @@ impl Replay {
                 winners.record(key, found);
             }
         }
+        let max_bytes = store.writer().set_measuring(self.id, winners.bytes());
+        winners.shrink_to(max_bytes);
+    }
+
+    /// Ends a pass in which every segment was measured. Returns whether they must all be measured again,
+    /// because the keys have not fitted in memory.
+    pub(crate) fn end_measuring_pass(&mut self, store: &Store) -> bool {
+        let scale = store.writer().log().usage.scale();
+        let must_repeat = self.winners.as_mut().is_some_and(|winners| winners.end_pass(scale));
+        store.writer().set_measuring(self.id, 0);
+        must_repeat
+    }
+
+    /// Whether the replay was admitted after measuring.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.chosen.is_some()
     }
 
     /// Admits the measured replay before its first append. Returns `None` if it must wait for the
@@ -155,17 +176,14 @@ impl Replay {
     pub(crate) fn admit(&mut self, store: &Store) -> Result<Option<MemoryNeed>, ReplayError> {
         let calls = self.calls.len() as u64;
         let mut writer = store.writer();
-        let scale = writer.log().usage.scale();
-        let winners = self.winners.as_ref();
-        let need = winners.map(|winners| winners.need(calls, scale));
-        let need = need.unwrap_or_default();
+        let need = self.winners.as_ref().map(|winners| winners.need(calls)).unwrap_or_default();
         match writer.admit(self.id, need) {
             Err(ReplayError::NoRoom { .. }) if writer.is_sweeping() => return Ok(None),
             admitted => admitted?,
         }
         drop(writer);
-        self.chosen = self.winners.take().map(|winners| winners.chosen());
-        self.expect(store, self.chosen.as_ref().map_or(0, ChosenObjects::count));
+        self.chosen = self.winners.take().map(|winners| winners.chosen);
+        self.expect(store, self.chosen.as_ref().map_or(0, |chosen| chosen.count));
         Ok(Some(need))
     }
 }

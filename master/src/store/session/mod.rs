@@ -42,6 +42,8 @@ pub struct TurnReport {
     pub has_scanned: bool,
     /// Whether scans have appended tombstones or copies that are not passed to replication yet.
     pub needs_replication: bool,
+    /// Whether the connection has taken the writer's lock for a mutation.
+    pub has_mutated: bool,
     /// Whether the connection has helped the cleaner.
     pub has_cleaned: bool,
     /// Whether the worker has slept for a lock.

@@ -115,6 +115,13 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
     }
 
+    /// Whether writes should wait for the cleaner.
+    #[inline]
+    #[must_use]
+    pub fn is_log_too_long(&self) -> bool {
+        self.plane.master().store().is_log_too_long()
+    }
+
     /// Pauses or resumes the scans. The caller wakes the connection after a pause.
     #[inline]
     pub fn pause_scans(&mut self, is_paused: bool) {
@@ -177,6 +184,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         let mut mutated = false;
         let mut ended = Micros(0);
         let mut assist_bytes = 0;
+        let mut has_mutated = false;
         session.set_max_output_bytes(max_output_bytes);
         master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= max_output_bytes && is_data(batch) {
@@ -194,6 +202,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             if let Some(help) = operations.assist_bytes() {
                 mutated = master.has_backups();
                 assist_bytes += help;
+                has_mutated = true;
             }
             let (reads, mutations, table) = operations.counts();
             let may_defer =
@@ -221,6 +230,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if std::mem::take(&mut session.turn.needs_replication) || mutated {
             self.plane.send_writes(ended);
         }
+        session.turn.has_mutated |= has_mutated;
         // Help the cleaner while the backups store the writes.
         session.turn.has_cleaned |= assist_bytes > 0;
         if assist_bytes > 0 && master.help(assist_bytes) == Cleaned::Sealed {

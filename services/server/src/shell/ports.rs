@@ -15,6 +15,11 @@ use ramkeep_wire::report::StallCause;
 use super::server::ServerShell;
 use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
+/// How often a connection that waits for the cleaner tries again.
+const CLEANER_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// After this time it has one turn anyway, so that others cannot starve it.
+const MAX_CLEANER_WAIT: Duration = Duration::from_secs(1);
+
 /// Bytes of a reply that cost a microsecond to send, which happens after the turn is measured.
 const SENT_PER_MICRO: u64 = 1 << 10;
 
@@ -30,6 +35,7 @@ impl ServerShell {
                     bulk: BulkTurns::new(&shell, wake),
                     work: 0,
                     resumes_at: None,
+                    wrote_at: None,
                 }),
                 Err(refusal) => Box::new(RefusingPort(refusal)),
             }
@@ -92,8 +98,11 @@ struct DataPort {
     bulk: BulkTurns,
     /// The work that the event loop has not asked for yet.
     work: u64,
-    /// Set while its requests wait, because they add data faster than a move takes it away.
+    /// Set while its requests wait, because they add data faster than a move takes it away, or
+    /// than the cleaner frees segments.
     resumes_at: Option<Micros>,
+    /// When it has last written, unless it has only read since then.
+    wrote_at: Option<Micros>,
 }
 
 impl DataPort {
@@ -108,6 +117,9 @@ impl DataPort {
         self.connection.pause_scans(self.bulk.pace.is_paused(began));
         let (result, turn) = self.connection.turn(|connection| act(connection, out));
         self.work += turn.work;
+        if turn.has_mutated {
+            self.wrote_at = Some(began);
+        }
         if turn.inflow != 0
             && let Some(plane) = self.bulk.shell.plane()
         {
@@ -138,6 +150,13 @@ impl Session for DataPort {
         if self.resumes_at.is_some() {
             return Ok(());
         }
+        if self.connection.is_log_too_long()
+            && self.wrote_at.is_some_and(|at| now.since(at) < MAX_CLEANER_WAIT)
+        {
+            self.resumes_at = Some(now + CLEANER_POLL_INTERVAL);
+            return Ok(());
+        }
+        self.wrote_at = None;
         self.measure(out, |data, out| {
             data.handle(now, batch, out, &clock::now, WallClock(&clock::wall))
         })

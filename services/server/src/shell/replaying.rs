@@ -65,6 +65,7 @@ fn replay(
     let mut working = Duration::ZERO;
     let mut durable = Duration::ZERO;
     let mut fetching = Duration::ZERO;
+    let mut has_measured = false;
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
         send_if_enough(plane, &mut sent);
         let driven = replayer.drive(clock::now(), id, store, || master.recoveries());
@@ -75,6 +76,10 @@ fn replay(
                 shell.timer.wake();
                 // Prepare memory for the next segment.
                 shell.populating.unpark();
+                // The log is about to need the memory of the measured keys.
+                if replayer.has_measured() && !std::mem::replace(&mut has_measured, true) {
+                    ramkeep_memory::release_free_heap();
+                }
             }
             ReplayerStatus::WaitsForBackups => {
                 plane.unsent().wake();
@@ -92,7 +97,11 @@ fn replay(
                 let whole = begun.elapsed();
                 return tracing::info!(?whole, ?working, ?durable, ?fetching, "a replay is done");
             }
-            ReplayerStatus::Ended => return shell.timer.wake(),
+            ReplayerStatus::Ended => {
+                shell.timer.wake();
+                drop(replayer);
+                return ramkeep_memory::release_free_heap();
+            }
         }
     }
 }
