@@ -377,7 +377,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// The state and the contents of a complete, closed replica. `None` if there is no such replica,
-    /// or unless [`Self::can_lend`].
+    /// unless [`Self::can_lend`], or while `--replica-memory` has it loaded from the disk.
     ///
     /// The bytes pin their frame, and may outlive the backup. They are not checked against their
     /// certificate. Reading an inherited replica may wait for the disk.
@@ -388,18 +388,31 @@ impl<S: FrameStore> Backup<S> {
     ) -> Option<(ReplicaInfo, Arc<dyn LentBytes>)> {
         let (frame, replica) = self.replicas.complete((master, segment))?;
         // The borrower reads without the lock, so the bytes must never change.
-        let is_lendable = replica.closed && self.can_lend();
+        let is_lendable = replica.closed
+            && self.can_lend()
+            && self.disk_mut().is_none_or(|disk| disk.keep_for_loan(frame));
         is_lendable
             .then(|| (replica, self.storage.frames.store.lend(frame.0, replica.length as usize)))
     }
 
-    /// Whether replicas are lent. They are not if frames may leave RAM, if the disk has failed, or
-    /// once the backup seals.
+    /// Whether replicas are lent. They are not if the disk has failed, or once the backup seals.
     #[must_use]
     pub fn can_lend(&self) -> bool {
-        let may_lose_pages =
-            |disk: &Disk| disk.residency.max_resident.is_some() || disk.has_failed();
-        !self.is_sealing && !self.disk().is_some_and(may_lose_pages)
+        !self.is_sealing && !self.disk().is_some_and(Disk::has_failed)
+    }
+
+    /// The `--replica-memory` that would do for lending these segments too, if the present one does not.
+    pub fn memory_needed_to_lend(
+        &self,
+        master: ServerId,
+        segments: impl Iterator<Item = SegmentId>,
+    ) -> Option<u64> {
+        let disk = self.disk().filter(|disk| disk.residency.max_resident.is_some())?;
+        let is_lent = |segment| {
+            let replica = self.replicas.complete((master, segment));
+            replica.is_some_and(|(frame, _)| disk.residency.lent().contains(&frame))
+        };
+        disk.memory_needed_to_lend(segments.filter(|segment| !is_lent(*segment)).count())
     }
 
     /// Frees the frames whose replicas are gone and whose loans have ended since.
@@ -490,7 +503,8 @@ impl<S: FrameStore> Backup<S> {
 
     /// The next frame whose contents should leave RAM.
     pub fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
-        let frame = self.disk_mut()?.residency.poll_evict(now)?;
+        let store = &self.storage.frames.store;
+        let frame = self.storage.disk.as_mut()?.poll_evict(now, |frame| store.is_lent(frame.0))?;
         self.storage.frames.store.evicted(frame.0);
         Some(frame)
     }
@@ -498,7 +512,7 @@ impl<S: FrameStore> Backup<S> {
     /// Whether [`Self::poll_evict`] will have a frame later, without a wake.
     #[must_use]
     pub fn evicts_soon(&self) -> bool {
-        self.disk().is_some_and(|disk| disk.residency.is_over_limit())
+        self.disk().is_some_and(|disk| disk.residency.has_evictions())
     }
 
     /// Answers the leader's checkup. It begins a sync if the leader wants one or the disk is idle, and

@@ -1,6 +1,8 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Backup: evicts a replica that a standby has borrowed.
+    EVICT_LENT_FRAME = "evict-lent-frame",
     /// Backup: acknowledges before the certificate's slot is written.
     ACK_BEFORE_CERTIFICATE = "ack-before-certificate",
     /// Backup: writes the certificate over the one in use, instead of in the other slot.

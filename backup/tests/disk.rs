@@ -259,6 +259,8 @@ fn a_freed_copy_that_returns_does_not_displace_its_equal() {
 }
 
 planted::caught! {
+    ramkeep_backup::mutants::EVICT_LENT_FRAME =>
+        lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room,
     ramkeep_backup::mutants::INHERIT_IN_FRAME_ORDER =>
         a_freed_copy_that_returns_does_not_displace_its_equal,
     ramkeep_backup::mutants::FORGET_FAILED_SYNC =>
@@ -423,6 +425,39 @@ fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
     }
     assert_eq!(evicted(&mut machine), 1);
     assert_eq!(machine.backup.disk_report(NOW).resident, 2 * u64::from(SIZE));
+}
+
+#[test]
+fn lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room() {
+    let replica_memory = Some(10 * u64::from(SIZE));
+    let mut machine = Machine::new(DiskOptions { replica_memory, ..every(SECOND) });
+    let [first, second, third] = [1, 2, 3].map(|id| {
+        let mut segment = Segment::new(MASTER, id);
+        machine.send(segment.grow(100), 0, OPEN | CLOSE);
+        segment.id
+    });
+    machine.sync();
+    let resident_after = |machine: &mut Machine, seconds| {
+        for _ in 0..seconds {
+            machine.now = machine.now + SECOND;
+            while machine.backup.poll_evict(machine.now).is_some() {}
+        }
+        machine.backup.disk_report(machine.now).resident / u64::from(SIZE)
+    };
+    let loan = machine.backup.lend(MASTER, first).unwrap();
+    assert_eq!([resident_after(&mut machine, 1), resident_after(&mut machine, 9)], [3, 1]);
+
+    assert!(machine.backup.lend(MASTER, second).is_none(), "no worker reads the disk");
+    let frame = machine.backup.poll_load().unwrap();
+    machine.backup.handle_loaded(machine.now, frame, true);
+    let later = machine.backup.lend(MASTER, second).unwrap();
+    assert_eq!(resident_after(&mut machine, 10), 2);
+
+    let needed = |all: &[_]| machine.backup.memory_needed_to_lend(MASTER, all.iter().copied());
+    assert_eq!(needed(&[first, second]), None);
+    assert_eq!(needed(&[first, second, third]), Some(13 * u64::from(SIZE)));
+    drop((loan, later));
+    assert_eq!(resident_after(&mut machine, 5), 0);
 }
 
 /// The last release reads only the certificate slots, and rewrites only those.

@@ -93,18 +93,11 @@ fn lent_bytes_are_the_frames_own_and_outlive_the_backup() {
 }
 
 #[test]
-fn a_backup_that_evicts_or_seals_or_has_lost_its_disk_lends_nothing() {
-    let changes: [fn(&mut Memory); 3] = [
-        |backup| {
-            let replica_memory = Some(u64::from(SIZE));
-            backup.set_disk_options(DiskOptions { replica_memory, ..DiskOptions::default() });
-        },
-        Backup::seal,
-        |backup| {
-            backup.begin_sync(NOW, WallTime::default());
-            backup.finish_sync(NOW, Err("broken".to_owned()));
-        },
-    ];
+fn a_backup_that_seals_or_has_lost_its_disk_lends_nothing() {
+    let changes: [fn(&mut Memory); 2] = [Backup::seal, |backup| {
+        backup.begin_sync(NOW, WallTime::default());
+        backup.finish_sync(NOW, Err("broken".to_owned()));
+    }];
     for change in changes {
         let mut store = MemoryStore::new(geometry(1));
         store.put_on_disk();

@@ -42,6 +42,11 @@ const SYNC_BYTES: u64 = 1 << 20;
 /// A deadline that has always passed.
 pub(crate) const IMMEDIATELY: Micros = Micros(0);
 
+/// Loans leave this many frames of `--replica-memory` to open and unsynced replicas, and at least one for
+/// every [`UNLENT_DIVISOR`] that are lent.
+const MIN_UNLENT_FRAMES: usize = 8;
+const UNLENT_DIVISOR: usize = 8;
+
 /// Sync and residency state of a backup's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
@@ -153,7 +158,7 @@ impl Disk {
                     free.extend(self.take_superseded(|name| name == (master, segment)));
                 }
                 if state.certified.closed {
-                    self.residency.mark_evictable(frame);
+                    self.residency.mark_evictable(now, frame);
                 }
             }
             self.wake_to_evict();
@@ -394,8 +399,43 @@ impl Disk {
         location
     }
 
+    /// Keeps a frame in RAM for a loan. If it is not there, has it loaded and returns false.
+    pub(crate) fn keep_for_loan(&mut self, frame: FrameId) -> bool {
+        let is_kept = self.residency.keep_for_loan(frame);
+        self.pace.lent_bytes = self.residency.lent().len() as u64 * self.segment_size;
+        if !is_kept {
+            self.loader_wanted.wake();
+        }
+        is_kept
+    }
+
+    /// The `--replica-memory` that would do for lending `more` frames, if the present one does not. It leaves
+    /// room for the logs to grow by half.
+    pub(crate) fn memory_needed_to_lend(&self, more: usize) -> Option<u64> {
+        let with_reserve = |lent: usize| lent + MIN_UNLENT_FRAMES.max(lent / UNLENT_DIVISOR);
+        let lent = self.residency.lent().len() + more;
+        let is_short = with_reserve(lent) > self.residency.max_resident?;
+        is_short.then(|| with_reserve(lent + lent.div_ceil(2)) as u64 * self.segment_size)
+    }
+
+    /// The next frame whose contents should leave RAM.
+    pub(crate) fn poll_evict(
+        &mut self,
+        now: Micros,
+        is_lent: impl Fn(FrameId) -> bool,
+    ) -> Option<FrameId> {
+        for frame in self.residency.take_returned(now, is_lent) {
+            // The sync queues the others.
+            if self.batches.is_synced(frame) {
+                self.residency.mark_evictable(now, frame);
+            }
+        }
+        self.pace.lent_bytes = self.residency.lent().len() as u64 * self.segment_size;
+        self.residency.poll_evict(now)
+    }
+
     fn wake_to_evict(&self) {
-        if self.residency.is_over_limit() {
+        if self.residency.has_evictions() {
             self.loader_wanted.wake();
         }
     }

@@ -106,6 +106,8 @@ pub(super) struct Pace {
     pub(super) battery_budget: u64,
     /// The limit that was reached last, and when.
     reached: Option<(DiskLimit, Micros)>,
+    /// The part of `--replica-memory` that standbys have borrowed.
+    pub(super) lent_bytes: u64,
 }
 
 impl Pace {
@@ -117,6 +119,7 @@ impl Pace {
             interval_budget: 0,
             battery_budget: 0,
             reached: None,
+            lent_bytes: 0,
         };
         pace.set_budgets();
         pace
@@ -162,7 +165,10 @@ impl Pace {
         {
             return Some(DiskLimit::Battery);
         }
-        if options.replica_memory.is_some_and(|memory| bytes > memory) {
+        if options
+            .replica_memory
+            .is_some_and(|memory| bytes > memory.saturating_sub(self.lent_bytes))
+        {
             return Some(DiskLimit::ReplicaMemory);
         }
         // A sync begins after a quarter of the interval, so the age gets a smaller margin.

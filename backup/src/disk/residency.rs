@@ -2,12 +2,13 @@
 //! load, and the fetch is retried.
 //!
 //! # Invariants
-//! 1. Only immutable, synced replicas are evicted, in FIFO order.
+//! 1. Only immutable, synced replicas are evicted, in FIFO order: after [`EVICTION_DELAY`], or at once while
+//!    too many frames are in RAM. A replica that is lent to a standby stays.
 //! 2. A loaded replica stays until its last byte was fetched, or no fetch came for
 //!    [`FETCH_RETENTION`].
 //! 3. Loading and evicting change no byte. So either may still run when the frame is reused.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
@@ -16,6 +17,11 @@ use crate::frames::FrameId;
 
 /// How long a replica stays in RAM for the next part of a fetch.
 const FETCH_RETENTION: Duration = Duration::from_secs(1);
+/// How long a synced replica stays in RAM if there is room. A standby borrows it within this time. Under
+/// overwrites its frame is often free again by then, and the next replica needs no new pages.
+const EVICTION_DELAY: Duration = Duration::from_secs(3);
+/// The interval between two searches for loans that have ended.
+const LOAN_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where the contents of a frame are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,11 +44,14 @@ pub(crate) struct Residency {
     pub(super) count: usize,
     /// Maximum number of resident frames, if limited.
     pub(crate) max_resident: Option<usize>,
-    /// The eviction queue, keyed by position.
-    evictable: BTreeMap<u64, FrameId>,
+    /// The eviction queue, keyed by position. Each frame is due at its time.
+    evictable: BTreeMap<u64, (FrameId, Micros)>,
     /// Each frame's position in `evictable`.
     queue_positions: BTreeMap<FrameId, u64>,
     wanted: VecDeque<FrameId>,
+    /// The frames that were lent, and are in no queue. Only with a limit.
+    lent: BTreeSet<FrameId>,
+    next_loan_review: Micros,
 }
 
 impl Residency {
@@ -54,6 +63,8 @@ impl Residency {
             evictable: BTreeMap::new(),
             queue_positions: BTreeMap::new(),
             wanted: VecDeque::new(),
+            lent: BTreeSet::new(),
+            next_loan_review: Micros(0),
         }
     }
 
@@ -78,13 +89,14 @@ impl Residency {
     }
 
     /// Queues a frame for eviction. Its replica must be immutable and synced.
-    pub(super) fn mark_evictable(&mut self, frame: FrameId) {
+    pub(super) fn mark_evictable(&mut self, now: Micros, frame: FrameId) {
         if self.max_resident.is_some()
             && self.is_resident(frame)
             && !self.queue_positions.contains_key(&frame)
+            && !self.lent.contains(&frame)
         {
             let position = self.evictable.last_key_value().map_or(0, |(last, _)| last + 1);
-            self.evictable.insert(position, frame);
+            self.evictable.insert(position, (frame, now + EVICTION_DELAY));
             self.queue_positions.insert(frame, position);
         }
     }
@@ -95,9 +107,46 @@ impl Residency {
         }
     }
 
+    /// Keeps a frame in RAM for a loan. If it is not there, queues a load and returns false.
+    pub(super) fn keep_for_loan(&mut self, frame: FrameId) -> bool {
+        match self.locations[frame.index()] {
+            _ if self.max_resident.is_none() => true,
+            FrameLocation::Memory(_) => {
+                planted::hook!(EVICT_LENT_FRAME => return true);
+                self.remove_evictable(frame);
+                self.lent.insert(frame);
+                true
+            }
+            FrameLocation::Disk => {
+                self.wanted.push_back(frame);
+                self.set(frame, FrameLocation::Loading);
+                false
+            }
+            FrameLocation::Loading | FrameLocation::Unreadable => false,
+        }
+    }
+
+    pub(crate) fn lent(&self) -> &BTreeSet<FrameId> {
+        &self.lent
+    }
+
+    /// Returns the frames whose loans have ended, if it is time to look for them.
+    pub(super) fn take_returned(
+        &mut self,
+        now: Micros,
+        is_lent: impl Fn(FrameId) -> bool,
+    ) -> Vec<FrameId> {
+        if now < self.next_loan_review {
+            return Vec::new();
+        }
+        self.next_loan_review = now + LOAN_REVIEW_INTERVAL;
+        self.lent.extract_if(.., |frame| !is_lent(*frame)).collect()
+    }
+
     /// Cancels a freed frame's eviction or load. It stays resident, because it is reused next.
     pub(super) fn freed(&mut self, frame: FrameId) {
         self.remove_evictable(frame);
+        self.lent.remove(&frame);
         if !self.is_resident(frame) {
             self.wanted.retain(|other| *other != frame);
             self.set(frame, FrameLocation::Disk);
@@ -136,7 +185,7 @@ impl Residency {
             FrameLocation::Unreadable
         };
         self.set(frame, location);
-        self.mark_evictable(frame);
+        self.mark_evictable(now, frame);
     }
 
     /// Whether too many frames are resident, and some are evictable.
@@ -145,12 +194,16 @@ impl Residency {
             && !self.evictable.is_empty()
     }
 
-    pub(crate) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
-        if !self.is_over_limit() {
-            return None;
-        }
+    /// Whether a frame will be evicted in time, or when its loan has ended.
+    pub(crate) fn has_evictions(&self) -> bool {
+        !(self.evictable.is_empty() && self.lent.is_empty())
+    }
+
+    pub(super) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
+        let is_urgent = self.is_over_limit();
+        let due = self.evictable.values().take_while(|(_, due)| is_urgent || *due <= now);
         let is_unused = |frame: &FrameId| matches!(self.locations[frame.index()], FrameLocation::Memory(until) if until <= now);
-        let frame = self.evictable.values().copied().find(is_unused)?;
+        let frame = due.map(|(frame, _)| *frame).find(is_unused)?;
         self.remove_evictable(frame);
         self.set(frame, FrameLocation::Disk);
         Some(frame)
@@ -160,8 +213,11 @@ impl Residency {
         let resident = self.locations.iter().filter(|at| matches!(at, FrameLocation::Memory(_)));
         assert_eq!(self.count, resident.count(), "resident frames are counted");
         assert_eq!(self.evictable.len(), self.queue_positions.len(), "a frame is queued once");
-        for frame in self.evictable.values() {
-            assert!(self.is_resident(*frame), "only a resident frame waits for eviction");
+        for frame in self.evictable.values().map(|(frame, _)| frame).chain(&self.lent) {
+            assert!(
+                self.is_resident(*frame),
+                "only a resident frame is lent or waits for eviction"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::frames::FrameId;
 use crate::layout::{Geometry, HEADER};
 use crate::mapped::MappedStore;
 
-/// Interval between eviction checks while too many replicas are in RAM.
+/// Interval between eviction checks while replicas are in RAM that may leave it.
 const EVICT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The threads. Dropping this joins them.

@@ -165,7 +165,12 @@ fn lend<S: FrameStore>(
     let wanted = master.wanted_replicas(from, listing)?;
     let mut backup = backup.lock();
     if !backup.can_lend() {
-        return Err("it has --replica-memory, or its disk has failed, or it stops".to_owned());
+        return Err("its disk has failed, or it stops".to_owned());
+    }
+    let segments = listing.segments.iter().map(|segment| segment.id);
+    if let Some(bytes) = backup.memory_needed_to_lend(from, segments) {
+        let mebibytes = bytes.div_ceil(1 << 20);
+        return Err(format!("the log does not fit its --replica-memory; {mebibytes}MiB would do"));
     }
     // A standby keeps some freed frames. During a recovery, frames are few only for a while.
     if backup.has_few_frames() && !master.awaits_recovery() {

@@ -117,9 +117,11 @@ impl PowerPlan {
     /// Prepares a world that has no machines yet.
     pub(super) fn equip(&mut self, world: &mut World, has_moves: bool) {
         self.has_moves = has_moves;
-        // A backup whose frames may leave RAM lends none.
+        // A standby needs `--replica-memory` for the whole log, so some logs fit and others outgrow it.
         if world.standby_from.is_some() && self.rng.percent(85) {
-            self.options.replica_memory = None;
+            let segment = u64::from(world.config.settings.segment_size);
+            self.options.replica_memory =
+                self.options.replica_memory.map(|bytes| 8 * (bytes + segment));
         }
         let kinds = if self.options.sync_every.is_zero() { 2 } else { 4 };
         let draw = |_| FrameDisk {
