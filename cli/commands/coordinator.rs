@@ -16,6 +16,7 @@ use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::{Address, StopRequests};
 use ramkeep_wire::coordinator::Settings;
+use ramkeep_wire::ram::coordinator_bound;
 use ramkeep_wire::stop::StopTerms;
 use ramkeep_wire::{Party, PeerId};
 use rustix::process::Signal;
@@ -197,8 +198,9 @@ impl RunArgs {
             process::die_with(parent, Signal::KILL)?;
         }
         process::reserve_files_for_listeners(1);
-        process::report_machine(1, Size(0));
+        ramkeep_memory::release_large_buffers_on_free();
         let identity = credentials.watched_identity()?;
+        process::report_machine(1, Size(coordinator_bound(identity.has_tls())));
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(FailureKind::Credentials.with_message(
                 "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",

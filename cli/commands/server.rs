@@ -31,6 +31,7 @@ use ramkeep_rpc::{
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::coordinator::{Domain, Roles};
+use ramkeep_wire::ram::{RamLimits, ServerRam};
 use ramkeep_wire::stop::{StopTerms, Storage};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
@@ -101,6 +102,10 @@ impl ServerArgs {
         Roles { master: !self.no_master, backup: !self.no_backup }
     }
 
+    fn master_memory(&self) -> u64 {
+        if self.no_master { 0 } else { self.resources.memory.0 }
+    }
+
     fn role(&self) -> ProcessRole {
         if self.no_master { ProcessRole::Backup } else { ProcessRole::Server }
     }
@@ -154,22 +159,28 @@ impl ServerArgs {
     }
 
     /// Reports what this server needs. Warns if it would not fit when it is full, or has no disk.
-    fn check_machine(&self) {
-        let memory = if self.no_master { Size(0) } else { self.resources.memory };
+    fn check_machine(&self, identity: &Identity) {
         let found = geometry(&self.data).filter(|_| !self.no_backup);
         let size = found.map(|found| found.segment_size());
         let wanted = size.and_then(|size| Geometry::new(self.wanted_frames(size), size).ok());
         let frames = Size(wanted.map_or(0, |wanted| wanted.file_len() as u64));
-        let in_memory = machine::frames_in_memory(frames, self.disk.replica_memory, &self.data);
-        process::report_machine(
-            self.listen.len() as u64,
-            Size(memory.0.saturating_add(in_memory.0)),
-        );
+        let ram = ServerRam {
+            memory: self.master_memory(),
+            segment_size: size.unwrap_or(self.segment_size).into(),
+            frames: frames.0,
+            frames_place: machine::frames_place(&self.data, self.disk.replica_memory),
+            workers: self.resources.workers.into(),
+            listeners: self.listen.len() as u64,
+            has_tls: identity.has_tls(),
+        };
+        let bound = Size(ram.bound().div_ceil(1 << 20).saturating_mul(1 << 20));
+        process::report_machine(ram.listeners, bound);
         // A parent checks the machine once for all its children.
         if self.parent.is_some() {
             return;
         }
-        machine::check_capacity(memory, frames, self.disk.replica_memory, &self.data);
+        tracing::info!("this server takes at most {bound} of RAM");
+        machine::check_capacity(bound, frames, ram.frames_place, &self.data);
         if self.no_backup {
             self.disk.warn_of_no_effect("this server has --no-backup");
         } else {
@@ -229,7 +240,8 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::release_large_buffers_on_free();
     let pool = WorkerPool::start(args.resources.workers.into(), args.resources.poll)
-        .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?;
+        .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?
+        .with_limits(RamLimits::for_memory(args.master_memory()));
     let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
     if stopping::is_requested() {
         stopping::leave_to_exit(pool);
@@ -386,7 +398,7 @@ async fn serve(
     progress.listening = listen(args, pool, identity, &shell.router())?;
     let addresses = args.advertised(&progress.listening)?;
     let http = serve_http(args, &shell, identity)?;
-    args.check_machine();
+    args.check_machine(identity);
     // Ready before it joins, so that the start does not time out while no coordinator leads.
     process::systemd::ready("waiting for the coordinators");
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));

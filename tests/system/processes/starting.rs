@@ -253,6 +253,6 @@ fn a_server_says_at_its_start_what_is_wrong_with_its_container() {
     ));
     shop.await_log("box:0 is 127.0.0.1:0 here, which no other machine can reach");
     shop.await_log("small/s has 64MiB");
-    shop.await_log("make 320");
+    shop.await_log("these settings can take ");
     shop.await_log("the cgroup allows 100MiB");
 }

@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ramkeep_wire::ram::FramesPlace;
 use rustix::fs::{statfs, statvfs};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -84,9 +85,9 @@ pub fn warn_if_in_memory(directory: &Path) -> bool {
     is_in_memory
 }
 
-/// Warns if full masters, and full frames in `directory`, would not fit. This is no error, because
-/// both take memory only when data arrives.
-pub fn check_capacity(masters: Size, frames: Size, replica_memory: Option<Size>, directory: &Path) {
+/// Warns if processes with this `bound` of RAM, and full frames in `directory`, would not fit. This is no
+/// error, because both take memory only when data and clients arrive.
+pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: &Path) {
     let room = statvfs(directory).map(|found| Size(found.f_blocks.saturating_mul(found.f_frsize)));
     // A file system without a limit reports no blocks.
     if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
@@ -96,16 +97,15 @@ pub fn check_capacity(masters: Size, frames: Size, replica_memory: Option<Size>,
             directory.display()
         );
     }
-    let frames = frames_in_memory(frames, replica_memory, directory);
-    let flags = match replica_memory {
-        Some(_) if !is_in_memory(directory) => "--memory or --replica-memory",
-        _ => "--memory",
+    let remedy = match place {
+        FramesPlace::Memory => "lower --memory, keep --data out of tmpfs",
+        FramesPlace::Disk(Some(_)) => "lower --memory or --replica-memory",
+        FramesPlace::Disk(None) => "lower --memory",
     };
-    let sum = Size(masters.0.saturating_add(frames.0));
-    if let Some((limit, whose)) = memory_limit().filter(|(limit, _)| *limit < sum) {
+    if let Some((limit, whose)) = memory_limit().filter(|(limit, _)| *limit < bound) {
         tracing::warn!(
-            "{masters} for masters and {frames} of frames in memory make {sum}, but {whose} \
-             {limit}, so the system may kill a server as it fills: lower {flags}, or give it more"
+            "these settings can take {bound} of RAM, but {whose} {limit}, so the system may kill a \
+             server that is full or has a burst of requests: {remedy}, or give it more"
         );
     }
 }
@@ -119,13 +119,11 @@ pub(crate) fn memory_limit() -> Option<(Size, &'static str)> {
     limits.into_iter().filter_map(|(limit, whose)| Some((limit?, whose))).min()
 }
 
-/// The memory that full frames in `directory` need. On a disk that is `replica_memory`. Without it
-/// they need none, because the kernel takes their pages back when memory is short.
-pub fn frames_in_memory(frames: Size, replica_memory: Option<Size>, directory: &Path) -> Size {
-    match replica_memory {
-        _ if is_in_memory(directory) => frames,
-        Some(max) => frames.min(max),
-        None => Size(0),
+/// Where the frames in `directory` are.
+pub fn frames_place(directory: &Path, replica_memory: Option<Size>) -> FramesPlace {
+    match is_in_memory(directory) {
+        true => FramesPlace::Memory,
+        false => FramesPlace::Disk(replica_memory.map(|size| size.0)),
     }
 }
 

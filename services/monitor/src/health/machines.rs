@@ -69,7 +69,7 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
             others => format!("{} with {others} more beside it", all[0].process),
         };
         let text = format!(
-            "{who} needs {} when full, but the {whose} {}, so the system may kill a server",
+            "{who} can take {} of RAM, but the {whose} {}, so the system may kill a server",
             size_text(needed),
             size_text(limit)
         );
@@ -143,10 +143,10 @@ mod tests {
         };
         assert_eq!(found(&[(1, 1), (1, 2), (2, 1)]), [""; 0]);
         let cgroup =
-            "server 1 with 1 more beside it needs 6GiB when full, but the cgroup allows 4GiB";
+            "server 1 with 1 more beside it can take 6GiB of RAM, but the cgroup allows 4GiB";
         assert_eq!(found(&[(1, 1), (1, 1)]), [cgroup]);
         let machine =
-            "server 1 with 2 more beside it needs 9GiB when full, but the machine has 8GiB";
+            "server 1 with 2 more beside it can take 9GiB of RAM, but the machine has 8GiB";
         assert_eq!(found(&[(1, 1), (1, 2), (1, 3)]), [machine]);
     }
 

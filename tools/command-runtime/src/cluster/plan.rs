@@ -21,6 +21,7 @@ use ramkeep_cluster::{
 use ramkeep_coordinator::shell::files;
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
+use ramkeep_wire::ram::{ServerRam, coordinator_bound};
 
 use super::args::UpArgs;
 use super::ports::{coordinator_ports, server_ports};
@@ -142,11 +143,25 @@ fn add_server_flags(args: &UpArgs, server: &mut Planned) {
 
 /// Warns once for all children if memory or disk space is short. `frames` is a server's directory.
 fn warn_about_resources(args: &UpArgs, frames: &Path) {
-    let times = |size: Size, count: u32| Size(size.0.saturating_mul(count.into()));
-    let memory = times(args.resources.memory, args.servers);
-    let resident = args.disk.replica_memory;
-    let resident = resident.map(|each| times(each, args.servers + args.backups));
-    machine::check_capacity(memory, Size(bytes_of_frames(args)), resident, frames);
+    let backups = u64::from(args.servers + args.backups);
+    let has_tls = args.encrypt;
+    let server = ServerRam {
+        memory: args.resources.memory.0,
+        segment_size: segment_size(args).into(),
+        frames: bytes_of_frames(args) / backups.max(1),
+        frames_place: machine::frames_place(frames, args.disk.replica_memory),
+        workers: args.resources.workers.into(),
+        listeners: 1,
+        has_tls,
+    };
+    let bounds = [
+        (server.bound(), args.servers),
+        (ServerRam { memory: 0, ..server }.bound(), args.backups),
+        (coordinator_bound(has_tls), args.coordinators),
+    ];
+    let bounds = bounds.map(|(bound, count)| bound.saturating_mul(count.into()));
+    let bound = Size(bounds.into_iter().fold(0, u64::saturating_add));
+    machine::check_capacity(bound, Size(bytes_of_frames(args)), server.frames_place, frames);
     match &args.data {
         Some(data) => args.disk.warn_if_in_memory(data),
         None if machine::is_in_memory(frames) => {
