@@ -2,7 +2,9 @@
 //! ask for much and read nothing. A process must refuse or close, keep its memory bounded, and
 //! serve the next peer.
 
+mod cgroup;
 mod lying_coordinator;
+mod ram_bound;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};

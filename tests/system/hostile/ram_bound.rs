@@ -1,0 +1,223 @@
+//! Servers whose cgroups allow just their bound of RAM go through bursts, a takeover and a snapshot.
+//!
+//! `RAM_BOUND_MIB=2048` runs this with larger servers, and with the optimised binary.
+
+use std::io::Write;
+use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use ramkeep_client::blocking::{BlockingClient, BlockingTable};
+use ramkeep_cluster::Binary;
+use ramkeep_cluster::blocking::Supervised;
+use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_VALUE};
+use ramkeep_wire::ram::{FramesPlace, ServerRam};
+use ramkeep_wire::{ClientId, Party, TableId};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::cgroup::Cgroup;
+use super::{enveloped, greedy, greeted};
+use crate::harness::{
+    Apart, CommandOutput, Member, await_that, binary, is_gone, release_binary, spawn, suspend,
+};
+use crate::support::StopOnDrop;
+
+const MIB: u64 = 1 << 20;
+const SERVERS: usize = 4;
+/// The flags of `ramkeep bench` for bursts of large values.
+const LARGE: &str = "--table large --keys 8 --value-size 500000 --clients 200 --seconds 2";
+const LARGE_READS: &str = "--no-fill --workload read --depth 16";
+const LARGE_WRITES: &str = "--no-fill --workload write --depth 2";
+/// The connections to one server that stay idle, that never finish a request, and that never read.
+const IDLE: usize = 2_500;
+const UNFINISHED: usize = 100;
+const DEAF: usize = 400;
+
+/// The fields are dropped in their order.
+struct LimitedCluster {
+    servers: Vec<Apart>,
+    coordinator: Apart,
+    cgroups: Vec<Cgroup>,
+    data: TempDir,
+    binary: Binary,
+}
+
+impl LimitedCluster {
+    fn start(binary: Binary, memory: u64, bound: u64) -> Self {
+        let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let command = |line: &str, name: &str| {
+            let mut command = binary.command();
+            command.args(line.split(' ')).args(["--json", "--listen=127.0.0.1:0", "--data"]);
+            command.arg(data.path().join(name));
+            command
+        };
+        let start = |mut command| {
+            let process = Supervised::start(&mut command).unwrap();
+            Apart { member: Member::read(&process.line().unwrap().parse().unwrap()), process }
+        };
+        let coordinator = start(command("coordinator --new-cluster", "coordinator"));
+        let address = &coordinator.member.address;
+        let line = format!(
+            "server --coordinators {address} --memory {memory} --replica-memory {}",
+            replica_memory(memory)
+        );
+        let cgroups = Vec::from_iter((0..SERVERS).map(|_| Cgroup::new(bound)));
+        let servers = cgroups.iter().enumerate();
+        let servers =
+            servers.map(|(at, it)| start(it.run(&command(&line, &at.to_string())))).collect();
+        Self { servers, coordinator, cgroups, data, binary }
+    }
+
+    fn spawn(&self, line: &str) -> Child {
+        let mut command = self.binary.command();
+        command.args(line.split(' ')).args(["--json", "--deadline=60s", "--coordinators"]);
+        spawn(
+            command
+                .arg(&self.coordinator.member.address)
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped()),
+        )
+    }
+
+    fn json(&self, line: &str) -> Value {
+        CommandOutput(self.spawn(line).wait_with_output().unwrap()).json()
+    }
+
+    /// Runs a load in which no operation may fail.
+    fn bench(&self, flags: &str) {
+        let report = self.json(&format!("bench {flags}"));
+        println!("{flags}: {} op/s", report["throughput_per_s"]);
+        assert_eq!(report["errors"], 0, "{flags}: {report}");
+    }
+
+    fn owner_of(&self, table: &str) -> &Member {
+        let listed = self.json("table list");
+        let listed = listed["tables"].as_array().unwrap().iter().find(|it| it["name"] == table);
+        let mut servers = self.servers.iter().map(|server| &server.member);
+        servers.find(|server| listed.unwrap()["servers"][0] == server.id).unwrap()
+    }
+
+    /// Bursts of clients that work, beside thousands of connections that do not.
+    fn burst_beside_a_crowd(&self, large: TableId) {
+        let server = self.owner_of("large");
+        let from = Party::client(ClientId(900));
+        let unfinished = enveloped(Kind::DataRequest, server.party(), from, &vec![0; MAX_PAYLOAD]);
+        let requests = [
+            (IDLE, Vec::new()),
+            (UNFINISHED, unfinished[..20_000].to_vec()),
+            (DEAF, greedy(server.party(), from, large, 1).repeat(16)),
+        ];
+        let mut crowd = Vec::new();
+        for (count, request) in &requests {
+            crowd.extend((0..*count).map(|_| greeted(server, from)));
+            crowd.iter().rev().take(*count).for_each(|mut it| it.write_all(request).unwrap());
+        }
+        // This program stops reading from its rings.
+        let mut deaf = self.spawn(&format!("bench {LARGE} {LARGE_READS} --warm-up 60s"));
+        self.bench(&format!("{LARGE} {LARGE_READS} --transport unix"));
+        suspend(deaf.id().cast_signed());
+        self.bench(&format!("{LARGE} {LARGE_WRITES} --transport tcp"));
+        deaf.kill().unwrap();
+        deaf.wait().unwrap();
+    }
+
+    fn go_through_bursts(&self, overwrites: &str, large: TableId) {
+        self.bench(&format!("{LARGE} {LARGE_READS} --transport tcp"));
+        self.bench(&format!("{LARGE} {LARGE_WRITES} --transport shm"));
+        thread::scope(|scope| {
+            scope.spawn(|| self.bench(&format!("{overwrites} --no-fill")));
+            self.json(&format!("snapshot create {}", self.data.path().join("snapshot").display()));
+        });
+        let victim = self.owner_of("large");
+        await_that("its standby is ready", || {
+            let status = self.json("status");
+            let mut standbys = status["standbys"].as_array().unwrap().iter();
+            standbys.any(|it| it["master"] == victim.id && it["state"] == "ready")
+        });
+        victim.kill();
+        await_that("it has taken over", || self.owner_of("large").id != victim.id);
+        self.burst_beside_a_crowd(large);
+    }
+}
+
+/// What a standby needs for a log of any length.
+fn replica_memory(memory: u64) -> u64 {
+    memory / 8 * 9 + 16 * MIB
+}
+
+fn value_of(key: u64) -> Vec<u8> {
+    key.to_le_bytes().repeat(1_000)
+}
+
+fn fill(table: &BlockingTable, keys: u64) {
+    for batch in Vec::from_iter(0..keys).chunks(64) {
+        let items = Vec::from_iter(batch.iter().map(|key| (key.to_string(), value_of(*key))));
+        assert!(table.multi_write(&items).iter().all(Result::is_ok));
+    }
+}
+
+#[test]
+#[ignore = "needs root, for cgroups that limit memory"]
+fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
+    let chosen = std::env::var("RAM_BOUND_MIB").ok().map(|it| it.parse::<u64>().unwrap());
+    let memory = chosen.unwrap_or(128) * MIB;
+    let settings = ServerRam {
+        memory,
+        segment_size: 2 * MIB,
+        frames: 4 * memory,
+        frames_place: FramesPlace::Disk(Some(replica_memory(memory))),
+        workers: 1,
+        listeners: 1,
+        has_tls: false,
+    };
+    let bound = settings.bound().next_multiple_of(MIB);
+    ramkeep_command_runtime::machine::raise_file_limit().unwrap();
+    let cluster =
+        LimitedCluster::start(chosen.map_or_else(binary, |_| release_binary()), memory, bound);
+    cluster.json(&format!("status --wait-whole --servers {SERVERS}"));
+    let doctor = cluster.spawn("doctor").wait_with_output().unwrap();
+    assert!(!CommandOutput(doctor).stdout().contains("the cgroup allows"));
+
+    // Two tables fill the masters to about half.
+    let keys = (memory - 16 * MIB) * 7 / 8 / 8_000;
+    let client = BlockingClient::connect([&cluster.coordinator.member.address]).unwrap();
+    let client = client.with_deadline(Duration::from_secs(60));
+    let kept = client.create_spread_table("kept").unwrap();
+    fill(&kept, keys);
+    let overwrites =
+        format!("--spread --keys {keys} --value-size 8000 --workload write --depth 32 --seconds 3");
+    cluster.bench(&overwrites);
+    let large = client.create_table("large").unwrap();
+    // So all bursts hit one server.
+    cluster.json("balance off");
+    cluster.bench("--table large --keys 8 --value-size 500000 --seconds 1");
+    large.write("big", vec![7; MAX_VALUE]).unwrap();
+
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_over);
+        let cgroups = &cluster.cgroups;
+        scope.spawn(|| {
+            let mut peak = 0;
+            while !is_over.load(Relaxed) {
+                peak = cgroups.iter().map(Cgroup::pinned).fold(peak, u64::max);
+                thread::sleep(Duration::from_millis(10));
+            }
+            println!("a server pinned {} MiB, and its bound is {} MiB", peak / MIB, bound / MIB);
+        });
+        cluster.go_through_bursts(&overwrites, large.id());
+    });
+
+    assert_eq!(Vec::from_iter(cluster.cgroups.iter().map(Cgroup::kills)), [0; SERVERS]);
+    let gone = cluster.servers.iter().filter(|server| is_gone(server.member.pid)).count();
+    let status = cluster.json("status");
+    let up = status["servers"].as_array().unwrap().iter().filter(|it| it["state"] == "up");
+    let first_ids = up.filter(|it| it["id"].as_u64() <= Some(SERVERS as u64));
+    assert_eq!((gone, first_ids.count()), (1, SERVERS - 1), "{status}");
+    for key in 0..keys {
+        assert!(kept.read(key.to_string()).unwrap().unwrap().value[..] == value_of(key));
+    }
+}
