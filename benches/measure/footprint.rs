@@ -1,13 +1,15 @@
 //! All RAM that three copies of the same objects take: in a cluster as `ramkeep up` starts it, and
 //! in redis with two replicas. Both are counted empty, after loading, and after overwrites. The
-//! cluster is also counted during the overwrites, at its peak.
+//! cluster is also counted during the overwrites, at its peak. A second one has `--replica-memory`.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::connect;
 use ramkeep_benches::resp::Connection;
@@ -22,8 +24,10 @@ const BATCH: u64 = 1_000;
 const LAPS: f64 = 1.5;
 /// The pause between two counts during the overwrites.
 const PEAK_PAUSE: Duration = Duration::from_millis(500);
+/// Enough for a standby of the masters of `ramkeep up`.
+const REPLICA_MEMORY: &str = "--replica-memory 304MiB";
 
-pub(crate) fn run() -> BenchResult<()> {
+pub(crate) fn run(disk: &Path) -> BenchResult<()> {
     print_head("objects | ramkeep, MiB | its frames, MiB | redis, MiB | ratio");
     let cluster = BenchCluster::start("--replicas 2")?.without_balancing()?;
     let (primary, redis) = redis::start()?;
@@ -42,10 +46,28 @@ pub(crate) fn run() -> BenchResult<()> {
     let name = format!("{count}, during overwrites");
     print_counts(&name, peak, Footprint::settled(&theirs)?);
     print_row(&format!("{count}, overwritten"), &ours, &theirs)?;
+    drop(cluster);
+    with_replica_memory(disk, &load, &theirs)?;
     println!(
         "\nA master needs {overhead:.1} bytes per object above key and value, its index included."
     );
     Ok(())
+}
+
+fn with_replica_memory(disk: &Path, load: &str, theirs: &[u32]) -> BenchResult<()> {
+    let directory = on_disk(disk)?;
+    let data = as_word(directory.path())?;
+    let flags = format!("--replicas 2 {REPLICA_MEMORY} --new-cluster --data {data}");
+    let cluster = BenchCluster::start(&flags)?.without_balancing()?;
+    cluster.fill(OBJECTS, VALUE_BYTES as u64)?;
+    cluster.age(load, LAPS)?;
+    let name = format!("{}, overwritten, with `{REPLICA_MEMORY}`", short(OBJECTS as f64));
+    print_row(&name, &cluster.all_pids(), theirs)?;
+    let status = cluster.run("status")?;
+    match status["standbys"].as_array().into_iter().flatten().all(|it| it["state"] == "ready") {
+        true => Ok(()),
+        false => Err(format!("a standby is not ready: {}", status["standbys"]).into()),
+    }
 }
 
 fn print_row(name: &str, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {

@@ -45,12 +45,17 @@ enum Benchmark {
     Network,
     /// The time of each repair
     Repair(repair::RepairArgs),
+    /// The outage and the throughput with and without `--replica-memory`, in a folder on a disk
+    ReplicaMemory { data: String },
     /// Repairs with other sizes and loads, in a folder on a disk. Needs root and iproute2
     RepairEdges { data: String },
     /// Placements and throughput through restarts, a kill, a join and a drain, in a folder on a disk
     Ageing { data: PathBuf },
-    /// The RAM of three copies
-    Footprint,
+    /// The RAM of three copies, also with frames in DATA on a disk. Needs fincore
+    Footprint {
+        #[arg(default_value = "target")]
+        data: PathBuf,
+    },
     /// Overwrites in more and less full masters
     Utilization,
 }
@@ -68,9 +73,10 @@ fn main() -> ExitCode {
         Benchmark::Bullmq => bullmq::run(),
         Benchmark::Network => network::run(),
         Benchmark::Repair(args) => repair::run(&args),
+        Benchmark::ReplicaMemory { data } => repair::replica_memory(&data),
         Benchmark::RepairEdges { data } => repair::edges(&data),
         Benchmark::Ageing { data } => ageing::run(&data),
-        Benchmark::Footprint => footprint::run(),
+        Benchmark::Footprint { data } => footprint::run(&data),
         Benchmark::Utilization => utilization::run(),
     };
     let Err(failure) = outcome else { return ExitCode::SUCCESS };

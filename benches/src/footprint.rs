@@ -6,6 +6,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ impl Footprint {
             let status = read("status")?;
             let page_tables = status.lines().find_map(|line| bytes(line, "VmPTE:"));
             sum.processes += mapped(&read("smaps")?, data) + page_tables.unwrap_or(0);
-            sum.files += data.map_or(Ok(0), |data| allocated(Path::new(data)))?;
+            sum.files += data.map_or(Ok(0), |data| resident(Path::new(data)))?;
         }
         Ok(sum)
     }
@@ -86,13 +87,17 @@ fn bytes(line: &str, name: &str) -> Option<u64> {
     Some(kib.trim().parse::<u64>().ok()? << 10)
 }
 
-/// Bytes of the blocks of all files in a directory in tmpfs.
-fn allocated(directory: &Path) -> BenchResult<u64> {
-    if !is_in_memory(directory)? {
-        return Err(format!("{} must lie in tmpfs", directory.display()).into());
+/// The bytes in RAM of all files in a directory. On a disk, `fincore` of util-linux counts them.
+fn resident(directory: &Path) -> BenchResult<u64> {
+    let files = fs::read_dir(directory)?.map(|file| Ok(file?.path()));
+    let files = files.collect::<BenchResult<Vec<_>>>()?;
+    if is_in_memory(directory)? {
+        return files.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum();
     }
-    let files = fs::read_dir(directory)?;
-    files.map(|file| Ok(file?.metadata()?.blocks() * 512)).sum()
+    let flags = ["--bytes", "--noheadings", "--raw", "--output=RES"];
+    let counted = Command::new("fincore").args(flags).args(files).output();
+    let counted = counted.map_err(|error| format!("cannot run fincore: {error}"))?;
+    String::from_utf8(counted.stdout)?.lines().map(|bytes| Ok(bytes.parse::<u64>()?)).sum()
 }
 
 #[cfg(test)]

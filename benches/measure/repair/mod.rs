@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::{Parser, value_parser};
 use ramkeep_benches::redis::Rival;
 use ramkeep_benches::region::EmulatedRegion;
-use ramkeep_benches::{BenchResult, cell, median, print_head, print_table, range};
+use ramkeep_benches::{BenchResult, cell, median, print_head, print_table, range, short};
 use ramkeep_command_runtime::network::LinkShape;
 use ramkeep_command_runtime::{Size, units};
 
@@ -30,6 +30,9 @@ pub(crate) struct RepairArgs {
     /// Memory of each master [default: 180 bytes for each object of the cluster, and at least 128MiB]
     #[arg(long)]
     memory: Option<Size>,
+    /// The servers' flag of this name
+    #[arg(long)]
+    replica_memory: Option<Size>,
     /// Run this many tasks at full speed, instead of 2,000 operations a second
     #[arg(long, requires = "no_redis")]
     tasks: Option<usize>,
@@ -140,6 +143,30 @@ pub(crate) fn edges(data: &str) -> BenchResult<()> {
     Ok(())
 }
 
+/// Kills and restarts servers with and without `--replica-memory`, at two sizes.
+pub(crate) fn replica_memory(data: &str) -> BenchResult<()> {
+    print_head("objects | `--replica-memory` | outage, s | range, s | A, 50 x 16, op/s");
+    for objects in [1_500_000, 6_000_000] {
+        let flags = ["repair", "--data", data, &format!("--objects={objects}")];
+        let mut args = RepairArgs::parse_from(flags);
+        let enough = Size((ours::memory(&args).0 / 8 * 9).next_multiple_of(1 << 20));
+        for limit in [None, Some(enough)] {
+            args.replica_memory = limit;
+            let (outages, rate) = runtime()?.block_on(ours::outages_and_rate(&args))?;
+            let limit = limit.map_or("none".to_owned(), |limit| limit.to_string());
+            let cells = [
+                short(objects.into()),
+                limit,
+                cell(median(outages.clone()), 2),
+                range(&outages, 2),
+                short(rate),
+            ];
+            println!("| {} |", cells.join(" | "));
+        }
+    }
+    Ok(())
+}
+
 /// The median of some times. NaN if there is none.
 fn seconds(times: impl IntoIterator<Item = Duration>) -> f64 {
     median(times.into_iter().map(|time| time.as_secs_f64()))
@@ -152,7 +179,9 @@ fn measure_ours(args: &RepairArgs) -> BenchResult<Vec<Measured>> {
         let shape = LinkShape { round_trip, mbit: None };
         region.insert(EmulatedRegion::make()?).network.shape(shape)?;
     }
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    runtime.block_on(ours::measure(args, region.as_ref()))
+    runtime()?.block_on(ours::measure(args, region.as_ref()))
+}
+
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
 }

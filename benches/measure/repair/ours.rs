@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::{FILL_ONLY, program, run};
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::region::EmulatedRegion;
+use ramkeep_benches::{BenchResult, figure, median};
 use ramkeep_client::{Client, PollMode, Table, Transport};
 use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::state;
@@ -17,6 +17,7 @@ use ramkeep_monitor::repair::DataAmount;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
 use ramkeep_wire::standby::RESTART_GRACE;
 use serde_json::Value;
+use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::load::{RepairLoad, key};
@@ -53,6 +54,8 @@ struct RepairBench<'a> {
     /// The flags with which a command reaches the cluster.
     connect: String,
     table: Table,
+    /// It outlives the cluster.
+    _directory: TempDir,
 }
 
 /// Fills a new cluster, and measures all rounds on it.
@@ -60,12 +63,56 @@ pub(super) async fn measure(
     args: &RepairArgs,
     region: Option<&EmulatedRegion>,
 ) -> BenchResult<Vec<Measured>> {
+    let mut bench = start(args, region).await?;
+    let mut all = Vec::new();
+    for round in 0..args.rounds as usize {
+        for event in EVENTS {
+            all.extend(bench.measure(event, round % 3).await?);
+        }
+    }
+    bench.until_at_rest().await?;
+    Ok(all)
+}
+
+/// The seconds of the outage after each kill of a server, and then the throughput.
+pub(super) async fn outages_and_rate(args: &RepairArgs) -> BenchResult<(Vec<f64>, f64)> {
+    let mut bench = start(args, None).await?;
+    let mut outages = Vec::new();
+    for victim in (0..3).cycle().take(args.rounds as usize) {
+        bench.until_at_rest().await?;
+        let mut load = bench.start_load();
+        sleep(WARM_UP).await;
+        let began = Instant::now();
+        let spans = bench.lose_server(Event::Restart, victim).await?;
+        outages.push((spans[0].served.start - began).as_secs_f64());
+        load.finish().await?;
+    }
+    bench.until_at_rest().await?;
+    let load = format!(
+        "bench --keys {} --no-fill --workload a --clients 50 --depth 16 --seconds 3",
+        args.objects
+    );
+    let rates = (0..args.rounds).map(|_| Ok(figure(&bench.run(&load)?, "/throughput_per_s")));
+    Ok((outages, median(rates.collect::<BenchResult<Vec<f64>>>()?)))
+}
+
+/// The `--memory` of each server.
+pub(super) fn memory(args: &RepairArgs) -> Size {
+    args.memory.unwrap_or(Size(MIN_MEMORY.max(args.objects * MEMORY_PER_OBJECT)))
+}
+
+/// Starts a cluster, and fills it.
+async fn start<'a>(
+    args: &'a RepairArgs,
+    region: Option<&EmulatedRegion>,
+) -> BenchResult<RepairBench<'a>> {
     let objects = args.objects;
     let directory = on_disk(&args.data)?;
     let data = Some(directory.path().join("cluster"));
     let mut up =
         UpArgs { servers: 3, port: PORT, data, transport: Transport::Tcp, ..UpArgs::default() };
-    up.resources.memory = args.memory.unwrap_or(Size(MIN_MEMORY.max(objects * MEMORY_PER_OBJECT)));
+    up.resources.memory = memory(args);
+    up.disk.replica_memory = args.replica_memory;
     let hosts = region.map(|region| region.place(&mut up)).unwrap_or_default();
     let mut plan = plan_cluster(&up, &Global::default(), &hosts)?;
     for process in plan.coordinators.iter_mut().chain(&mut plan.servers) {
@@ -81,16 +128,9 @@ pub(super) async fn measure(
     }
     let client = builder.transport(Transport::Tcp).poll_mode(PollMode::Never).connect().await?;
     let table = client.create_spread_table("bench").await?;
-    let mut bench = RepairBench { args, objects, cluster, connect, table };
+    let bench = RepairBench { args, objects, cluster, connect, table, _directory: directory };
     bench.run(&format!("bench --keys {objects} --value-size {VALUE_BYTES} {FILL_ONLY}"))?;
-    let mut all = Vec::new();
-    for round in 0..args.rounds as usize {
-        for event in EVENTS {
-            all.extend(bench.measure(event, round % 3).await?);
-        }
-    }
-    bench.until_at_rest().await?;
-    Ok(all)
+    Ok(bench)
 }
 
 /// The time that the model of `docs/sizing.md` gives, if each of the three masters has this `share`.
