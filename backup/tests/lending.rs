@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use ramkeep_backup::{Backup, DiskOptions, FrameStore, MappedStore, MemoryStore, mutants};
+use ramkeep_backup::{Backup, FrameStore, MappedStore, MemoryStore, mutants};
 use ramkeep_memory::SharedFile;
 use ramkeep_wire::replicate::ReplicateStatus;
 use ramkeep_wire::*;
