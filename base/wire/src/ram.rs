@@ -62,7 +62,7 @@ impl RamLimits {
             local_buffers: part(memory, 16, 8, 128),
             waits: part(memory, 16, 8, 64),
             move_backlog: part(memory, 16, 8, 32),
-            departures: part(memory, 32, 4, 16),
+            departures: part(memory, 16, 4, 16),
             side_memory: memory / 16,
         }
     }
