@@ -17,7 +17,7 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::{Balancing, Move};
-use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
+use ramkeep_wire::order::{Estimate, LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion,
@@ -276,6 +276,8 @@ pub enum Command {
     SpreadTable { name: String, by: Principal },
     /// Changes the placement of tables. One that begins to spread no longer lies together with others.
     SetPlacement { tables: Vec<TableId>, placement: Placement },
+    /// Records about how much memory the data of these masters takes.
+    RecordSizes(Vec<(ServerId, Estimate)>),
 }
 
 impl Command {
@@ -290,6 +292,7 @@ impl Command {
                 | Self::ExpireClientLease { .. }
                 | Self::RaiseFloor { .. }
                 | Self::CheckJournals
+                | Self::RecordSizes(_)
         )
     }
 
@@ -328,6 +331,7 @@ impl Command {
             Self::CreateOnOneMaster { .. }
             | Self::SpreadTable { .. }
             | Self::SetPlacement { .. } => ProtocolVersion::V17,
+            Self::RecordSizes(_) => ProtocolVersion::V18,
             _ => ProtocolVersion::V12,
         }
     }

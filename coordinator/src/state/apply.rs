@@ -106,6 +106,7 @@ impl State {
             | Command::SetMinReplicas { .. }
             | Command::ServerDiverged { .. }
             | Command::EndProbation { .. }
+            | Command::RecordSizes { .. }
             | Command::ForgetServer { .. } => self.apply_to_servers(command),
             Command::PlanRecovery { .. }
             | Command::AssignRecovery { .. }
@@ -276,6 +277,7 @@ impl State {
                 self.diverged.add(address, server);
             }
             Command::EndProbation(server) => changed = standing.end_probation(server),
+            Command::RecordSizes(ref sizes) => self.sizes.record(sizes, servers),
             Command::ForgetServer(server) => {
                 if let Some(gone) = standing.forget_retired(server, servers, tables) {
                     self.forget_servers(gone);

@@ -37,7 +37,7 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 9] {
+    fn later_parts(&self) -> [Vec<u8>; 10] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
@@ -48,6 +48,7 @@ impl State {
             encode(&self.diverged),
             encode(&self.standing),
             encode(&self.placements),
+            encode(&self.sizes),
         ]
     }
 
@@ -74,6 +75,7 @@ impl State {
         state.diverged = take_part(&mut rest)?;
         state.standing = take_part(&mut rest)?;
         state.placements = take_part(&mut rest)?;
+        state.sizes = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

@@ -30,6 +30,7 @@ mod placements;
 mod recoveries;
 mod replacing;
 mod servers;
+mod sizes;
 mod standing;
 mod tables;
 mod together;
@@ -66,6 +67,7 @@ pub use placements::Placements;
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
 pub use servers::{RecordedEpoch, Server, Servers};
+pub use sizes::MasterSizes;
 pub use tables::{TableRecord, Tables};
 pub(crate) use tables::{check_renames, grant, takeover_of, width};
 
@@ -119,6 +121,8 @@ pub struct State {
     standing: standing::Standing,
     #[serde(skip)]
     placements: Placements,
+    #[serde(skip)]
+    sizes: MasterSizes,
 }
 
 impl State {
@@ -199,6 +203,11 @@ impl State {
     #[must_use]
     pub fn recoveries(&self) -> &PlannedRecoveries {
         &self.recoveries
+    }
+
+    #[must_use]
+    pub fn master_sizes(&self) -> &MasterSizes {
+        &self.sizes
     }
 
     /// The losses that operators have accepted.

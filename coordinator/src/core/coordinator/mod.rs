@@ -31,7 +31,7 @@ use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
 use super::moves::{Handbacks, MoveSearch, MoveWork, Planner, TableSizes};
 use super::publishing::Publisher;
-use super::recovery::{Partitioning, Recoveries};
+use super::recovery::{Partitioning, Recoveries, SizeRecorder};
 use super::replacements::Replacements;
 use super::retirement::Retirement;
 use super::standbys::Standbys;
@@ -73,6 +73,7 @@ struct LeaderState {
     handbacks: Handbacks,
     move_search: MoveSearch,
     planner: Planner,
+    size_recorder: SizeRecorder,
     sizes: TableSizes,
     growth: GrowthOrders,
     standbys: Standbys,

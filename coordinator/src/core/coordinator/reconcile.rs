@@ -65,6 +65,11 @@ impl Coordinator {
         for command in self.leader.retirement.poll(self.now, &self.state, &self.leader.copies) {
             self.propose(&command, Origin::Own);
         }
+        let mut recorder = std::mem::take(&mut self.leader.size_recorder);
+        if let Some(command) = recorder.poll(&self.view()) {
+            self.propose(&command, Origin::Own);
+        }
+        self.leader.size_recorder = recorder;
         self.check_claims();
         self.fence();
         self.advance_recoveries();

@@ -28,7 +28,7 @@ use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
 use super::budget::{Allotment, PlanNeeds, PlanResources};
-use super::partitions::{self, LostTable, Share};
+use super::partitions::{self, Candidate, LostTable, Share};
 use super::progress::{AttemptStatus, Obstacle, RecoveryProgress};
 use super::queries::RecoveryRound;
 use super::text::size;
@@ -123,6 +123,18 @@ impl RecoveryProgress {
         })
     }
 
+    /// About the memory that the log's data takes. A log of unknown size counts as a full master.
+    pub(super) fn rough_size(
+        &self,
+        master: ServerId,
+        report: Option<&Heartbeat>,
+        view: &RecoveryView<'_>,
+    ) -> u64 {
+        let size = last_size(master, report, view).map(|size| size.bytes);
+        let memory = || view.state.servers().by_id(master).map_or(0, |server| server.memory);
+        size.or(self.found.map(|found| found.bytes)).unwrap_or_else(memory)
+    }
+
     /// Plans the tablets that are down, if the log's end is known and it can be replayed now.
     pub(super) fn plan(
         &mut self,
@@ -149,13 +161,15 @@ impl RecoveryProgress {
         // If the size is not exact, the recovery masters decide whether there is room.
         let has_shrunk = self.has_shrunk || view.state.losses().of(master).is_some();
         let is_exact = self.measured.is_some() || !has_shrunk;
-        // A leader that was elected after the crash has no heartbeat. The log's length includes
-        // dead entries, so it guides the plan, but is no reason to refuse one.
-        let takes = known.unwrap_or(found.bytes);
-        // Add a margin, because hashes split the log unevenly.
-        let bytes = takes + (takes >> (MARGIN_SHIFT - self.refusals.min(MAX_REFUSALS)));
-        let objects = stats.map_or(0, |stats| stats.objects);
+        // A leader that was elected after the crash has no heartbeat. A recorded size may be old, and a
+        // log's length includes dead entries. So they guide the plan, but are no reason to refuse one.
+        let size = last_size(master, report, view);
+        let takes = self.measured.or(size.map(|size| size.bytes)).unwrap_or(found.bytes);
+        let objects = size.map_or(0, |size| size.objects);
         let candidates = view.candidates(budget, &self.overstated);
+        let part = self.rough_size(master, report, view) as f64 / budget.all_logs.max(1) as f64;
+        let idle = partitions::idle_masters(&candidates, part);
+        let bytes = self.with_margin(takes, candidates.first().filter(|_| idle == 1));
         let standby = self.standby(master, known, &candidates, view);
         // After a cold start, the first master that is ready would otherwise get all tablets.
         if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_TIMEOUT {
@@ -164,7 +178,8 @@ impl RecoveryProgress {
         if candidates.is_empty() {
             return self.mark_stuck(view.now, master, no_master(view));
         }
-        let scatter = || partitions::choose(&candidates, bytes, objects, view.partition_bytes());
+        let scatter =
+            || partitions::choose(&candidates, idle, bytes, objects, view.partition_bytes());
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|candidate| candidate.free).sum();
         if known.is_some() && is_exact && free < takes {
@@ -175,23 +190,24 @@ impl RecoveryProgress {
         if let Some(why) = self.awaits_frames(master, frames, budget, view) {
             return self.wait(view, why);
         }
-        let allotted = PlanResources {
-            shares: Vec::from_iter(masters.iter().map(|share| Allotment {
-                by: share.by,
-                bytes: share.of(bytes, &masters),
-                free_before: view.free_memory(share.by).unwrap_or(u64::MAX),
-            })),
-            frames,
-        };
+        let allotted = allot(bytes, frames, &masters, view);
         // The next recovery in this round must see what this plan takes.
         budget.add(master, PlanNeeds::AtMost(allotted.clone()));
         self.allotted = Some(allotted);
-        let whole = stats.map(|_| Estimate { bytes, objects });
+        let whole = size.map(|_| Estimate { bytes, objects });
         self.divide_estimate(whole.filter(|_| !has_shrunk), &masters, view);
         self.obstacle = None;
         self.measured = None;
         let whole_limit = partitions::whole_table_limit(&candidates, &masters, bytes);
         self.propose_plan(master, &masters, whole_limit, round);
+    }
+
+    /// Adds a margin to what a log `takes`, because hashes split it unevenly. If one master is to get it
+    /// `alone`, the margin must not be the reason for a split.
+    fn with_margin(&self, takes: u64, alone: Option<&Candidate>) -> u64 {
+        let bytes = takes + (takes >> (MARGIN_SHIFT - self.refusals.min(MAX_REFUSALS)));
+        let room = alone.map(Candidate::holds).filter(|room| *room >= takes && self.refusals == 0);
+        room.map_or(bytes, |room| bytes.min(room))
     }
 
     /// Gives each master its share of the `whole` size, unless the attempts must measure.
@@ -244,6 +260,27 @@ impl RecoveryProgress {
             round.propose(master, Command::PlanRecovery { master, end, parts });
         }
     }
+}
+
+/// The needs of a plan in which these masters share `bytes`.
+fn allot(bytes: u64, frames: u64, masters: &[Share], view: &RecoveryView<'_>) -> PlanResources {
+    let shares = masters.iter().map(|share| Allotment {
+        by: share.by,
+        bytes: share.of(bytes, masters),
+        free_before: view.free_memory(share.by).unwrap_or(u64::MAX),
+    });
+    PlanResources { shares: shares.collect(), frames }
+}
+
+/// The size of a master's data by its last `report`, or else as it was recorded.
+fn last_size(
+    master: ServerId,
+    report: Option<&Heartbeat>,
+    view: &RecoveryView<'_>,
+) -> Option<Estimate> {
+    let stats = report.and_then(|report| report.master);
+    let reported = stats.map(|stats| Estimate { bytes: stats.takes(), objects: stats.objects });
+    reported.or_else(|| view.state.master_sizes().of(master))
 }
 
 /// Why a log that `takes` this much memory is not replayed, while the `masters` have so much `free`.

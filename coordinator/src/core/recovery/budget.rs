@@ -41,6 +41,8 @@ pub(super) struct Budget {
     pub(super) frames: u64,
     /// The first crashed master whose log is being replayed.
     pub(super) first: Option<ServerId>,
+    /// About the bytes of all logs that are down.
+    pub(super) all_logs: u64,
     /// The needs of some plan are unknown.
     pub(super) unknown: bool,
 }

@@ -38,6 +38,7 @@ mod frames;
 mod partitions;
 mod progress;
 mod queries;
+mod recording;
 mod replay;
 mod report;
 mod rescued;
@@ -57,6 +58,7 @@ use ramkeep_wire::{AttemptId, ClientId, Micros, ProtocolVersion, ServerId};
 
 pub(super) use self::forecast::{shortage_without, shortages};
 pub(super) use self::partitions::Partitioning;
+pub(super) use self::recording::SizeRecorder;
 use super::effects::LeaderEffect;
 use super::view::LeaderView;
 use crate::limits::{MAX_SEARCHES, SHORT_RETRY_DELAY};
@@ -199,6 +201,10 @@ impl Recoveries {
             }
         }
         view.budget_adoptions(&mut budget);
+        let size = |(master, progress): (&ServerId, &RecoveryProgress)| {
+            progress.rough_size(*master, self.reports.get(master), view)
+        };
+        budget.all_logs = self.active.iter().map(size).fold(0, u64::saturating_add);
         self.queries.remove_crashed(view);
         let mut round = RecoveryRound {
             view,

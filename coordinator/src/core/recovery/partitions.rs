@@ -13,7 +13,7 @@
 //! A small table that belongs on one master goes to one as a whole, so that no move has to gather it.
 //!
 //! Each recovery master reads the whole log. More masters divide only the appending, the indexing and
-//! the replication, so a small log goes to one.
+//! the replication, so a small log goes to one. So does each log of a cold start, where no master is idle.
 //!
 //! # Invariants
 //! 1. The pieces of a tablet cover it completely, and are all in one command.
@@ -37,6 +37,9 @@ use crate::state::{grant, width};
 const WHOLE_IN_MARGIN_DIVISOR: u64 = 32;
 /// A table of this size is replayed in too short a time to be worth splitting.
 const MIN_WHOLE_BYTES: u64 = 8 << 20;
+
+/// A log gets a further master only if it has work for most of one.
+const ROUNDING: f64 = 0.25;
 
 /// A master that could replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +86,7 @@ pub(super) type Parts = Vec<(Vec<TabletGrant>, ServerId)>;
 
 impl Candidate {
     /// Bytes that the master can both replay and replicate.
-    fn holds(&self) -> u64 {
+    pub(super) fn holds(&self) -> u64 {
         self.free.min(self.copied)
     }
 }
@@ -117,19 +120,24 @@ pub(super) fn share_machines(
     candidates.sort_by_key(|master| (master.copied == 0, master.busy, master.lacks_cores));
 }
 
+/// The masters with cores that the other logs leave to one which is this `part` of all that are down.
+pub(super) fn idle_masters(candidates: &[Candidate], part: f64) -> u64 {
+    let with_cores = candidates.iter().filter(|master| !master.lacks_cores).count();
+    ((with_cores as f64 * part + ROUNDING) as u64).max(1)
+}
+
 /// Chooses recovery masters from the ranked `candidates`. Takes one for each partition that the
-/// log's size asks for, as far as they have cores or `partition_bytes` is given, and more if they lack
+/// log's size asks for, as far as so many are `idle` or `partition_bytes` is given, and more if they lack
 /// room. If equal shares never fit, takes all, weighted by room.
 pub(super) fn choose(
     candidates: &[Candidate],
+    idle: u64,
     bytes: u64,
     objects: u64,
     partition_bytes: Option<u64>,
 ) -> Vec<Share> {
-    let with_cores = candidates.iter().filter(|master| !master.lacks_cores).count();
     let by_size = bytes.div_ceil(PARTITION_BYTES).max(objects.div_ceil(PARTITION_OBJECTS));
-    let wanted =
-        partition_bytes.map_or(by_size.min(with_cores as u64), |size| bytes.div_ceil(size));
+    let wanted = partition_bytes.map_or(by_size.min(idle), |size| bytes.div_ceil(size));
     let most = candidates.len().min(MAX_PARTITIONS);
     let least = usize::try_from(wanted).unwrap_or(usize::MAX).clamp(1, most.max(1));
     let fits = |count: &usize| {
@@ -327,6 +335,26 @@ mod tests {
 
     fn spread(tablets: usize) -> impl Fn(TableId) -> LostTable {
         move |_| LostTable { tablets, whole: None }
+    }
+
+    /// The choice for the only log that is down.
+    fn choose(all: &[Candidate], bytes: u64, objects: u64, partition: Option<u64>) -> Vec<Share> {
+        super::choose(all, idle_masters(all, 1.0), bytes, objects, partition)
+    }
+
+    #[test]
+    fn a_log_is_split_only_among_masters_that_no_other_needs() {
+        let free = 8 << 30;
+        let master = |id| Candidate {
+            server: ServerId(id),
+            free,
+            copied: free,
+            busy: 0,
+            lacks_cores: false,
+        };
+        let all = [1, 2, 3, 4, 5].map(master);
+        let masters = |part| super::choose(&all, idle_masters(&all, part), 4 << 30, 0, None).len();
+        assert_eq!([0.01, 0.2, 0.3, 0.5, 0.99].map(masters), [1, 1, 1, 2, 5]);
     }
 
     #[test]
