@@ -19,9 +19,11 @@ const MIN_PART: usize = 4 << 10;
 const MIN_PULLED: usize = 4 * MIN_PART;
 /// Number of parts per window, so that a slow link gets small parts.
 const PARTS_PER_WINDOW: usize = 8;
-/// A source that answers this quickly is *near*. It gets one pull at a time, because further pulls
-/// would only keep its worker from its clients.
+/// A source that answers this quickly is *near*.
 const NEAR_RTT: Duration = Duration::from_micros(500);
+/// The parts that a near source has under way: it builds one, while the target replays another. Further
+/// ones would only keep its worker from its clients.
+pub(super) const NEAR_PULLS: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct PulledPart {
@@ -89,8 +91,11 @@ impl Puller {
         if self.has_all || now < self.resume_at {
             return false;
         }
-        if !has_windows || self.has_gap || self.received == 0 || self.is_near() {
+        if !has_windows || self.has_gap || self.received == 0 {
             return self.sent.is_empty() && self.backlog <= reserve;
+        } else if self.is_near() {
+            let has_room = self.sent.len() + self.arrived.len() < NEAR_PULLS;
+            return has_room || (self.sent.is_empty() && self.backlog <= reserve);
         }
         let used = self.in_flight + self.backlog.saturating_sub(reserve);
         used < self.window.limit() && self.sent.len() < MAX_PULLS
@@ -189,9 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_far_source_that_knows_windows_gets_several_pulls() {
+    fn the_pulls_in_flight_follow_the_distance_if_the_source_knows_windows() {
         for (round_trip, has_windows, expected) in
-            [(FAR, true, MAX_PULLS), (FAR, false, 1), (NEAR_RTT / 2, true, 1)]
+            [(FAR, true, MAX_PULLS), (FAR, false, 1), (NEAR_RTT / 2, true, NEAR_PULLS)]
         {
             let (mut puller, now) = after(50, round_trip, has_windows);
             let pulls = due_pulls(&mut puller, now, has_windows);

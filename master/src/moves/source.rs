@@ -19,6 +19,7 @@ use ramkeep_wire::{LogPosition, Micros, postcards};
 use super::MAX_PULLED;
 use super::offers::estimate;
 use super::parts::{PART_BYTES, put_entry, read_outflow};
+use super::pulling::NEAR_PULLS;
 use crate::mutants;
 use crate::state::Handover;
 use crate::store::Store;
@@ -169,9 +170,11 @@ impl Source {
         // Full parts keep the freeze short.
         let window = pull.window.filter(|_| self.frozen.is_none());
         let size = window.map_or(PART_BYTES, |window| PART_BYTES.min(window.bytes as usize));
-        // A distant target has several pulls in flight, and sizes its window by their full length.
-        let is_near =
-            size == PART_BYTES && window.is_some_and(|window| window.received == pull.part);
+        // A distant target has many pulls in flight, and sizes its window by their full length.
+        let is_near = size == PART_BYTES
+            && window.is_some_and(|window| {
+                pull.part < window.received.saturating_add(NEAR_PULLS as u64)
+            });
         let size = if gives_way && is_near { SLICED_PART_BYTES } else { size };
         let progress = read_outflow(store, part, size)?;
         if progress.has_overflowed {

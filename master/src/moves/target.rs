@@ -21,16 +21,20 @@ use super::pace::MovePace;
 use super::pulling::{PulledPart, Puller};
 use crate::mutants;
 use crate::state::ReplayError;
-use crate::store::{FinishedReplay, Replay, ReplayStep, Store, take_one_by_one};
+use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayStep, Store, take_one_by_one};
 
 /// A move fails if one step takes this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The steps of growing the index in one turn.
+const GROWTH_STEPS: usize = 4;
 const MIB: f64 = (1 << 20) as f64;
 
 #[derive(Debug)]
 enum TargetStep {
     /// Objects from an earlier ownership are swept.
     Purging,
+    /// The index grows for the objects to come, which is cheaper than growing between their inserts.
+    GrowingIndex,
     /// The next part has not arrived, or the backups are behind.
     Waiting,
     Replaying {
@@ -242,6 +246,16 @@ impl Target {
             self.step = match &mut self.step {
                 TargetStep::Purging if self.replay.purge(store)? => return Ok(false),
                 TargetStep::Purging => TargetStep::Waiting,
+                TargetStep::GrowingIndex => {
+                    self.progressed = Some(now);
+                    for _ in 1..GROWTH_STEPS {
+                        self.replay.grow_index(store)?;
+                    }
+                    match self.replay.grow_index(store)? {
+                        IndexGrowth::Worked => return Ok(false),
+                        IndexGrowth::Waits | IndexGrowth::Done => TargetStep::Waiting,
+                    }
+                }
                 TargetStep::Waiting if self.bytes < until && self.puller.has_part() => {
                     if store.writer().has_spent(budget) {
                         return Ok(false);
@@ -292,6 +306,9 @@ impl Target {
                     }
                     other => other.to_string(),
                 })?;
+                self.replay.expect(store, objects.objects);
+                self.step = TargetStep::GrowingIndex;
+                return Ok(());
             }
             PullReply::Following if self.walked.is_none() => {
                 self.walked = Some(store.writer().log().appended_position());

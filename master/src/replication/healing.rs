@@ -1,7 +1,7 @@
 //! Healing: re-replicates closed segments that lack a replica.
 //!
-//! After a crash, every master has replicas to replace. They go a piece at a time, and each answer sends
-//! the next. So healing runs at the speed of the machines, and a client's write waits behind one piece.
+//! After a crash, every master has replicas to replace. They go in small pieces, and each answer sends
+//! the next. So master and backup work at once, and a client's write waits behind only a few pieces.
 //!
 //! A new survivor is routine work, and goes to near backups in slices. In one burst, it would take the
 //! workers of the master and of its backups for milliseconds.
@@ -9,7 +9,7 @@
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
-//! 2. Paced copies have at most one message in flight. Copies to a distant backup follow a window instead
+//! 2. Paced copies have at most [`PIECES_IN_FLIGHT`] messages in flight. Copies to a distant backup follow a window instead
 //!    (`paths.rs`), because their round trips are spent in the network.
 //! 3. A backup that does not answer holds up others for [`STALL_TIMEOUT`] at most, and gets no further
 //!    copy.
@@ -33,6 +33,9 @@ use crate::share::{Share, SlicePace};
 
 /// Maximum segments per queue that one pump considers for a copy.
 pub(super) const MAX_COPY_CANDIDATES: usize = 16;
+
+/// One piece is sent while the backup stores another, and a third is on its way.
+const PIECES_IN_FLIGHT: usize = 3;
 
 /// Time without a reply after which a copy stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -148,15 +151,12 @@ impl CopyPace {
     }
 }
 
-/// Whether a message of a paced copy may be sent to a backup that is not distant.
-pub(super) fn may_copy(now: Micros, map: &ReplicaMap) -> bool {
+/// How many more messages of paced copies may be sent to backups that are not distant.
+pub(super) fn pieces_allowed(now: Micros, map: &ReplicaMap) -> usize {
     let paced = map.copies().filter(|segment| segment.is_paced());
-    let mut replicas = paced.flat_map(|segment| &segment.replicas);
-    replicas.all(|replica| {
-        replica.in_flight.is_empty()
-            || is_stalled(now, replica)
-            || map.paths.is_distant(replica.backup)
-    })
+    let replicas = paced.flat_map(|segment| &segment.replicas);
+    let near = replicas.filter(|it| !is_stalled(now, it) && !map.paths.is_distant(it.backup));
+    PIECES_IN_FLIGHT.saturating_sub(near.map(|replica| replica.in_flight.len()).sum())
 }
 
 impl ReplicatedSegment {
@@ -201,7 +201,7 @@ pub(super) fn begin_copies(
     // The backups open their reserve during a recovery, which needs it more.
     let leaves_frames =
         map.runs_short_of_frames() && map.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
-    if !map.is_recovering() && !leaves_frames && !reattaching.is_offering() {
+    if !map.does_healing_wait() && !leaves_frames && !reattaching.is_offering() {
         begin(now, map, damaged, spreading, false, MAX_PACED.saturating_sub(paced));
     }
 }

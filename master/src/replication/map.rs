@@ -53,6 +53,9 @@ pub(crate) struct ReplicaMap {
     pub(super) pumped: Micros,
     /// Since when a crashed master awaits recovery, if one does.
     recovering_since: Option<Micros>,
+    /// The newest backup that has been listed, and whether it has joined during that recovery.
+    newest_backup: ServerId,
+    has_successor: bool,
 }
 
 impl ReplicaMap {
@@ -69,6 +72,8 @@ impl ReplicaMap {
             relocation: None,
             pumped: Micros(0),
             recovering_since: None,
+            newest_backup: ServerId(0),
+            has_successor: false,
         }
     }
 
@@ -261,6 +266,19 @@ impl ReplicaMap {
     pub(crate) fn set_recovering(&mut self, any: bool) {
         let since = self.recovering_since.unwrap_or(self.pumped);
         self.recovering_since = any.then_some(since);
+        self.has_successor &= any;
+    }
+
+    /// Takes the highest id among the backups of a new server list.
+    pub(super) fn set_newest_backup(&mut self, newest: ServerId) {
+        self.has_successor |= newest > self.newest_backup && self.awaits_recovery();
+        self.newest_backup = self.newest_backup.max(newest);
+    }
+
+    /// Whether paced copies wait for a recovery, or for the crashed server to return with its replicas. Once
+    /// a server has come in its place, they do not: the recovery then lasts until that one has its tablets.
+    pub(super) fn does_healing_wait(&self) -> bool {
+        self.is_recovering() && !self.has_successor
     }
 
     /// Whether backups keep the replicas of a crashed master.

@@ -12,7 +12,9 @@ impl Replication {
     pub(crate) fn take_list(&mut self, backups: impl Iterator<Item = ServerId>, list: &ServerList) {
         self.map.target.take_list(self.map.config.me, list);
         self.links.copyset_changed();
-        if self.map.backups.copyset.take_list(backups, &list.domains, &list.draining) {
+        let backups = Vec::from_iter(backups);
+        self.map.set_newest_backup(backups.iter().copied().max().unwrap_or(ServerId(0)));
+        if self.map.backups.copyset.take_list(backups.into_iter(), &list.domains, &list.draining) {
             self.spreading.examine_all(&self.map);
         }
         self.newcomers.take_members(&mut self.map, list.is_balancing);

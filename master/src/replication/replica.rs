@@ -25,7 +25,7 @@ pub(super) const COPY_CHUNK: u32 = 248 << 10;
 const MIN_PIECE: u32 = 4 << 10;
 
 /// Pieces in flight of a copy of a closed segment, unless the backup is distant.
-pub(super) const COPY_IN_FLIGHT: usize = 2;
+pub(super) const COPY_IN_FLIGHT: usize = 3;
 /// The largest window of a head's replica, and of all copies to one backup.
 pub(super) const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 

@@ -7,7 +7,7 @@ use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, ServerId};
 
 use super::backups::Backups;
 use super::epochs::record_backups;
-use super::healing::{COPY_SLICE, may_copy};
+use super::healing::{COPY_SLICE, pieces_allowed};
 use super::lease::Leases;
 use super::map::ReplicaMap;
 use super::paths::BackupPaths;
@@ -23,8 +23,8 @@ pub(super) struct StepRules<'a> {
     pub(super) id: SegmentId,
     pub(super) info: LogSegment,
     pub(super) may_close: bool,
-    /// Whether a paced copy may send one message to a backup that is not distant.
-    pub(super) may_copy: bool,
+    /// The messages that a paced copy may send.
+    pub(super) pieces: usize,
     /// For a paced survivor: whether its next slice is due.
     pub(super) is_slice_due: Option<bool>,
     /// Whether a near backup gets small pieces, because the writes of clients wait behind each.
@@ -90,7 +90,7 @@ impl Replication {
         let may_close = info.sealed.is_some() && may_close(&self.map, id);
         let paced = self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
         // Heads are never paced, because clients wait for them.
-        let may_copy = paced && may_copy(now, &self.map);
+        let pieces = if paced { pieces_allowed(now, &self.map) } else { 0 };
         let renew_us = self.leases.renew_us(&self.map);
         let other_copies = concurrent_copies(&self.map, id);
         let Some(segment) = self.map.segments.get_mut(&id) else {
@@ -101,7 +101,7 @@ impl Replication {
             id,
             info: *info,
             may_close,
-            may_copy,
+            pieces,
             is_slice_due,
             is_sliced: is_slice_due.is_some() || (paced && self.pace.share != Share::ALL),
             renew_us,
@@ -206,7 +206,7 @@ impl ReplicatedSegment {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) {
-        let StepRules { id, ref info, mut may_copy, .. } = *rules;
+        let StepRules { id, ref info, mut pieces, .. } = *rules;
         let paced = self.is_paced();
         let wanted = ReplicaGoal {
             length: info.length,
@@ -230,14 +230,12 @@ impl ReplicatedSegment {
                 continue;
             }
             while let Some(step) = replica.next_step(&wanted, &limits) {
-                // The opening message always goes: with too few open replicas, writes would fail.
-                if is_held && replica.sent.opened {
-                    break;
-                }
                 let is_paced = paced && !replica.is_reattached && !rules.paths.is_distant(to);
-                if is_paced && !std::mem::take(&mut may_copy) {
+                // Slow disks do not hold the opening message: with too few open replicas, writes would fail.
+                if (is_held && replica.sent.opened) || (is_paced && pieces == 0) {
                     break;
                 }
+                pieces -= usize::from(is_paced);
                 let certificate = if step.flags & flags::COMPLETE == 0 || info.sealed.is_none() {
                     Certificate::NONE
                 } else {

@@ -180,7 +180,7 @@ impl Replication {
             id,
             info: log.segment(id)?,
             may_close: false,
-            may_copy: false,
+            pieces: 0,
             is_slice_due: None,
             is_sliced: false,
             renew_us,

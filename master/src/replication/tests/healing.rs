@@ -36,18 +36,18 @@ fn later(world: &mut World, us: u64) {
 }
 
 #[test]
-fn copies_go_one_by_one_and_each_answer_sends_the_next() {
+fn copies_go_a_few_at_a_time_and_each_answer_sends_the_next() {
     let mut world = World::new(2, 4);
     fill(&mut world, 3 * MAX_COPIES);
     kill_one_without_heads(&mut world);
     assert!(world.replication.map.is_healing());
     let first = waiting(&world);
-    assert_eq!(first.len(), 1, "the others wait for its answer");
+    assert_eq!(first.len(), 3, "the others wait for an answer");
     world.now = Micros(world.now.0 + 100);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
     world.pump();
-    assert_eq!(waiting(&world).len(), 1);
+    assert_eq!(waiting(&world).len(), 3);
     world.settle();
     assert!(!world.replication.map.is_healing());
     assert_eq!(world.replication.under_replicated(), 0);

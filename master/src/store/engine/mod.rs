@@ -186,6 +186,13 @@ fn slots_for(memory: u64, segment_size: u64) -> u32 {
     wanted.min(limit as u64) as u32
 }
 
+impl StoreConfig {
+    fn of_log(&self, max_segments: usize) -> LogConfig {
+        let Self { cluster, master, key, segment_size, .. } = *self;
+        LogConfig { cluster, master, key, segment_size, max_segments }
+    }
+}
+
 impl Store {
     /// An empty store that owns nothing.
     ///
@@ -202,14 +209,7 @@ impl Store {
             return Err(StoreError::TooSmall { memory: config.memory, least });
         }
         let memory = SegmentMemory::new(slots, segment_size as usize)?;
-        let log_config = LogConfig {
-            cluster: config.cluster,
-            master: config.master,
-            key: config.key,
-            segment_size: config.segment_size,
-            max_segments: slots as usize,
-        };
-        let log = Log::new(log_config, memory.clone(), config.first_segment)?;
+        let log = Log::new(config.of_log(slots as usize), memory.clone(), config.first_segment)?;
         let account = Account::new(config.memory);
         let limits = RamLimits::for_memory(config.memory);
         let hasher = KeyHasher::new(config.secrets.hash_seed);
