@@ -1,9 +1,8 @@
 //! Chooses which commands of a pipeline run together, and how.
 //!
 //! A pipeline of four or more commands is a transaction. So is one such as `INCR` and `EXPIRE` of
-//! one key, which takes no lock. But in a spread database, a transaction locks and logs the keys
-//! that it only reads. So on a fast network, a pipeline that mostly reads runs each write alone,
-//! and each run of `GET`s together. Consecutive `MULTI`s share a transaction, unless they watch
+//! one key, which takes no lock. In a spread database it may run in slices instead (`slicing.rs`).
+//! Consecutive `MULTI`s share a transaction, unless they watch
 //! keys, run scripts or change the connection's state.
 //!
 //! # Invariants
@@ -26,7 +25,7 @@ use crate::data::{StoredValue, object_key};
 use crate::limits::{MAX_GROUP, MAX_GROUP_BYTES};
 
 /// Minimum length at which a pipeline is faster as one transaction than as single commands.
-const LONG_PIPELINE: usize = 4;
+pub(super) const LONG_PIPELINE: usize = 4;
 /// A pipeline *mostly reads* if at most one in this many commands is no `GET`, or only a few are.
 const COMMANDS_PER_WRITE: usize = 8;
 
@@ -68,6 +67,7 @@ impl UniformGroup {
         rule: BatchRule,
         now: impl Fn() -> i64,
         node_bytes: usize,
+        is_slice: bool,
     ) -> Option<Self> {
         let form = first.command.native?;
         let is_ordered = matches!(rule, BatchRule::Ordered);
@@ -90,7 +90,7 @@ impl UniformGroup {
             (NativeForm::Read, 2..) => {
                 gather(len, all.map(|operation| operation?.into_read())).map(Self::Reads)
             }
-            (_, LONG_PIPELINE..) => {
+            (_, 2..) if len >= LONG_PIPELINE || is_slice => {
                 gather(len, all.map(|operation| operation?.into_write())).map(Self::Writes)
             }
             _ => None,
@@ -113,8 +113,10 @@ pub(super) fn mixed_group(
     now: impl Fn() -> i64,
     node_bytes: usize,
 ) -> Option<Vec<GetOrSet>> {
-    first_slice(first, waiting)?;
     let len = transaction_len(first, valid_steps(waiting));
+    if !mostly_reads(first, waiting, len) {
+        return None;
+    }
     let commands = once(first).chain(valid_steps(waiting)).take(len).map(|step| {
         let operation = NativeOperation::of(step, &now, node_bytes)?;
         match operation.is_read() {
@@ -126,7 +128,9 @@ pub(super) fn mixed_group(
 }
 
 /// The waiting commands up to the first invalid request, which ends any group.
-fn valid_steps(waiting: &VecDeque<ParsedRequest>) -> impl Iterator<Item = &Step> + Clone {
+pub(super) fn valid_steps(
+    waiting: &VecDeque<ParsedRequest>,
+) -> impl Iterator<Item = &Step> + Clone {
     waiting.iter().map_while(|parsed| parsed.as_ref().ok())
 }
 
@@ -204,17 +208,13 @@ pub(super) fn next_group(
     CommandGroup::Transaction { len: transaction_len(first, valid_steps(waiting)) }
 }
 
-/// If a long pipeline of single operations mostly reads: the length of its first slice, which is a write or
-/// the `GET`s before one.
-pub(super) fn first_slice(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
-    let len =
-        Some(transaction_len(first, valid_steps(waiting))).filter(|len| *len >= LONG_PIPELINE)?;
+/// Whether the first `len` commands are a long pipeline of single operations that mostly reads.
+fn mostly_reads(first: &Step, waiting: &VecDeque<ParsedRequest>, len: usize) -> bool {
     let forms =
         || once(first).chain(valid_steps(waiting)).take(len).map(|step| step.command.native);
     let writes = forms().filter(|form| *form != Some(NativeForm::Read)).count();
     let max_writes = (len / COMMANDS_PER_WRITE).max(LONG_PIPELINE - 1);
-    let mostly_reads = (1..=max_writes).contains(&writes) && forms().all(|form| form.is_some());
-    mostly_reads.then(|| forms().take_while(|form| *form == Some(NativeForm::Read)).count().max(1))
+    len >= LONG_PIPELINE && (1..=max_writes).contains(&writes) && forms().all(|form| form.is_some())
 }
 
 /// Batches operations while their keys are distinct and their replies are sure to fit.
@@ -239,7 +239,10 @@ fn batch(
 }
 
 /// The number of commands in the transaction that begins with `first`.
-fn transaction_len<'s>(first: &Step, followers: impl Iterator<Item = &'s Step>) -> usize {
+pub(super) fn transaction_len<'s>(
+    first: &Step,
+    followers: impl Iterator<Item = &'s Step>,
+) -> usize {
     if !may_share(first) {
         return 1;
     }
@@ -336,15 +339,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pipeline_that_mostly_reads_has_slices() {
-        let slice = |first: &str, rest: &str| {
+    fn only_a_pipeline_that_mostly_reads_is_a_mixed_group() {
+        let is_mixed = |rest: &str| {
             let waiting = VecDeque::from_iter(rest.split_terminator("; ").map(parse));
-            first_slice(&parse(first).unwrap(), &waiting)
+            mixed_group(&parse("get a").unwrap(), &waiting, || NOW, NODE_BYTES).is_some()
         };
-        assert_eq!(slice("get a", "get b; set c 1; get d"), Some(2));
-        assert_eq!(slice("incr a", "incr b; get c; get d"), Some(1));
-        for rest in ["get b; ".repeat(9), "incr b; get c; ".repeat(9), "llen b; ".repeat(3)] {
-            assert_eq!(slice("get a", &rest), None, "{rest}");
+        assert!(is_mixed("get b; set c 1; get d"));
+        for rest in ["get b; ".repeat(9), "set b 1; get c; ".repeat(9), "llen b; ".repeat(3)] {
+            assert!(!is_mixed(&rest), "{rest}");
         }
     }
 

@@ -16,6 +16,8 @@ const SLOW_WRITE: Duration = Duration::from_millis(1);
 const SAMPLES: usize = 3;
 /// Number of choices between probes of the slower strategy, which may have become faster.
 const PROBE_INTERVAL: u32 = 256;
+/// The samples in a period of [`ShortestSlice`].
+const SLICE_PERIOD: u32 = 256;
 /// Stall threshold of a transaction, as a multiple of the write latency. See also [`MIN_STALL`].
 const STALL_WRITES: u32 = 8;
 const MIN_STALL: Duration = Duration::from_millis(100);
@@ -37,12 +39,39 @@ impl RecentTimes {
     }
 }
 
+/// The shortest time of a slice among the last hundreds. Under load, most times are those of queues. A transaction
+/// passes fewer of those, so it would look faster, and then take more work than the slices.
+#[derive(Debug, Default)]
+pub(super) struct ShortestSlice {
+    /// Of the last period and of the present one.
+    times: Cell<[Duration; 2]>,
+    samples: Cell<u32>,
+}
+
+impl ShortestSlice {
+    pub(super) fn record(&self, took: Duration) {
+        let [last, present] = self.times.get();
+        self.times.set(match self.samples.get() {
+            0 => [took, took],
+            samples if samples.is_multiple_of(SLICE_PERIOD) => [present, took],
+            _ => [last, present.min(took)],
+        });
+        self.samples.update(|samples| samples % SLICE_PERIOD + 1);
+    }
+
+    fn get(&self) -> Duration {
+        self.times.get().into_iter().min().unwrap_or_default()
+    }
+}
+
 /// The recent write latencies of a front.
 #[derive(Debug, Default)]
 pub(super) struct WriteLatencies {
     /// A write as one operation.
     pub(super) alone: RecentTimes,
-    /// A short pipeline as one transaction.
+    /// The first slice of a long pipeline, if it writes.
+    pub(super) slice: ShortestSlice,
+    /// A pipeline as one transaction across masters.
     pub(super) together: RecentTimes,
     choices: Cell<u32>,
     /// When the chosen transactions began, oldest first.
@@ -71,9 +100,20 @@ impl WriteLatencies {
         if alone < SLOW_WRITE {
             return false;
         }
+        self.choose_against(alone * len as u32)
+    }
+
+    /// Chooses whether a long pipeline runs as one transaction instead of `count` slices.
+    pub(super) fn choose_transaction_for_slices(&self, count: usize) -> bool {
+        let all = self.slice.get() * count as u32;
+        // Two phases take at least as long as two slices.
+        count > 2 && all >= SLOW_WRITE && self.choose_against(all)
+    }
+
+    fn choose_against(&self, other: Duration) -> bool {
         self.choices.update(|choices| (choices + 1) % PROBE_INTERVAL);
         let is_probe = self.choices.get() == 0;
-        let is_faster = self.together.minimum() < alone * len as u32;
+        let is_faster = self.together.minimum() < other;
         is_faster != is_probe
     }
 }
@@ -95,6 +135,21 @@ mod tests {
             }
         }
         count
+    }
+
+    #[test]
+    fn slices_give_way_to_a_transaction_on_a_long_link_but_not_under_load() {
+        let latencies = WriteLatencies::default();
+        let chooses = |slices: &[u64], together| {
+            (0..SAMPLES).for_each(|_| latencies.together.record(Duration::from_micros(together)));
+            for micros in slices.iter().cycle().take(2 * SLICE_PERIOD as usize) {
+                latencies.slice.record(Duration::from_micros(*micros));
+            }
+            [2, 11].map(|count| latencies.choose_transaction_for_slices(count))
+        };
+        assert_eq!(chooses(&[100], 2_000), [false, false]);
+        assert_eq!(chooses(&[1_500, 1_500, 1_500, 300], 6_000), [false, false]);
+        assert_eq!(chooses(&[40_000], 65_000), [false, true]);
     }
 
     #[test]

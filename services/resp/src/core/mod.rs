@@ -52,6 +52,7 @@ mod refusals;
 mod rising_clock;
 mod settled;
 mod signal;
+mod slicing;
 mod sweeper;
 mod tables;
 mod throttle;

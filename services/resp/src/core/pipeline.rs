@@ -13,14 +13,15 @@ use ramkeep_wire::ProtocolVersion;
 
 use super::blocking::BlockedClient;
 use super::grouping::{
-    BatchRule, CommandGroup, ShortPipeline, UniformGroup, first_slice, mixed_group, next_group,
+    BatchRule, CommandGroup, ShortPipeline, UniformGroup, mixed_group, next_group,
 };
 use super::host::wall_micros;
 use super::native::NativeOperation;
 use super::settled::ROUNDS;
+use super::slicing::Slices;
 use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
-use crate::commands::CommandName;
-use crate::data::ReadWindow;
+use crate::commands::{CommandName, NativeForm};
+use crate::data::{PartPlacement, ReadWindow, object_key};
 use crate::limits::{MAX_BATCHED_READS, SMALL_CHARGE};
 use crate::mutants;
 use crate::protocol::Reply;
@@ -71,30 +72,58 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 None => self.caller.request_close(),
             };
         }
-        let Some(len) = self.faster_in_slices(&first, waiting) else {
-            return self.run_first(first, waiting).await;
-        };
-        let mut slice = VecDeque::from_iter(waiting.drain(..len - 1));
-        Box::pin(self.run_first(first, &mut slice)).await;
+        match self.slices(&first, waiting) {
+            Some(slices) => Box::pin(self.run_across_masters(first, waiting, slices)).await,
+            None => self.run_first(first, waiting, false).await,
+        }
+    }
+
+    /// The slices of a long pipeline, if it has keys on several masters.
+    fn slices(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<Slices> {
+        let databases = &self.front.databases;
+        // Operations that may take effect in any order are all sent at once.
+        if waiting.is_empty()
+            || (self.is_unordered && first.command.native.is_some())
+            || databases.known(*self.db)?.is_on_one_master()
+        {
+            return None;
+        }
+        let master_of = |key: &Bytes| databases.master_of(*self.db, &object_key(key).ok()?);
+        Slices::of(first, waiting, master_of)
+    }
+
+    /// Runs the first of these slices, or all of them as one transaction if that is faster.
+    async fn run_across_masters(
+        &mut self,
+        first: Step,
+        waiting: &mut VecDeque<ParsedRequest>,
+        slices: Slices,
+    ) {
+        let FrontCore { host, latencies, .. } = &**self.front;
+        let began = host.now();
+        if !latencies.has_stalled(began) && latencies.choose_transaction_for_slices(slices.count) {
+            let _open = latencies.begin(began);
+            self.run_first(first, waiting, false).await;
+            return latencies.together.record(host.now().since(began));
+        }
+        let is_write = first.command.native != Some(NativeForm::Read);
+        let mut slice = VecDeque::from_iter(waiting.drain(..slices.first - 1));
+        self.run_first(first, &mut slice, true).await;
+        if is_write {
+            latencies.slice.record(host.now().since(began));
+        }
         // The group may have ended early. The rest goes back in its order.
         slice.into_iter().rev().for_each(|request| waiting.push_front(request));
     }
 
-    /// The length of a pipeline's first slice, if slices are faster than one transaction. Across masters,
-    /// that would lock and log each key that is only read. Slices take more round trips instead.
-    fn faster_in_slices(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<usize> {
-        let front = self.front;
-        if self.is_unordered
-            || waiting.is_empty()
-            || front.databases.known(*self.db)?.is_on_one_master()
-        {
-            return None;
-        }
-        first_slice(first, waiting).filter(|_| !front.latencies.choose_transaction(waiting.len()))
-    }
-
-    /// Runs a command that does not block, and those of `waiting` that join it.
-    async fn run_first(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>) {
+    /// Runs a command that does not block, and those of `waiting` that join it. If they are a slice, their
+    /// transaction takes no lock.
+    async fn run_first(
+        &mut self,
+        first: Step,
+        waiting: &mut VecDeque<ParsedRequest>,
+        is_slice: bool,
+    ) {
         let front = self.front;
         let window = self.reserve_reads(waiting.len());
         let rule = match &window {
@@ -103,7 +132,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         };
         let now = || wall_micros(&*front.host) / 1_000;
         let node_bytes = front.host.node_bytes();
-        if let Some(group) = UniformGroup::of(&first, waiting, rule, now, node_bytes)
+        if let Some(group) = UniformGroup::of(&first, waiting, rule, now, node_bytes, is_slice)
             && !front.queues.has(*self.db, group.first_key())
             && front.host.cluster_version() >= ProtocolVersion::V14
         {
@@ -131,7 +160,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             CommandGroup::Operations(operations) => {
                 let window = window.filter(|_| operations.iter().any(NativeOperation::is_read));
                 let is_one_write = matches!(&operations[..], [only] if !only.is_read());
-                if is_one_write && let Some(short) = self.faster_together(&first, waiting) {
+                if is_one_write && let Some(short) = self.faster_together(&first, waiting, is_slice)
+                {
                     return Box::pin(self.transact_short(first, waiting, short)).await;
                 }
                 let began = is_one_write.then(|| front.host.now());
@@ -205,10 +235,11 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         &self,
         first: &Step,
         waiting: &VecDeque<ParsedRequest>,
+        is_slice: bool,
     ) -> Option<ShortPipeline> {
         let mut short = ShortPipeline::of(first, waiting)?;
-        short.is_free |=
-            self.front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master());
+        short.is_free |= is_slice
+            || self.front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master());
         let latencies = &self.front.latencies;
         let is_faster = short.is_free
             || (!latencies.has_stalled(self.front.host.now())
