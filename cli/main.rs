@@ -10,6 +10,7 @@
 
 mod commands;
 mod http;
+mod instances;
 mod process;
 mod settings;
 mod terminal;

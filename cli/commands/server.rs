@@ -37,6 +37,7 @@ use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
 use crate::http::{HttpArgs, Leader, ServerSite};
+use crate::instances::{self, Instance, directories, supervisor};
 use crate::process::sealing::Sealer;
 use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
@@ -62,6 +63,13 @@ pub(crate) struct ServerArgs {
     data: PathBuf,
     #[command(flatten)]
     resources: ResourceArgs,
+    /// Run this many servers, which share --memory, --replica-memory and --frames. Their ports count up.
+    /// auto: one for every four cores
+    #[arg(long, value_name = "N", default_value = "1", value_parser = instances::count)]
+    instances: u16,
+    /// Be this one of the servers of --instances
+    #[arg(long, hide = true)]
+    instance: Option<Instance>,
     /// Run only a backup
     #[arg(long, conflicts_with = "no_backup")]
     no_master: bool,
@@ -93,9 +101,29 @@ pub(crate) struct ServerArgs {
 impl ServerArgs {
     /// Rejects inconsistent flags.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let found = geometry(&self.data);
+        let count = self.instances;
+        let last = Instance { number: count, count, parent: 0 };
+        let own = if count > 1 { &self.of_instance(last)? } else { self };
+        let found = geometry(&own.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        if self.no_backup { Ok(()) } else { self.disk.check(segment_size) }
+        let checked = if self.no_backup { Ok(()) } else { own.disk.check(segment_size) };
+        checked.map_err(|it| {
+            if count > 1 { it.within(format_args!("each of {count} instances")) } else { it }
+        })
+    }
+
+    /// The flags of one of several servers.
+    fn of_instance(&self, instance: Instance) -> Result<Self, Failure> {
+        let share = |size: Size| Size(size.0 / u64::from(instance.count));
+        let mut own = self.clone();
+        own.listen = self.listen.iter().map(|it| instance.address(it)).collect::<Result<_, _>>()?;
+        own.advertise = self.advertise.as_ref().map(|it| instance.address(it)).transpose()?;
+        own.http.count_up(instance)?;
+        own.data = directories::of_instance(&self.data, instance.number);
+        own.resources.memory = share(self.resources.memory);
+        own.disk.replica_memory = self.disk.replica_memory.map(share);
+        own.frames = self.frames.map(|frames| frames / u32::from(instance.count));
+        Ok(Self { instances: 1, parent: Some(instance.parent), ..own })
     }
 
     fn roles(&self) -> Roles {
@@ -175,11 +203,14 @@ impl ServerArgs {
         };
         let bound = Size(ram.bound().div_ceil(1 << 20).saturating_mul(1 << 20));
         process::report_machine(ram.listeners, bound);
-        // A parent checks the machine once for all its children.
-        if self.parent.is_some() {
-            return;
-        }
-        tracing::info!("this server takes at most {bound} of RAM");
+        // `up` checks the machine once for all its children, and so does the first instance for the others.
+        let count = match self.instance {
+            Some(Instance { number: 1, count, .. }) => count.into(),
+            _ if self.parent.is_some() => return,
+            _ => 1,
+        };
+        let [bound, frames] = [bound, frames].map(|size| Size(size.0.saturating_mul(count)));
+        tracing::info!("these settings take at most {bound} of RAM");
         machine::check_capacity(bound, frames, ram.frames_place, &self.data);
         if self.no_backup {
             self.disk.warn_of_no_effect("this server has --no-backup");
@@ -229,8 +260,32 @@ fn domain(name: &str) -> Result<String, String> {
     Domain::check_name(name).map(|()| name.to_owned())
 }
 
-/// Runs a server until it is stopped. A server that is declared crashed restarts.
+/// Runs a server, one of several, or their parent.
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
+    if let Some(instance) = args.instance {
+        process::systemd::report_to_parent();
+        let ended = run_server(&args.of_instance(instance)?, output);
+        if stopping::is_requested() {
+            process::systemd::tell_parent(&process::systemd::ChildNews::Shutdown);
+        }
+        return ended;
+    }
+    if !args.no_backup {
+        directories::check(&args.data, args.instances)?;
+    }
+    if args.instances == 1 {
+        let data = directories::of_lone_server(&args.data);
+        return run_server(&ServerArgs { data, ..args.clone() }, output);
+    }
+    args.check()?;
+    if let Some(parent) = args.parent {
+        process::die_with(parent, Signal::KILL)?;
+    }
+    runtime::block_on(async { supervisor::run(args.instances, &mut StopSignals::listen()?).await })
+}
+
+/// Runs a server until it is stopped. A server that is declared crashed restarts.
+fn run_server(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     let runtime = runtime::current_thread()?;
     let mut signals = runtime.block_on(async { StopSignals::listen() })?;
     if let Some(parent) = args.parent {

@@ -28,6 +28,7 @@ pub(crate) use self::coordinator::CoordinatorSite;
 pub(crate) use self::front::FrontSite;
 pub(crate) use self::leader::Leader;
 pub(crate) use self::server::ServerSite;
+use crate::instances::Instance;
 use crate::process::data_watch::LOST_FILES;
 
 /// The flags of a process's HTTP listener.
@@ -60,6 +61,14 @@ pub(crate) struct HttpPort {
 }
 
 impl HttpArgs {
+    /// Takes the port of one of several servers.
+    pub(crate) fn count_up(&mut self, instance: Instance) -> Result<(), Failure> {
+        if let Some((_, port)) = &mut self.http {
+            *port = instance.port(*port)?;
+        }
+        Ok(())
+    }
+
     /// Binds the port of `--http`, if there is one. `identity` is that of this process.
     pub(crate) fn bind(&self, identity: &Identity) -> Result<Option<HttpPort>, Failure> {
         let Some((host, port)) = &self.http else {

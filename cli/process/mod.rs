@@ -78,6 +78,7 @@ pub(crate) fn report_machine(listeners: u64, memory: Size) {
             memory_needed: memory.0,
             memory_installed: machine::installed().map(|size| size.0),
             cgroups: cgroups.map(|(inode, limit)| (inode, limit.0)).collect(),
+            cores: usable_cores(),
             now_us: clock::wall().0,
         })
     });
@@ -102,16 +103,27 @@ pub(crate) fn set_name() {
     let _ = rustix::thread::set_name(c"ramkeep");
 }
 
-/// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
-/// pid and the parent stay. Returns only on failure.
-pub(crate) fn reexec() -> Failure {
+/// The cores that this process may use.
+pub(crate) fn usable_cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
+}
+
+/// The command that has started this process.
+pub(crate) fn same_command() -> Command {
     // This path names the running executable even if its file was replaced.
     let mut command = Command::new("/proc/self/exe");
     let mut arguments = std::env::args_os();
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    let error = command.args(arguments).env_remove(PARENT_REPORTS).exec();
+    command.args(arguments);
+    command
+}
+
+/// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
+/// pid and the parent stay. Returns only on failure.
+pub(crate) fn reexec() -> Failure {
+    let error = same_command().env_remove(PARENT_REPORTS).exec();
     Failure::new(format_args!("cannot start again: {error}"))
 }
 

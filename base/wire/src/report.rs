@@ -81,6 +81,9 @@ pub struct MachineReport {
     pub memory_installed: Option<u64>,
     /// Its cgroup and those above it that limit memory: the inode of each, and its limit in bytes.
     pub cgroups: Vec<(u64, u64)>,
+    /// The cores that a master may use, or 0. They follow the rest of the report.
+    #[serde(skip)]
+    pub cores: u32,
 }
 
 /// The faults of a process that do not keep it from serving.
@@ -104,16 +107,21 @@ pub struct ProcessReport {
 
 impl ProcessReport {
     /// The payload for a peer of this version. From version 14 on, an [`IndexReport`] and a
-    /// [`FailoverReport`] follow the report, unless both are empty.
+    /// [`FailoverReport`] follow the report, unless both are empty. From version 18 on, a master's cores
+    /// follow those.
     #[must_use]
     pub fn to_bytes(&self, peer: ProtocolVersion) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
+        let cores = self.machine.as_ref().map(|machine| machine.cores);
+        let cores = cores.filter(|cores| *cores > 0 && peer >= ProtocolVersion::V18);
         if let Some(traffic) = &self.traffic
-            && (traffic.indexes != IndexReport::default()
+            && (cores.is_some()
+                || traffic.indexes != IndexReport::default()
                 || traffic.failover != FailoverReport::default())
             && peer >= ProtocolVersion::V14
         {
             bytes.extend(postcards::encode(&(&traffic.indexes, &traffic.failover)));
+            bytes.extend(cores.iter().flat_map(postcards::encode));
         }
         bytes
     }
@@ -126,7 +134,12 @@ impl ProcessReport {
         let (mut report, rest) = postcards::decode_front::<Self>(bytes)?;
         if !rest.is_empty() {
             let traffic = report.traffic.get_or_insert_default();
-            (traffic.indexes, traffic.failover) = postcards::decode(rest)?;
+            let cores;
+            ((traffic.indexes, traffic.failover), cores) = postcards::decode_front(rest)?;
+            match report.machine.as_mut().filter(|_| !cores.is_empty()) {
+                Some(machine) => machine.cores = postcards::decode(cores)?,
+                None => postcards::decode::<()>(cores)?,
+            }
         }
         Ok(report)
     }

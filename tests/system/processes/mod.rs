@@ -20,6 +20,7 @@ mod formats;
 mod http;
 mod identity;
 mod indexes;
+mod instances;
 mod layout;
 mod leases;
 mod loading;

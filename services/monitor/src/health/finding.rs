@@ -169,6 +169,8 @@ pub enum Concern {
     NoStandby,
     /// A process may open too few files.
     FewFiles,
+    /// A machine has cores for several servers, and runs one.
+    IdleCores,
     /// Full servers would not fit into their machine or cgroup.
     Overcommitted,
     /// A master has little room left.
@@ -237,7 +239,7 @@ impl Concern {
             | Self::TabletsDown
             | Self::TabletsChanging
             | Self::SingleCopy => HealthCheck::Copies,
-            Self::FewFiles => HealthCheck::Limits,
+            Self::FewFiles | Self::IdleCores => HealthCheck::Limits,
             Self::Overcommitted => HealthCheck::Memory,
             Self::Shortage
             | Self::ShortageAfterCrash

@@ -1,4 +1,4 @@
-//! Checks the file limits, memory and clocks of the processes' machines.
+//! Checks the file limits, memory, cores and clocks of the processes' machines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::report::MachineReport;
 
 use super::finding::{Concern, Finding, Severity};
-use super::thresholds::MAX_CLOCK_OFFSET;
+use super::thresholds::{CORES_PER_SERVER, MAX_CLOCK_OFFSET};
 use crate::Process;
 use crate::figures::size_text;
 
@@ -81,6 +81,24 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
     findings.collect()
 }
 
+/// Finds the machines that have cores for several masters, and run one. Only masters report cores.
+pub(super) fn idle_cores(machines: &[Machine]) -> Vec<Finding> {
+    let mut masters = BTreeMap::<_, Vec<&Machine>>::new();
+    for machine in machines.iter().filter(|machine| machine.report.cores > 0) {
+        masters.entry(machine.report.boot.0).or_default().push(machine);
+    }
+    let findings = masters.into_values().filter_map(|all| {
+        let [Machine { process, report, .. }] = all[..] else { return None };
+        let cores = report.cores;
+        let text = format!("{process} is alone on {cores} cores, and its log has one writer");
+        (cores >= 2 * CORES_PER_SERVER).then(|| {
+            Finding::new(Concern::IdleCores, Severity::Note, text)
+                .remedy("start it with --instances auto")
+        })
+    });
+    findings.collect()
+}
+
 /// Compares each clock with this machine's. A slow answer is no evidence of a wrong clock.
 /// Clocks that the leader has found wrong have their finding already.
 pub(super) fn clocks(machines: &[Machine], checkups: Option<&CheckupReport>) -> Vec<Finding> {
@@ -124,6 +142,7 @@ mod tests {
             memory_needed: 3 * GIB,
             memory_installed: Some(8 * GIB),
             cgroups: cgroups.to_vec(),
+            cores: 4 * u32::from(boot),
         };
         let process = "server 1".to_owned();
         Machine { process, report, ahead }
@@ -148,6 +167,13 @@ mod tests {
         let machine =
             "server 1 with 2 more beside it can take 9GiB of RAM, but the machine has 8GiB";
         assert_eq!(found(&[(1, 1), (1, 2), (1, 3)]), [machine]);
+    }
+
+    #[test]
+    fn a_lone_server_on_eight_cores_is_advised_to_have_instances() {
+        let machines = [1, 2, 3, 3].map(|boot| server(boot, &[], [0, 0]));
+        let advice = "server 1 is alone on 8 cores, and its log has one writer";
+        assert_eq!(texts(idle_cores(&machines)), [advice]);
     }
 
     #[test]

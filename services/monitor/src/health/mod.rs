@@ -39,6 +39,7 @@ pub use self::evidence::{Evidence, Expectations, RestoreLeftover};
 pub use self::finding::{Concern, Finding, HealthCheck, Severity};
 pub use self::machines::Machine;
 pub use self::starting::has_started;
+pub use self::thresholds::CORES_PER_SERVER;
 use crate::availability::Availability;
 
 /// Runs all health checks. A check whose evidence is missing finds nothing.
@@ -69,6 +70,7 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
     found.extend(evidence.moves.and_then(capacity::balance));
     found.extend(evidence.leftovers.iter().map(capacity::leftover));
     found.extend(machines::limits(evidence.machines));
+    found.extend(machines::idle_cores(evidence.machines));
     found.extend(machines::memory(evidence.machines));
     found.extend(machines::clocks(evidence.machines, evidence.checkups));
     last_copies::check(evidence, &mut found);

@@ -17,3 +17,5 @@ pub(super) const NEARLY_FULL_DIVISOR: u64 = 10;
 pub(super) const LARGE_MASTER: u64 = 16 << 20;
 /// Maximum tolerated offset between clocks.
 pub(super) const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
+/// The cores that one server keeps busy.
+pub const CORES_PER_SERVER: u32 = 4;

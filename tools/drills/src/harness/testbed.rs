@@ -8,6 +8,7 @@ use ramkeep_cluster::{Cluster, ClusterDirectory, Planned};
 use ramkeep_command_runtime::cluster::plan::{Host, plan_cluster};
 use ramkeep_command_runtime::{Failure, Global, Printer, Size, UpArgs, authority, machine, svg};
 use ramkeep_wire::Role;
+use ramkeep_wire::coordinator::{ServerReport, ServerState};
 
 use super::counts::{Tally, ms};
 use super::down::Down;
@@ -64,6 +65,8 @@ pub(crate) struct DrillSetup {
     pub(crate) hosts: Vec<Host>,
     /// The failure domains, to which the servers are dealt in turn. Without any, all are in one.
     pub(crate) domains: Vec<String>,
+    /// The `--instances` of each server.
+    pub(crate) instances: u32,
     /// The namespace and the credentials of the clients.
     pub(crate) clients: ClusterAccess,
     svg: Option<PathBuf>,
@@ -162,6 +165,7 @@ impl CommonFlags {
             program: None,
             hosts: Vec::new(),
             domains: Vec::new(),
+            instances: 1,
             clients: ClusterAccess::default(),
             svg: self.svg.clone(),
         })
@@ -206,9 +210,18 @@ impl Testbed {
         for (server, domain) in plan.servers.iter_mut().zip(setup.domains.iter().cycle()) {
             server.flag("--domain", domain);
         }
+        for server in plan.servers.iter_mut().filter(|_| setup.instances > 1) {
+            server.flag("--instances", setup.instances.to_string());
+        }
         let starting = plan.servers.len() - setup.spares as usize;
         let spares = plan.servers.split_off(starting);
         let mut cluster = Cluster::start(plan, |_| {}).await?;
+        // Only the first instance of each has announced itself so far.
+        let all = starting * setup.instances as usize;
+        let is_up = |server: &&ServerReport| server.entry.state == ServerState::Up;
+        cluster
+            .until("all servers are up", |it| it.servers.iter().filter(is_up).count() >= all)
+            .await?;
         if !setup.keeps_balancing {
             cluster.stop_balancing().await?;
         }

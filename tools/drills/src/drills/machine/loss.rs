@@ -36,6 +36,8 @@ pub(super) enum MachineFault {
     Off,
     /// Its processes get SIGTERM, and start again at once. No snapshot is taken
     Restart,
+    /// The processes of all machines are killed, and start again at once
+    Cold,
     /// Its port, a link, a disk or its clock fails, each in a fresh cluster. Needs root, iproute2,
     /// util-linux, mkfs.ext4 and faketime
     Sick,
@@ -49,13 +51,14 @@ impl MachineFault {
             Self::Sick => "sick",
             Self::Off => "off",
             Self::Restart => "restart",
+            Self::Cold => "cold",
         }
     }
 
     fn signal(self) -> Signal {
         match self {
             Self::Sick => unreachable!("a sickness has a drill of its own"),
-            Self::Kill => Signal::KILL,
+            Self::Kill | Self::Cold => Signal::KILL,
             Self::Hang | Self::Off => Signal::STOP,
             Self::Restart => Signal::TERM,
         }
@@ -67,6 +70,8 @@ pub(super) struct MachineLoss {
     /// The index of the machine.
     pub(super) machine: usize,
     pub(super) machines: usize,
+    /// The servers of each process.
+    pub(super) instances: usize,
     pub(super) fault: MachineFault,
 }
 
@@ -85,6 +90,11 @@ impl MachineLoss {
         self.processes(&mut testbed.cluster)
             .try_for_each(|process| process.signal(self.fault.signal()))?;
         testbed.cluster.gone.extend(&servers);
+        if self.fault == MachineFault::Cold {
+            testbed.cluster.gone.extend(before.servers.iter().map(|it| it.entry.server.0));
+            testbed.cluster.kill_everything().await?;
+            testbed.cluster.restart_everything().await?;
+        }
         testbed.timeline.record(failed, format_args!("{} of machine {number}", self.fault.name()));
         let served = until(testbed, |status| {
             let down = Down::of(status, &testbed.cluster.gone);
@@ -97,13 +107,13 @@ impl MachineLoss {
         let resumed = Instant::now();
 
         let snapshot = match self.fault {
-            MachineFault::Restart => None,
+            MachineFault::Restart | MachineFault::Cold => None,
             _ => Some(take_snapshot(testbed).await?),
         };
         let returned = Instant::now();
         self.bring_back(&mut testbed.cluster).await?;
         testbed.timeline.record(returned, format_args!("machine {number} returns"));
-        until_whole(testbed, &before).await?;
+        until_whole(testbed, &before, self.instances).await?;
         let whole = returned.elapsed();
         until(testbed, |status| {
             (ClusterMemory::of(status).uneven() > 0).then(|| "the masters are not even".to_owned())
@@ -138,13 +148,22 @@ impl MachineLoss {
             .iter()
             .map(|report| &report.entry)
             .filter(|entry| entry.state == ServerState::Up);
-        up.filter(|entry| addresses.iter().any(|address| entry.addresses.contains(address)))
-            .map(|entry| entry.server.0)
-            .collect()
+        // Instances share the host of their process.
+        let place = |address: &str| match self.instances {
+            1 => address.to_owned(),
+            _ => address.split(':').take(1).collect(),
+        };
+        up.filter(|entry| {
+            entry.addresses.iter().any(|own| addresses.iter().any(|it| place(it) == place(own)))
+        })
+        .map(|entry| entry.server.0)
+        .collect()
     }
 
     async fn bring_back(&self, cluster: &mut Cluster) -> Result<(), Failure> {
-        if self.fault == MachineFault::Hang {
+        if self.fault == MachineFault::Cold {
+            return Ok(());
+        } else if self.fault == MachineFault::Hang {
             return Ok(self
                 .processes(cluster)
                 .try_for_each(|process| process.signal(Signal::CONT))?);
@@ -191,9 +210,13 @@ async fn take_snapshot(testbed: &Testbed) -> Result<Duration, Failure> {
 }
 
 /// Waits until all servers are up, and all data has its copies. `before` is a status from before the loss.
-async fn until_whole(testbed: &Testbed, before: &ClusterStatus) -> Result<(), Failure> {
+async fn until_whole(
+    testbed: &Testbed,
+    before: &ClusterStatus,
+    instances: usize,
+) -> Result<(), Failure> {
     let expected = Expectations {
-        servers: Some(testbed.cluster.servers.len()),
+        servers: Some(testbed.cluster.servers.len() * instances),
         stopped: &[],
         list: ListVersion(newest_list(before) + 1),
         slot: Some(testbed.cluster.all_caught_up().await?.decided),

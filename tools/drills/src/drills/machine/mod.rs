@@ -3,10 +3,12 @@
 mod loss;
 mod sick;
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use ramkeep_command_runtime::cluster::plan::Host;
 use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, SuspicionArgs, units};
 
 use self::loss::{MachineFault, MachineLoss};
@@ -19,6 +21,9 @@ use crate::harness::workload::Amount;
 
 /// The first machines run a coordinator each.
 const COORDINATORS: u32 = 3;
+/// A signal that stops a parent does not reach its children, so a machine with instances cannot hang.
+const FAULTS_OF_INSTANCES: [MachineFault; 3] =
+    [MachineFault::Kill, MachineFault::Restart, MachineFault::Cold];
 
 /// The end of the `--help` text.
 const AFTER_HELP: &str = "\
@@ -43,6 +48,9 @@ pub struct MachineArgs {
     /// Servers on each machine
     #[arg(long, value_name = "SERVERS", default_value_t = 1, value_parser = value_parser!(u32).range(1..=4))]
     servers_each: u32,
+    /// Give each machine one process with this `--instances`. The faults are then kill, restart and cold
+    #[arg(long, value_name = "N", env = "RAMKEEP_MACHINE_INSTANCES", conflicts_with_all = ["servers_each", "faults"], value_parser = value_parser!(u32).range(2..=4))]
+    instances: Option<u32>,
     /// How the machines fail, in turn. Each machine and each of these faults gets a turn
     #[arg(long, value_enum, value_delimiter = ',', default_value = "kill,hang,off,restart")]
     faults: Vec<MachineFault>,
@@ -80,12 +88,14 @@ impl MachineArgs {
         let machines = self.machines as usize;
         round.timeline.title(format_args!("{machines} machines, {:.0} % full", self.fill * 100.0));
         tokio::time::sleep(picture::BEFORE).await;
+        let faults = if self.instances.is_some() { &FAULTS_OF_INSTANCES } else { &self.faults[..] };
         let mut losses = Vec::new();
-        for turn in 0..machines.max(self.faults.len()) {
+        for turn in 0..machines.max(faults.len()) {
             let loss = MachineLoss {
                 machine: turn % machines,
                 machines,
-                fault: self.faults[turn % self.faults.len()],
+                instances: self.instances.unwrap_or(1) as usize,
+                fault: faults[turn % faults.len()],
             };
             let facts = loss.play(&mut testbed).await?;
             round.timeline.print(line(&facts));
@@ -116,7 +126,7 @@ impl MachineArgs {
         let common = CommonFlags {
             cluster,
             size: Size(0),
-            memory: Some(self.memory),
+            memory: Some(Size(self.memory.0.saturating_mul(self.instances.unwrap_or(1).into()))),
             svg: self.svg.clone(),
         };
         let mut setup = common.setup(0, 0)?;
@@ -125,6 +135,16 @@ impl MachineArgs {
         setup.data.sizes = size..=size;
         setup.data.written = size;
         setup.keeps_balancing = true;
+        if let Some(instances) = self.instances {
+            setup.instances = instances;
+            // Each machine has an address of its own, on which the ports of its instances count up.
+            let host = |machine: u32| Host {
+                ip: Ipv4Addr::new(127, 0, 0, 1 + machine as u8),
+                namespace: None,
+            };
+            setup.hosts =
+                (0..COORDINATORS).map(|_| host(0)).chain((1..=self.machines).map(host)).collect();
+        }
         setup.domains = (1..=self.machines).map(|number| format!("machine-{number}")).collect();
         Ok(setup)
     }

@@ -1,0 +1,83 @@
+//! `ramkeep server --instances` runs several servers as one.
+
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
+use rustix::process::Signal;
+
+use super::drills::passing_drill;
+use crate::harness::{Cluster, CommandOutput, Member, await_that, binary, is_gone, ramkeep, send};
+use crate::support::exit_status;
+
+fn command(cluster: &Cluster, data: &Path, instances: u32) -> std::process::Command {
+    let mut command = ramkeep();
+    let line =
+        format!("server --json --listen 127.0.0.1:0 --memory 192MiB --instances {instances}");
+    command
+        .args(line.split(' '))
+        .args(["--coordinators", &cluster.coordinators, "--data"])
+        .arg(data);
+    command
+}
+
+fn announced(parent: &Supervised) -> Member {
+    Member::read(&parent.line().unwrap().parse().unwrap())
+}
+
+fn start(mut command: std::process::Command, instances: u32) -> (Supervised, Vec<Member>) {
+    let parent = Supervised::start(&mut command).unwrap();
+    let children = (0..instances).map(|_| announced(&parent)).collect();
+    (parent, children)
+}
+
+#[test]
+fn instances_share_the_memory_are_started_again_and_end_with_their_parent() {
+    let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
+    let data = tempfile::tempdir().unwrap();
+    let systemd = UnixDatagram::bind(data.path().join("notify")).unwrap();
+    systemd.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    let mut first = command(&cluster, data.path(), 3);
+    first.env("NOTIFY_SOCKET", data.path().join("notify"));
+    let (mut parent, children) = start(first, 3);
+    let mut notice = [0; 200];
+    systemd.recv(&mut notice).unwrap();
+    assert!(notice.starts_with(b"READY=1"));
+    drop(systemd);
+    let status = cluster.json(&["status", "--wait-whole", "--servers=6"]);
+    assert_eq!(status["memory"]["limit"], 6 * (64 << 20));
+
+    children[0].kill();
+    let again = announced(&parent);
+    send(parent.pid().cast_signed(), Signal::KILL);
+    exit_status(&mut parent);
+    await_that("no child is left", || children.iter().chain([&again]).all(|it| is_gone(it.pid)));
+
+    let fewer = CommandOutput(command(&cluster, data.path(), 2).output().unwrap());
+    fewer.assert_failed(2, "has the frames of 3 instances, not 2");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_signal_or_a_shutdown_stops_all_instances_and_their_parent() {
+    let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for signal in [Some(Signal::TERM), Some(Signal::POWER), None] {
+        let (mut parent, children) = start(command(&cluster, data.path(), 2), 2);
+        cluster.json(&["status", "--wait-whole", "--servers=5"]);
+        match signal {
+            Some(signal) => send(parent.pid().cast_signed(), signal),
+            None => drop(cluster.json(&["shutdown", "--discard-data"])),
+        }
+        assert_eq!(exit_status(&mut parent).code(), Some(0), "{signal:?}");
+        assert!(children.iter().all(|child| is_gone(child.pid)));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn machines_with_instances_lose_nothing_in_a_kill_a_restart_and_a_cold_start() {
+    let report =
+        passing_drill(&binary(), &["machine", "--instances=2", "--memory=64MiB", "--fill=0.2"]);
+    assert_eq!(report["losses"][2]["fault"], "cold");
+}
