@@ -4,6 +4,7 @@
 
 mod ageing;
 mod bullmq;
+mod cold_start;
 mod collections;
 mod compare;
 mod drills;
@@ -47,6 +48,8 @@ enum Benchmark {
     Repair(repair::RepairArgs),
     /// The outage and the throughput with and without `--replica-memory`, in a folder on a disk
     ReplicaMemory { data: String },
+    /// The bytes that a cold start sends
+    ColdStart(cold_start::ColdStartArgs),
     /// Repairs with other sizes and loads, in a folder on a disk. Needs root and iproute2
     RepairEdges { data: String },
     /// Placements and throughput through restarts, a kill, a join and a drain, in a folder on a disk
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Benchmark::Network => network::run(),
         Benchmark::Repair(args) => repair::run(&args),
         Benchmark::ReplicaMemory { data } => repair::replica_memory(&data),
+        Benchmark::ColdStart(args) => cold_start::run_rounds(&args),
         Benchmark::RepairEdges { data } => repair::edges(&data),
         Benchmark::Ageing { data } => ageing::run(&data),
         Benchmark::Footprint { data } => footprint::run(&data),

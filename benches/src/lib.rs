@@ -13,6 +13,7 @@ pub mod region;
 mod report;
 pub mod resp;
 pub mod rounds;
+pub mod throttle;
 
 pub use report::{
     cell, figure, median, median_run, print_head, print_table, quantile, range, short,

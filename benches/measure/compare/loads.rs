@@ -34,7 +34,36 @@ pub(super) fn throughput(turn: &mut StoreTurn) -> BenchResult<()> {
     start_with(turn, 2_000, 128 << 10)?;
     large_writes(turn, "128 KiB", 4)?;
     start_with(turn, 50, 1 << 20)?;
-    turn.measure("read 1 MiB, 1 x 4", "--workload read --depth 4 --seconds 2")
+    turn.measure("read 1 MiB, 1 x 4", "--workload read --depth 4 --seconds 2")?;
+    large_table(turn)
+}
+
+/// A table of the size that real data has. By default it spreads.
+pub(super) fn large_table(turn: &mut StoreTurn) -> BenchResult<()> {
+    if turn.store == Contender::Spread {
+        return Ok(());
+    }
+    start_with(turn, 4_000_000, 100)?;
+    turn.turn_over(1024)?;
+    turn.measure("A, 50 x 16, 4 million keys", "--workload a --clients 50 --depth 16 --seconds 2")
+}
+
+pub(super) fn pipelines(turn: &mut StoreTurn) -> BenchResult<()> {
+    turn.start("")?;
+    closed_loops(
+        turn,
+        &[("A", 1, 1), ("A", 1, 4), ("A", 1, 16), ("write", 1, 1), ("write", 1, 16), ("A", 50, 16)],
+    )
+}
+
+pub(super) fn scaling(turn: &mut StoreTurn) -> BenchResult<()> {
+    turn.start("")?;
+    if turn.store == Contender::Ramkeep {
+        // Its master is busy enough for the table to spread.
+        run(&format!("balance off {}", turn.running.direct))?;
+    }
+    turn.slow_down()?;
+    closed_loops(turn, &[("A", 400, 1), ("A", 100, 32), ("B", 100, 32)])
 }
 
 pub(super) fn front_throughput(turn: &mut StoreTurn) -> BenchResult<()> {

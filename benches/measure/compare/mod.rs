@@ -42,7 +42,11 @@ pub(crate) struct CompareArgs {
 #[value(rename_all = "snake_case")]
 enum ComparePart {
     Throughput,
+    /// The last row of `throughput`
+    LargeTable,
     FrontThroughput,
+    Pipelines,
+    Scaling,
     Transactions,
     Rates,
     Curve,
@@ -54,6 +58,9 @@ pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
     let (all, load): (&[_], fn(&mut StoreTurn) -> _) = match args.part {
         Throughput => (&[Valkey, Ramkeep, Redis, Spread, RedisCluster], loads::throughput),
         FrontThroughput => (&[Valkey, Front, Redis, SpreadFront, Echo], loads::front_throughput),
+        LargeTable => (&[Valkey, Ramkeep, Redis], loads::large_table),
+        Pipelines => (&[Front, SpreadFront, UnorderedFront], loads::pipelines),
+        Scaling => (&[Redis, Ramkeep, Spread, SpreadOnSix, RedisCluster], loads::scaling),
         Transactions => (&[Valkey, Ramkeep, Redis, Spread, Front], loads::transactions),
         Rates => (&[Redis, Ramkeep, Valkey, Echo], loads::rates),
         Curve => (&[Redis, Ramkeep, Valkey], loads::curve),
@@ -73,6 +80,8 @@ pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
         Throughput => tables::throughput(&rows),
         FrontThroughput => tables::closed_loops(&rows, &[Front, SpreadFront]),
         Transactions => tables::closed_loops(&rows, &[Ramkeep, Spread, Front]),
+        LargeTable => tables::closed_loops(&rows, &[Ramkeep]),
+        Pipelines | Scaling => tables::side_by_side(&rows, stores),
         Rates => tables::rates(&rows),
         Curve => tables::curve(&rows[0], stores, &args.folder)?,
         Bulk => tables::latencies("beside", &rows, stores),

@@ -7,6 +7,7 @@ use ramkeep_benches::cluster::{BenchCluster, FILL_ONLY, built, run};
 use ramkeep_benches::directory::as_word;
 use ramkeep_benches::process::spawn;
 use ramkeep_benches::redis::Rival;
+use ramkeep_benches::throttle::SlowMachine;
 use ramkeep_benches::{BenchResult, figure};
 use ramkeep_cluster::ProcessRole;
 use serde_json::Value;
@@ -27,8 +28,11 @@ const TURNOVER_BYTES_PER_MASTER: f64 = (192 << 20) as f64;
 pub(super) enum Contender {
     Ramkeep,
     Spread,
+    SpreadOnSix,
     Front,
     SpreadFront,
+    /// A spread one with `--unordered-pipelines`
+    UnorderedFront,
     Redis,
     Valkey,
     RedisCluster,
@@ -39,6 +43,10 @@ impl Contender {
     /// Its name in `STORES`, in saved runs and in tables.
     pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no store is skipped").get_name().to_owned()
+    }
+
+    fn machines(self) -> usize {
+        if self == SpreadOnSix { 6 } else { 3 }
     }
 
     pub(super) fn rival(self) -> BenchResult<Option<Rival>> {
@@ -84,7 +92,7 @@ impl<'a> StoreTurn<'a> {
             None => self.start_ramkeep()?,
         }
         self.fill(match self.store {
-            Spread | SpreadFront => "--spread",
+            Spread | SpreadOnSix | SpreadFront | UnorderedFront => "--spread",
             // A front keeps a new database together.
             Front => "--together",
             _ => "",
@@ -117,7 +125,8 @@ impl<'a> StoreTurn<'a> {
     fn start_ramkeep(&mut self) -> BenchResult<()> {
         let files = tempfile::tempdir_in(&self.args.scratch)?;
         let resp = if matches!(self.store, Front | SpreadFront) { "--resp" } else { "" };
-        let mut flags = format!("--servers 3 --memory 1GiB --transport tcp {resp}");
+        let mut flags =
+            format!("--servers {} --memory 1GiB --transport tcp {resp}", self.store.machines());
         if self.args.disk {
             flags += &format!(" --data {}/data", as_word(files.path())?);
         }
@@ -125,14 +134,28 @@ impl<'a> StoreTurn<'a> {
         let up = &cluster.up;
         let running = &mut self.running;
         running.direct = format!("--transport tcp --coordinators {}", up.coordinators.join(","));
-        if let Ok(front) = cluster.front() {
+        let unordered = (self.store == UnorderedFront)
+            .then(|| cluster.start_beside("resp --transport tcp --unordered-pipelines"));
+        let unordered = unordered.transpose()?;
+        let front = unordered.as_ref().map(|(_, announced)| announced.address.clone());
+        if let Some(front) = front.or_else(|| Some(cluster.front().ok()?.to_string())) {
             // Strings are plain objects, and the client crate loads them faster.
             running.direct += " --table db0";
             running.front = Some(format!("--redis redis://{front}"));
         }
         let servers = up.of_role(ProcessRole::Server).chain(up.of_role(ProcessRole::Resp));
         running.server_pids = servers.map(|server| server.pid).collect();
-        running.owned = vec![Box::new(cluster), Box::new(files)];
+        running.owned = vec![Box::new(unordered), Box::new(cluster), Box::new(files)];
+        Ok(())
+    }
+
+    /// Deals the store's processes out to slow machines. The coordinators are on none of them.
+    pub(super) fn slow_down(&mut self) -> BenchResult<()> {
+        let machines = self.store.machines();
+        for first in 0..machines {
+            let pids = self.running.server_pids.iter().copied().skip(first).step_by(machines);
+            self.running.owned.push(Box::new(SlowMachine::of(pids)?));
+        }
         Ok(())
     }
 

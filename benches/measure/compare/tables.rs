@@ -87,6 +87,13 @@ pub(super) fn closed_loops(rows: &[RowRuns], ours: &[Contender]) {
     });
 }
 
+pub(super) fn side_by_side(rows: &[RowRuns], stores: &[Contender]) {
+    let head = each(stores, |store| format!("{}, op/s", store.name()));
+    by_row(&format!("load | {head}"), rows, |row| {
+        each(stores, |it| short(row.median(it, THROUGHPUT)))
+    });
+}
+
 pub(super) fn throughput(rows: &[RowRuns]) {
     closed_loops(rows, &[Ramkeep, Spread]);
     by_row("load | redis-cluster, op/s | spread, ratio | range", rows, |row| {

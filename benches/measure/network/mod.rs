@@ -45,7 +45,7 @@ const HSET: TimedCall = TimedCall::Redis(&["HSET $ field #"]);
 const LPUSH: TimedCall = TimedCall::Redis(&["LPUSH $ #"]);
 
 /// The name of each row, the call that creates its keys, and the call that is timed.
-const ROWS: [(&str, TimedCall, TimedCall); 10] = [
+const ROWS: [(&str, TimedCall, TimedCall); 11] = [
     ("native read", TimedCall::Write, TimedCall::Read),
     ("native write", TimedCall::Write, TimedCall::Write),
     ("native transaction that reads and writes one key", TimedCall::Write, TimedCall::Transaction),
@@ -55,6 +55,14 @@ const ROWS: [(&str, TimedCall, TimedCall); 10] = [
     ("LPUSH", LPUSH, LPUSH),
     ("EXPIRE", SET, TimedCall::Redis(&["EXPIRE $ 600"])),
     ("a pipeline of three SETs", SET, TimedCall::Redis(&["SET $ #", "SET $b #", "SET $c #"])),
+    (
+        "a pipeline of eight SETs",
+        SET,
+        TimedCall::Redis(&[
+            "SET $ #", "SET $b #", "SET $c #", "SET $d #", "SET $e #", "SET $f #", "SET $g #",
+            "SET $h #",
+        ]),
+    ),
     ("a pipeline of INCR and EXPIRE", SET, TimedCall::Redis(&["INCR $", "EXPIRE $ 600"])),
 ];
 
