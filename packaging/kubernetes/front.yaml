@@ -49,7 +49,7 @@ spec:
           startupProbe: {httpGet: {path: /healthz, port: 7170}, periodSeconds: 2, failureThreshold: 300}
           livenessProbe: {httpGet: {path: /healthz, port: 7170}, timeoutSeconds: 5, failureThreshold: 6}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-          resources: {requests: {cpu: 500m, memory: 1Gi}}
+          resources: {requests: {cpu: 500m, memory: 1536Mi}}
           volumeMounts: [{name: front, mountPath: /etc/ramkeep, readOnly: true}]
       # 288 is the mode 0440.
       volumes: [{name: front, secret: {secretName: ramkeep-front, defaultMode: 288}}]

@@ -13,7 +13,7 @@ use ramkeep_cluster::Binary;
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_VALUE};
-use ramkeep_wire::ram::{FramesPlace, ServerRam};
+use ramkeep_wire::ram::{FramesPlace, ServerRam, coordinator_bound};
 use ramkeep_wire::{ClientId, Party, TableId};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -157,6 +157,39 @@ fn fill(table: &BlockingTable, keys: u64) {
         let items = Vec::from_iter(batch.iter().map(|key| (key.to_string(), value_of(*key))));
         assert!(table.multi_write(&items).iter().all(Result::is_ok));
     }
+}
+
+#[test]
+fn the_manual_and_the_manifests_have_the_bound() {
+    let bound = |memory: u64, segment_size: u64, frames_place, has_tls| {
+        let [memory, segment_size] = [memory * MIB, segment_size * MIB];
+        let frames = 4 * memory;
+        let settings = ServerRam {
+            memory,
+            segment_size,
+            frames,
+            frames_place,
+            workers: 1,
+            listeners: 1,
+            has_tls,
+        };
+        settings.bound().div_ceil(MIB)
+    };
+    let manual = include_str!("../../../docs/sizing.md").replace(',', "");
+    for (memory, segment_size) in [(64, 2), (256, 2), (1_024, 2), (16_384, 8)] {
+        let [plain, tls] =
+            [false, true].map(|it| bound(memory, segment_size, FramesPlace::Disk(None), it));
+        assert!(
+            manual.contains(&format!("iB | {segment_size}MiB | {plain} | {tls} |")),
+            "{plain} {tls}"
+        );
+    }
+    let [plain, tls] = [false, true].map(|has_tls| coordinator_bound(has_tls) / MIB);
+    assert!(manual.contains(&format!("| {plain} MiB; {tls} MiB with TLS |")), "{plain} {tls}");
+    let manifest = include_str!("../../../packaging/kubernetes/cluster.yaml");
+    let server = bound(1_024, 2, FramesPlace::Memory, true).next_multiple_of(100);
+    assert!(manifest.contains(&format!("limits: {{memory: {server}Mi}}")), "{server}");
+    assert!(manifest.contains(&format!("memory: {}Mi", tls.next_multiple_of(64))));
 }
 
 #[test]

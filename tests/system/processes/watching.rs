@@ -170,7 +170,7 @@ fn the_doctor_finds_servers_that_would_not_fit() {
     let installed = ramkeep_command_runtime::machine::installed().unwrap();
     let cluster = Cluster::start_with(installed.0 / 5 * 3, &flags);
     let failed = cluster.run(&["doctor"]);
-    assert!(failed.stdout().contains("with 1 more beside it needs"), "{failed:?}");
+    assert!(failed.stdout().contains("with 2 more beside it can take"), "{failed:?}");
     assert_eq!(failed.code(), 1);
 }
 
