@@ -2,6 +2,7 @@
 
 use ramkeep_wire::entry::object_len;
 use ramkeep_wire::limits::{self, FRAME_RESERVE_DIVISOR, segment_size_for};
+use ramkeep_wire::ram::{FramesPlace, ServerRam};
 
 use super::page;
 use crate::harness::{MEMORY, await_that};
@@ -56,6 +57,15 @@ fn the_example_follows_from_the_formulas() {
     let frames = copies * 3 / 2;
     assert!(frames - frames / FRAME_RESERVE_DIVISOR as u64 > copies);
 
+    let server = ServerRam {
+        memory: MEMORY,
+        segment_size: segment,
+        frames: frames * segment,
+        frames_place: FramesPlace::Memory,
+        workers: 4,
+        listeners: 1,
+        has_tls: true,
+    };
     let results = [
         "result".to_owned(),
         format!("{:.0} million", objects(100) / 1e6),
@@ -63,7 +73,7 @@ fn the_example_follows_from_the_formulas() {
         format!("{:.1} GiB", usable(MEMORY) / GIB as f64),
         servers(100).to_string(),
         frames.to_string(),
-        format!("{} GiB", (MEMORY + frames * segment) / GIB),
+        format!("{} GiB", server.bound() / GIB),
     ];
     let listed = page::rows(example).map(|row| row[2]);
     assert_eq!(Vec::from_iter(listed), results);

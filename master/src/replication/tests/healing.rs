@@ -42,12 +42,12 @@ fn copies_go_a_few_at_a_time_and_each_answer_sends_the_next() {
     kill_one_without_heads(&mut world);
     assert!(world.replication.map.is_healing());
     let first = waiting(&world);
-    assert_eq!(first.len(), 3, "the others wait for an answer");
+    assert_eq!(first.len(), MAX_PACED, "each is one piece, and the others wait for an answer");
     world.now = Micros(world.now.0 + 100);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
     world.pump();
-    assert_eq!(waiting(&world).len(), 3);
+    assert_eq!(waiting(&world).len(), MAX_PACED);
     world.settle();
     assert!(!world.replication.map.is_healing());
     assert_eq!(world.replication.under_replicated(), 0);
