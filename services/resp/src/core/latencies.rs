@@ -2,6 +2,9 @@
 //!
 //! A transaction saves round trips, but takes more work and waits for the disks. So the answer depends
 //! on the network and on the disks, and the front measures both ways. No result depends on it.
+//!
+//! Under load, a write mostly waits in queues. A transaction passes fewer of those, so it would look faster, and
+//! then lock hot keys until the disks have synced. So only a write on a quiet front can show a longer distance.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -16,8 +19,6 @@ const SLOW_WRITE: Duration = Duration::from_millis(1);
 const SAMPLES: usize = 3;
 /// Number of choices between probes of the slower strategy, which may have become faster.
 const PROBE_INTERVAL: u32 = 256;
-/// The samples in a period of [`ShortestSlice`].
-const SLICE_PERIOD: u32 = 256;
 /// Stall threshold of a transaction, as a multiple of the write latency. See also [`MIN_STALL`].
 const STALL_WRITES: u32 = 8;
 const MIN_STALL: Duration = Duration::from_millis(100);
@@ -34,33 +35,18 @@ impl RecentTimes {
         self.0.set(times);
     }
 
+    /// Takes a sample that may be too long.
+    fn record_at_most(&self, took: Duration) {
+        let mut times = self.0.get();
+        if times.contains(&Duration::ZERO) {
+            return self.record(took);
+        }
+        times[0] = times[0].min(took);
+        self.0.set(times);
+    }
+
     fn minimum(&self) -> Duration {
         self.0.get().into_iter().min().unwrap_or_default()
-    }
-}
-
-/// The shortest time of a slice among the last hundreds. Under load, most times are those of queues. A transaction
-/// passes fewer of those, so it would look faster, and then take more work than the slices.
-#[derive(Debug, Default)]
-pub(super) struct ShortestSlice {
-    /// Of the last period and of the present one.
-    times: Cell<[Duration; 2]>,
-    samples: Cell<u32>,
-}
-
-impl ShortestSlice {
-    pub(super) fn record(&self, took: Duration) {
-        let [last, present] = self.times.get();
-        self.times.set(match self.samples.get() {
-            0 => [took, took],
-            samples if samples.is_multiple_of(SLICE_PERIOD) => [present, took],
-            _ => [last, present.min(took)],
-        });
-        self.samples.update(|samples| samples % SLICE_PERIOD + 1);
-    }
-
-    fn get(&self) -> Duration {
-        self.times.get().into_iter().min().unwrap_or_default()
     }
 }
 
@@ -68,17 +54,47 @@ impl ShortestSlice {
 #[derive(Debug, Default)]
 pub(super) struct WriteLatencies {
     /// A write as one operation.
-    pub(super) alone: RecentTimes,
-    /// The first slice of a long pipeline, if it writes.
-    pub(super) slice: ShortestSlice,
+    alone: RecentTimes,
     /// A pipeline as one transaction across masters.
     pub(super) together: RecentTimes,
     choices: Cell<u32>,
     /// When the chosen transactions began, oldest first.
     open: RefCell<VecDeque<Weak<Micros>>>,
+    /// Each group of commands that runs has a clone.
+    running: Rc<()>,
+}
+
+/// A write that is being timed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimedWrite {
+    began: Micros,
+    was_quiet: bool,
 }
 
 impl WriteLatencies {
+    /// Counts a group of commands as running until the result is dropped.
+    pub(super) fn run(&self) -> Rc<()> {
+        self.running.clone()
+    }
+
+    /// Whether no group runs beside that of the caller.
+    fn is_quiet(&self) -> bool {
+        Rc::strong_count(&self.running) <= 2
+    }
+
+    pub(super) fn begin_write(&self, now: Micros) -> TimedWrite {
+        TimedWrite { began: now, was_quiet: self.is_quiet() }
+    }
+
+    pub(super) fn end_write(&self, now: Micros, write: TimedWrite) {
+        let took = now.since(write.began);
+        if write.was_quiet && self.is_quiet() {
+            self.alone.record(took);
+        } else {
+            self.alone.record_at_most(took);
+        }
+    }
+
     /// Counts a chosen transaction as open until the result is dropped.
     pub(super) fn begin(&self, now: Micros) -> Rc<Micros> {
         let began = Rc::new(now);
@@ -94,26 +110,15 @@ impl WriteLatencies {
         open.front().and_then(Weak::upgrade).is_some_and(|began| now.since(*began) > limit)
     }
 
-    /// Chooses whether a short pipeline of `len` commands runs as one transaction.
+    /// Chooses whether `len` commands or slices run as one transaction.
     pub(super) fn choose_transaction(&self, len: usize) -> bool {
         let alone = self.alone.minimum();
         if alone < SLOW_WRITE {
             return false;
         }
-        self.choose_against(alone * len as u32)
-    }
-
-    /// Chooses whether a long pipeline runs as one transaction instead of `count` slices.
-    pub(super) fn choose_transaction_for_slices(&self, count: usize) -> bool {
-        let all = self.slice.get() * count as u32;
-        // Two phases take at least as long as two slices.
-        count > 2 && all >= SLOW_WRITE && self.choose_against(all)
-    }
-
-    fn choose_against(&self, other: Duration) -> bool {
         self.choices.update(|choices| (choices + 1) % PROBE_INTERVAL);
         let is_probe = self.choices.get() == 0;
-        let is_faster = self.together.minimum() < other;
+        let is_faster = self.together.minimum() < alone * len as u32;
         is_faster != is_probe
     }
 }
@@ -138,18 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn slices_give_way_to_a_transaction_on_a_long_link_but_not_under_load() {
+    fn queues_are_not_taken_for_distance() {
         let latencies = WriteLatencies::default();
-        let chooses = |slices: &[u64], together| {
-            (0..SAMPLES).for_each(|_| latencies.together.record(Duration::from_micros(together)));
-            for micros in slices.iter().cycle().take(2 * SLICE_PERIOD as usize) {
-                latencies.slice.record(Duration::from_micros(*micros));
-            }
-            [2, 11].map(|count| latencies.choose_transaction_for_slices(count))
-        };
-        assert_eq!(chooses(&[100], 2_000), [false, false]);
-        assert_eq!(chooses(&[1_500, 1_500, 1_500, 300], 6_000), [false, false]);
-        assert_eq!(chooses(&[40_000], 65_000), [false, true]);
+        let write = |micros| latencies.end_write(Micros(micros), latencies.begin_write(Micros(0)));
+        let _own = latencies.run();
+        let other = latencies.run();
+        [1_500, 1_500, 1_500, 1_500, 300, 1_500, 1_500, 1_500].into_iter().for_each(write);
+        assert!(!latencies.choose_transaction(11));
+        drop(other);
+        [40_000; SAMPLES].into_iter().for_each(write);
+        assert!(latencies.choose_transaction(11));
     }
 
     #[test]

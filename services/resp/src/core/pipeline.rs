@@ -20,7 +20,7 @@ use super::native::NativeOperation;
 use super::settled::ROUNDS;
 use super::slicing::Slices;
 use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
-use crate::commands::{CommandName, NativeForm};
+use crate::commands::{CommandName, KeyEffect};
 use crate::data::{PartPlacement, ReadWindow, object_key};
 use crate::limits::{MAX_BATCHED_READS, SMALL_CHARGE};
 use crate::mutants;
@@ -72,6 +72,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 None => self.caller.request_close(),
             };
         }
+        let _running = front.latencies.run();
         match self.slices(&first, waiting) {
             Some(slices) => Box::pin(self.run_across_masters(first, waiting, slices)).await,
             None => self.run_first(first, waiting, false).await,
@@ -101,16 +102,22 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
     ) {
         let FrontCore { host, latencies, .. } = &**self.front;
         let began = host.now();
-        if !latencies.has_stalled(began) && latencies.choose_transaction_for_slices(slices.count) {
+        // Two phases take at least as long as two slices.
+        if slices.count > 2
+            && !latencies.has_stalled(began)
+            && latencies.choose_transaction(slices.count)
+        {
             let _open = latencies.begin(began);
             self.run_first(first, waiting, false).await;
             return latencies.together.record(host.now().since(began));
         }
-        let is_write = first.command.native != Some(NativeForm::Read);
+        // An operation is timed where it runs.
+        let is_timed = first.command.native.is_none() && first.command.effect != KeyEffect::Reads;
+        let timed = is_timed.then(|| latencies.begin_write(began));
         let mut slice = VecDeque::from_iter(waiting.drain(..slices.first - 1));
         self.run_first(first, &mut slice, true).await;
-        if is_write {
-            latencies.slice.record(host.now().since(began));
+        if let Some(write) = timed {
+            latencies.end_write(host.now(), write);
         }
         // The group may have ended early. The rest goes back in its order.
         slice.into_iter().rev().for_each(|request| waiting.push_front(request));
@@ -164,10 +171,10 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 {
                     return Box::pin(self.transact_short(first, waiting, short)).await;
                 }
-                let began = is_one_write.then(|| front.host.now());
+                let timed = is_one_write.then(|| front.latencies.begin_write(front.host.now()));
                 let replies = front.run_natively(self.user, *self.db, &operations).await;
-                if let Some(began) = began {
-                    front.latencies.alone.record(front.host.now().since(began));
+                if let Some(write) = timed {
+                    front.latencies.end_write(front.host.now(), write);
                 }
                 drop(window);
                 for (step, reply) in take_group(first, waiting, operations.len()).zip(replies) {
