@@ -23,7 +23,7 @@ const PARTS_PER_WINDOW: usize = 8;
 const NEAR_RTT: Duration = Duration::from_micros(500);
 /// The parts that a near source has under way: it builds one, while the target replays another. Further
 /// ones would only keep its worker from its clients.
-pub(super) const NEAR_PULLS: usize = 3;
+pub(super) const NEAR_PULLS: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct PulledPart {

@@ -25,8 +25,8 @@ use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayStep, Store, take_
 
 /// A move fails if one step takes this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The steps of growing the index in one turn.
-const GROWTH_STEPS: usize = 4;
+/// The steps of growing the index in one turn. A pause follows each turn, so fewer would mostly wait.
+const GROWTH_STEPS: usize = 16;
 const MIB: f64 = (1 << 20) as f64;
 
 #[derive(Debug)]

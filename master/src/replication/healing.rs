@@ -9,8 +9,8 @@
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
-//! 2. Paced copies have at most [`PIECES_IN_FLIGHT`] messages in flight. Copies to a distant backup follow a window instead
-//!    (`paths.rs`), because their round trips are spent in the network.
+//! 2. Paced copies have only as many pieces in flight as fill the link. Copies to a distant backup follow a
+//!    window instead (`paths.rs`).
 //! 3. A backup that does not answer holds up others for [`STALL_TIMEOUT`] at most, and gets no further
 //!    copy.
 //! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
@@ -33,9 +33,6 @@ use crate::share::{Share, SlicePace};
 
 /// Maximum segments per queue that one pump considers for a copy.
 pub(super) const MAX_COPY_CANDIDATES: usize = 16;
-
-/// One piece is sent while the backup stores another, and a third is on its way.
-const PIECES_IN_FLIGHT: usize = 3;
 
 /// Time without a reply after which a copy stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -154,9 +151,14 @@ impl CopyPace {
 /// How many more messages of paced copies may be sent to backups that are not distant.
 pub(super) fn pieces_allowed(now: Micros, map: &ReplicaMap) -> usize {
     let paced = map.copies().filter(|segment| segment.is_paced());
-    let replicas = paced.flat_map(|segment| &segment.replicas);
-    let near = replicas.filter(|it| !is_stalled(now, it) && !map.paths.is_distant(it.backup));
-    PIECES_IN_FLIGHT.saturating_sub(near.map(|replica| replica.in_flight.len()).sum())
+    let (mut limit, mut in_flight) = (1, 0);
+    for replica in paced.flat_map(|segment| &segment.replicas) {
+        if !is_stalled(now, replica) && !map.paths.is_distant(replica.backup) {
+            limit = map.paths.near_pieces(replica.backup).max(limit);
+            in_flight += replica.in_flight.len();
+        }
+    }
+    limit.saturating_sub(in_flight)
 }
 
 impl ReplicatedSegment {

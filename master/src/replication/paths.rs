@@ -50,6 +50,8 @@ const MIN_COPY_WINDOW: usize = 16 << 10;
 const HARMLESS_DELAY: Duration = Duration::from_millis(20);
 /// RTT from which a backup is *distant*: the network dominates latency, not the machines.
 const DISTANT_RTT: Duration = Duration::from_micros(500);
+/// About the time for which a slice of a copy keeps its backup busy.
+const PIECE_TIME: Duration = Duration::from_micros(100);
 /// TCP's initial congestion window after an idle period. It doubles with each round trip.
 const SLOW_START_BYTES: u32 = 14 << 10;
 
@@ -126,6 +128,11 @@ impl BackupPaths {
         self.paths.insert(backup, path);
     }
 
+    #[cfg(test)]
+    pub(super) fn assume_round_trip(&mut self, backup: ServerId, round_trip: Duration) {
+        self.paths.get_mut(&backup).unwrap().round_trip = Some(round_trip);
+    }
+
     pub(super) fn forget(&mut self, backup: ServerId) {
         self.paths.remove(&backup);
     }
@@ -173,6 +180,14 @@ impl BackupPaths {
     /// Whether the network limits the copies to a backup, rather than the machines.
     pub(super) fn is_distant(&self, backup: ServerId) -> bool {
         self.paths.get(&backup).is_some_and(BackupPath::is_distant)
+    }
+
+    /// The pieces of a copy that keep the link to a near backup busy. Within one machine that is one,
+    /// and further ones would only take the cores from the clients.
+    pub(super) fn near_pieces(&self, backup: ServerId) -> usize {
+        let round_trip = self.paths.get(&backup).and_then(|path| path.round_trip);
+        let on_the_way = round_trip.unwrap_or_default().as_micros() / PIECE_TIME.as_micros();
+        COPY_IN_FLIGHT.min(1 + on_the_way as usize)
     }
 
     /// The send limits for a head's replica.

@@ -27,7 +27,7 @@ pub(super) struct StepRules<'a> {
     pub(super) pieces: usize,
     /// For a paced survivor: whether its next slice is due.
     pub(super) is_slice_due: Option<bool>,
-    /// Whether a near backup gets small pieces, because the writes of clients wait behind each.
+    /// Whether a near backup gets small pieces, because clients or a recovery wait behind each.
     pub(super) is_sliced: bool,
     pub(super) renew_us: u64,
     pub(super) backups: &'a Backups,
@@ -91,6 +91,7 @@ impl Replication {
         let paced = self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
         // Heads are never paced, because clients wait for them.
         let pieces = if paced { pieces_allowed(now, &self.map) } else { 0 };
+        let gives_way = self.pace.share != Share::ALL || self.map.is_recovering();
         let renew_us = self.leases.renew_us(&self.map);
         let other_copies = concurrent_copies(&self.map, id);
         let Some(segment) = self.map.segments.get_mut(&id) else {
@@ -103,7 +104,7 @@ impl Replication {
             may_close,
             pieces,
             is_slice_due,
-            is_sliced: is_slice_due.is_some() || (paced && self.pace.share != Share::ALL),
+            is_sliced: is_slice_due.is_some() || (paced && gives_way),
             renew_us,
             backups: &self.map.backups,
             paths: &self.map.paths,

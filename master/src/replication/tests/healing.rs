@@ -1,6 +1,7 @@
 //! The pace of healing.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::*;
 use crate::share::Share;
@@ -36,18 +37,31 @@ fn later(world: &mut World, us: u64) {
 }
 
 #[test]
-fn copies_go_a_few_at_a_time_and_each_answer_sends_the_next() {
+fn copies_go_one_by_one_and_each_answer_sends_the_next() {
+    assert_copies_in_flight(0, 1);
+}
+
+/// Each segment of this test is one piece.
+#[test]
+fn copies_keep_a_longer_link_busy() {
+    assert_copies_in_flight(250, MAX_PACED);
+}
+
+fn assert_copies_in_flight(round_trip_us: u64, expected: usize) {
     let mut world = World::new(2, 4);
     fill(&mut world, 3 * MAX_COPIES);
+    for backup in (1..=4).map(ServerId) {
+        world.replication.map.paths.assume_round_trip(backup, Duration::from_micros(round_trip_us));
+    }
     kill_one_without_heads(&mut world);
     assert!(world.replication.map.is_healing());
     let first = waiting(&world);
-    assert_eq!(first.len(), MAX_PACED, "each is one piece, and the others wait for an answer");
-    world.now = Micros(world.now.0 + 100);
+    assert_eq!(first.len(), expected, "the others wait for an answer");
+    world.now = Micros(world.now.0 + round_trip_us);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
     world.pump();
-    assert_eq!(waiting(&world).len(), MAX_PACED);
+    assert_eq!(waiting(&world).len(), expected);
     world.settle();
     assert!(!world.replication.map.is_healing());
     assert_eq!(world.replication.under_replicated(), 0);
