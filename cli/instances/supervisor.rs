@@ -80,7 +80,7 @@ impl Supervisor {
             }
             match ended {
                 Ok(status) => {
-                    tracing::warn!("instance {number} has ended ({status}), and starts again")
+                    tracing::warn!("instance {number} has ended ({status}), and starts again");
                 }
                 Err(failure) => tracing::warn!("{failure}; trying again"),
             }

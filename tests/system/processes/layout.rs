@@ -95,7 +95,7 @@ fn restarts_spread_no_table_and_leave_each_master_its_part() {
 fn tables_return_to_a_master_whose_large_table_is_dropped() {
     let (cluster, client) = start(&["--servers=3"]);
     (0..6).for_each(|number| {
-        fill(&client.create_table(&format!("t{number}")).unwrap(), 1_200, 1_000)
+        fill(&client.create_table(&format!("t{number}")).unwrap(), 1_200, 1_000);
     });
     for _ in 0..4 {
         fill(&client.create_table("staging").unwrap(), 9_000, 1_000);

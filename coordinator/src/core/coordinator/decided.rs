@@ -212,7 +212,7 @@ impl Coordinator {
             Origin::Own | Origin::Expire(_) => {}
             Origin::Move(id) => self.leader.moves.decided(self.now, id),
             Origin::PlannedMove => {
-                self.leader.planner.rounds.decided(self.now, &self.state, command, &outcome)
+                self.leader.planner.rounds.decided(self.now, &self.state, command, &outcome);
             }
             Origin::Fence(server) => self.leader.fences.forget(server),
             Origin::Confirmed(server, task, pieces) => {

@@ -125,7 +125,7 @@ impl Planner {
                 match (state.moves().balancing(), work) {
                     (Some(Balancing::Once), NextWork::Wait(_)) => {}
                     (Some(Balancing::Once), _) => {
-                        effects.push(LeaderEffect::Propose(Command::Balanced, Origin::Own))
+                        effects.push(LeaderEffect::Propose(Command::Balanced, Origin::Own));
                     }
                     _ => self.follow_load(view, &fills, effects),
                 }

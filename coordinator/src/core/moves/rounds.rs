@@ -203,7 +203,7 @@ impl MoveRounds {
                 self.split = SplitPolicy::BetweenTablets;
             }
             Err(why) if !has_dropped_table(state, ranges) => {
-                self.retries_of(kind).record(now, *from, why.to_string())
+                self.retries_of(kind).record(now, *from, why.to_string());
             }
             _ => {}
         }
@@ -230,7 +230,7 @@ impl MoveRounds {
                 let sized =
                     what.ranges.iter().filter_map(|it| Some((*it, view.sizes.of(it.table)?)));
                 sized.for_each(|(range, size)| {
-                    self.trails.record(what.from, range, size, kind == MoveKind::HotRange)
+                    self.trails.record(what.from, range, size, kind == MoveKind::HotRange);
                 });
             }
         }

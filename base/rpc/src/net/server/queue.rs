@@ -85,7 +85,7 @@ mod tests {
         let mut timeouts = Vec::new();
         for second in [0, 0, 1, 5] {
             queue.pass(Micros(second * 1_000_000), true, &mut since, |it| {
-                timeouts.push(it.as_millis())
+                timeouts.push(it.as_millis());
             });
         }
         assert_eq!(timeouts, [2_000, 1_000, 100]);

@@ -94,11 +94,11 @@ pub(super) fn share_out<'a>(
         let can_cut = layout.spare_tablets > 0 && table.tablets.len() < MAX_TABLETS_PER_TABLE;
         match spreading(table) {
             Some(cause) if !(lacks_owner && can_cut) => {
-                planner.draft.spread.push((table.id, cause))
+                planner.draft.spread.push((table.id, cause));
             }
             Some(_) => planner.even_out(table, MoveGoal::Spread),
             None if lacks_owner && layout.spare_tablets <= planner.reserved_from(table) => {
-                uncut.push(*table)
+                uncut.push(*table);
             }
             None => {
                 planted::hook!(SPREAD_LOSES_OWNERS if lacks_owner => continue);
