@@ -1,7 +1,6 @@
 //! Commands that wait for an element.
 
 use std::thread;
-use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -54,13 +53,18 @@ fn an_element_goes_back_if_its_client_leaves_during_the_commit() {
     let (cluster, address) = cluster_without_failover();
     let mut redis = connect(&address);
     redis.ask("RPUSH k a b c");
-    // Two of the three are backups of the key, so the read succeeds and the commit waits.
-    for server in cluster.of_role("server") {
+    let master = cluster.owners_of("db0")[0];
+    let logged = || {
+        let status = cluster.json(&["status", "--server", &master.address]);
+        status["master"]["cleaning"]["written"].as_u64().unwrap()
+    };
+    // Without one of the key's backups, the read succeeds and the commit waits.
+    for server in cluster.of_role("server").into_iter().filter(|server| server.pid != master.pid) {
         suspend(server.pid);
+        let before = logged();
         let mut leaving = connect(&address);
         leaving.begin("BLMPOP 0 1 k LEFT COUNT 2");
-        await_that("the pop has begun", || redis.ask("CLIENT LIST").contains("cmd=blmpop"));
-        thread::sleep(Duration::from_millis(100));
+        await_that("the master has logged the pop", || logged() > before);
         drop(leaving);
         redis.ask("CLIENT ID");
         send(server.pid, Signal::CONT);

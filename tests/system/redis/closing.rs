@@ -66,10 +66,13 @@ fn waiting_for_a_slow_cluster_is_not_endless_work() {
     let (cluster, address) = cluster_without_failover();
     let mut client = admitted(&address);
     client.ask("SET n 0");
+    let mut observer = admitted(&address);
     let servers = cluster.of_role("server");
     servers.iter().for_each(|server| suspend(server.pid));
     client.send(b"EVAL \"return redis.call('INCRBY', 'n', redis.call('DBSIZE'))\" 1 n\nKEYS *\n");
     half_close(&client);
+    await_that("the script waits", || observer.ask("CLIENT LIST").contains("cmd=eval"));
+    // The slowness of the cluster. It outlasts the time for which a script works without its client.
     thread::sleep(Duration::from_millis(800));
     servers.iter().for_each(|server| send(server.pid, Signal::CONT));
     assert_eq!(remaining_replies(client), ":1; [n]");
