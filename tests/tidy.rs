@@ -677,24 +677,16 @@ fn declared<'a>(line: &'a str, keywords: &[&str]) -> Option<&'a str> {
     words.next()?.split(['<', '(', ';', ':']).next()
 }
 
-/// Whether a statement, or the head of a block, asks for a planted fault in a match arm, its guard,
-/// or a loop's condition.
-fn hides_a_hook(statement: &str) -> bool {
-    let is_loop = statement.starts_with("while ") || statement.starts_with("for ");
-    statement.contains("is_planted()") && (is_loop || statement.contains("=>"))
-}
-
 #[test]
-fn no_planted_fault_hides_in_a_match_arm_or_a_loop() {
-    assert!(hides_a_hook("Ok(_) => FAULT.is_planted(),"));
-    assert!(hides_a_hook("Ok(at) if !FAULT.is_planted() => {"));
+fn each_planted_fault_is_a_line_of_its_own() {
+    let is_checked = |source: &&Source| {
+        source.path.contains("/src/") && !source.path.starts_with("base/planted")
+    };
     let mut findings = Vec::new();
-    for source in sources().iter().filter(|source| source.path.contains("/src/")) {
-        let mut statement = String::new();
+    for source in sources().iter().filter(is_checked) {
         for (number, line) in code(&source.text) {
-            statement += line.trim();
-            if line.ends_with([';', '{', '}', ',']) && hides_a_hook(&std::mem::take(&mut statement))
-            {
+            let is_inside = line.contains("hook!(") && !line.trim().starts_with("planted::hook!(");
+            if is_inside || line.contains("is_planted()") {
                 findings.push(format!("{}:{number}", source.path));
             }
         }

@@ -19,7 +19,6 @@ use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::core::Backup;
 use crate::held::{AwaitedNotice, BackupConnection};
-use crate::mutants;
 use crate::store::FrameStore;
 
 /// The kinds of envelopes that a backup answers.
@@ -44,7 +43,8 @@ impl<S: FrameStore> Backup<S> {
         let link = connection.number;
         let own = self.server().map_or(Party::NONE, Party::server);
         let is_addressee = own != Party::NONE && header.to == own;
-        if !is_addressee && !mutants::IGNORE_SERVER_ID.is_planted() {
+        planted::hook!(IGNORE_SERVER_ID => let is_addressee = true);
+        if !is_addressee {
             return Err(Refusal::Party(own));
         }
         match header.kind {

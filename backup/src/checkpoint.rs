@@ -25,7 +25,6 @@
 use ramkeep_wire::{BootId, SegmentId, ServerId};
 
 use crate::layout::{CERTIFICATE_SLOT, CertificateSlot, FrameHeader, SLOT_LEN};
-use crate::mutants;
 
 /// Offset of a checkpoint slot from the certificate slot of the same number.
 pub(crate) const CHECKPOINT: usize = CERTIFICATE_SLOT / 2;
@@ -60,10 +59,7 @@ pub(crate) fn replica_in(
     }
     let name = stamp(state.master, state.segment);
     let own = checkpoint.filter(|synced| stamp(synced.master, synced.segment) == name);
-    if let Some(own) = own.filter(|_| mutants::TRUST_UNSYNCED_SLOT.is_planted()) {
-        let boot = own.boot;
-        return Some(CertificateSlot { boot, ..state });
-    }
+    planted::hook!(TRUST_UNSYNCED_SLOT if own.is_some() => return own.map(|own| CertificateSlot { boot: own.boot, ..state }));
     // Without a checkpoint, a stamped replica was never fully synced. The writer of an unstamped
     // one made no checkpoints, so its slot is all that there is.
     own.or((!is_stamped(&page[slot * CERTIFICATE_SLOT..], &state)).then_some(state))

@@ -34,7 +34,6 @@ use ramkeep_wire::{BootId, ClusterId, Micros, ReplicationEpoch, SegmentId, Serve
 use crate::disk::{Disk, DiskOptions, IMMEDIATELY};
 use crate::frames::{Certified, FrameId, Frames, FramesError};
 use crate::masters::Masters;
-use crate::mutants;
 use crate::replica::ReplicaName;
 use crate::replicas::{ALL_NAMES, ReplicaTable, names_of};
 use crate::storage::FrameStorage;
@@ -78,9 +77,8 @@ impl<S: FrameStore> Backup<S> {
         };
         // Checkpoints are numbered in this order, and of two equal copies the higher number wins. The
         // loser must lose after a reboot too, when its header may return over other bytes (SAFETY 46).
-        if !mutants::INHERIT_IN_FRAME_ORDER.is_planted() {
-            found.replicas.sort_by_key(|(_, slot)| slot.sequence);
-        }
+        found.replicas.sort_by_key(|(_, slot)| slot.sequence);
+        planted::hook!(INHERIT_IN_FRAME_ORDER => found.replicas.sort_by_key(|(frame, _)| frame.index()));
         for (frame, slot) in found.replicas {
             backup.replicas.inherit(&mut backup.storage, frame, slot);
         }
@@ -162,7 +160,8 @@ impl<S: FrameStore> Backup<S> {
             let listed = list.servers.iter().find(|entry| entry.server == master);
             let is_over = match listed {
                 Some(entry) => {
-                    let recovered = entry.recovered || mutants::FREE_THE_CRASHED.is_planted();
+                    let recovered = entry.recovered;
+                    planted::hook!(FREE_THE_CRASHED => let recovered = true);
                     recovered && is_crashed(&entry)
                 }
                 // Ids are issued in order, so a lower one was forgotten. A higher one may only be
@@ -272,7 +271,8 @@ impl<S: FrameStore> Backup<S> {
         let mut ack = empty_ack(message.segment, ReplicateStatus::Refused);
         let name = (master, message.segment);
         let fenced = self.masters.is_fenced(master);
-        if fenced && !mutants::HEAR_FENCED.is_planted() {
+        planted::hook!(HEAR_FENCED => let fenced = false);
+        if fenced {
             ack.status = ReplicateStatus::Fenced;
         } else if !self.accepts(master) || !self.well_formed(master, message) {
             if let Some(replica) = self.replicas.current().get(&name) {
@@ -358,8 +358,8 @@ impl<S: FrameStore> Backup<S> {
     /// never syncs, so its refusals are sent immediately.
     #[inline]
     pub(crate) fn awaited_by(&self, master: ServerId, ack: &ReplicateAck) -> Option<u64> {
-        let holds = |disk: &&Disk| disk.holds_acks() && !mutants::ACK_BEFORE_SYNC.is_planted();
-        self.disk().filter(holds)?;
+        planted::hook!(ACK_BEFORE_SYNC => return None);
+        self.disk().filter(|disk| disk.holds_acks())?;
         self.unsynced_batch((master, ack.segment))
     }
 
@@ -476,7 +476,8 @@ impl<S: FrameStore> Backup<S> {
     /// Permanently stops acknowledging writes and granting leases, and syncs everything as final.
     /// So the replicas establish the ends of their logs after a reboot (SAFETY 45).
     pub fn seal(&mut self) {
-        self.is_sealing = !mutants::ACK_AFTER_SEAL.is_planted();
+        self.is_sealing = true;
+        planted::hook!(ACK_AFTER_SEAL => self.is_sealing = false);
         self.finalize(ALL_NAMES);
         if let Some(disk) = &mut self.storage.disk {
             disk.sync_by(IMMEDIATELY);

@@ -33,7 +33,6 @@ use crate::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, Geometry, HEADER, LayoutError, MAX_SEQUENCE,
     SLOT_SEQUENCE, SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Superblock,
 };
-use crate::mutants;
 use crate::store::{Area, FrameStore};
 
 /// One frame in this many is preallocated, within the two bounds below, and never more than a
@@ -449,9 +448,8 @@ impl<S: FrameStore> Frames<S> {
     pub fn certify(&mut self, frame: FrameId, identity: &ReplicaIdentity, certified: &Certified) {
         planted::hook!(ACK_BEFORE_CERTIFICATE => return);
         let active = &mut self.active[frame.index()];
-        if !mutants::CERTIFICATE_IN_PLACE.is_planted() {
-            *active = 1 - *active;
-        }
+        *active = 1 - *active;
+        planted::hook!(CERTIFICATE_IN_PLACE => *active = 1 - *active);
         let at = usize::from(*active) * CERTIFICATE_SLOT;
         self.write_slot(frame, at, identity, certified, self.boot);
     }
@@ -567,7 +565,9 @@ impl<S: FrameStore> Frames<S> {
     fn free_at(&mut self, frame: FrameId, position: FreePosition) {
         self.clear(frame.0);
         // A borrower reads only the contents. So the slots are cleared at once, but reuse waits.
-        if self.store.is_lent(frame.0) && !mutants::REUSE_LENT_FRAME.is_planted() {
+        let is_lent = self.store.is_lent(frame.0);
+        planted::hook!(REUSE_LENT_FRAME => let is_lent = false);
+        if is_lent {
             return self.pinned.push(frame.0);
         }
         // The frame is allocated, unless it was to grow, or is inherited and the file was truncated.

@@ -18,7 +18,6 @@ use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
 
 use crate::frames::{Certified, FrameId, Frames, ReplicaIdentity};
-use crate::mutants;
 use crate::store::FrameStore;
 
 /// Identifies a replica.
@@ -77,7 +76,9 @@ impl StoredReplica {
         if message.kind != self.identity.kind {
             return WriteVerdict::Refuse(Refused);
         }
-        if message.epoch < self.epoch && !mutants::ACCEPT_STALE_EPOCH.is_planted() {
+        let is_stale = message.epoch < self.epoch;
+        planted::hook!(ACCEPT_STALE_EPOCH => let is_stale = false);
+        if is_stale {
             return WriteVerdict::Refuse(StaleEpoch);
         }
         if let Some(closed) = self.certified.filter(|state| state.closed) {

@@ -33,7 +33,6 @@ use crate::disk::Disk;
 use crate::frames::{Certified, FrameId, ReplicaIdentity};
 use crate::layout::CertificateSlot;
 use crate::masters::Masters;
-use crate::mutants;
 use crate::replica::{ReplicaName, StoredReplica, WriteVerdict};
 use crate::storage::FrameStorage;
 use crate::store::FrameStore;
@@ -244,8 +243,8 @@ impl ReplicaTable {
         // After a reboot, a slot may name bytes that never reached the disk. A checkpoint cannot.
         let is_kept = slot.boot == self.boot
             || (storage.disk.is_some() && storage.frames.is_stamped(frame, &slot));
-        let has_its_bytes =
-            (is_kept && !was_unsynced) || mutants::REATTACH_AFTER_REBOOT.is_planted();
+        let has_its_bytes = is_kept && !was_unsynced;
+        planted::hook!(REATTACH_AFTER_REBOOT => let has_its_bytes = true);
         if !(is_offer && is_same && has_its_bytes) {
             return false;
         }
@@ -340,14 +339,9 @@ impl ReplicaTable {
     }
 
     fn current_info(&self, replica: &StoredReplica) -> Option<ReplicaInfo> {
-        let under_way = Certified {
-            epoch: replica.epoch,
-            length: replica.held,
-            closed: false,
-            certificate: Certificate::NONE,
-        };
-        let shown = mutants::SHOW_INCOMPLETE.is_planted().then_some(under_way);
-        let state = replica.certified.or(shown)?;
+        let certified = replica.certified;
+        planted::hook!(SHOW_INCOMPLETE => let certified = certified.or(Some(Certified { epoch: replica.epoch, length: replica.held, closed: false, certificate: Certificate::NONE })));
+        let state = certified?;
         Some(ReplicaInfo {
             master: replica.identity.master,
             segment: replica.identity.segment,

@@ -9,7 +9,6 @@ use ramkeep_wire::{Certificate, Micros, Party, ServerId};
 
 use crate::core::{Backup, empty_ack};
 use crate::disk::FrameLocation;
-use crate::mutants;
 use crate::replica::ReplicaName;
 use crate::replicas::{adopted_by, names_of};
 use crate::store::FrameStore;
@@ -160,7 +159,8 @@ impl<S: FrameStore> Backup<S> {
             return BackupResponse::Lacks(held.min(end.length));
         }
         self.finalize(names_of(master));
-        if self.is_syncing(now, master) && !mutants::SECURED_UNSYNCED.is_planted() {
+        planted::hook!(SECURED_UNSYNCED => return BackupResponse::Done);
+        if self.is_syncing(now, master) {
             BackupResponse::NotYet { wait_us: SYNC_WAIT_US }
         } else {
             BackupResponse::Done

@@ -20,7 +20,6 @@ use ramkeep_wire::{Micros, SegmentKind};
 use crate::disk::Disk;
 use crate::frames::{FrameId, Frames, ReplicaIdentity};
 use crate::layout::CertificateSlot;
-use crate::mutants;
 use crate::replica::ReplicaName;
 use crate::store::FrameStore;
 
@@ -61,9 +60,8 @@ impl<S: FrameStore> FrameStorage<S> {
     pub(crate) fn checkpoint_inherited(&mut self, frame: FrameId, slot: &CertificateSlot) {
         let is_of_this_boot = slot.boot == self.frames.boot();
         if let Some(disk) = self.disk.as_mut().filter(|_| is_of_this_boot) {
-            if !mutants::FORGET_FAILED_SYNC.is_planted() {
-                self.frames.write_again(frame, slot);
-            }
+            planted::hook!(FORGET_FAILED_SYNC => return disk.inherit(frame, slot, self.frames.checkpoint_of(frame)));
+            self.frames.write_again(frame, slot);
             disk.inherit(frame, slot, self.frames.checkpoint_of(frame));
         }
     }

@@ -14,8 +14,6 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use ramkeep_wire::Micros;
 
-use crate::mutants;
-
 /// Whether this master may answer reads (SAFETY 1). Checked between the lookup and the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterLease {
@@ -51,7 +49,8 @@ impl LeaseEnd {
         let may_renew =
             || self.is_lease_suspended() || now.0 < self.wait_deadline.load(Ordering::Acquire);
         let held = now.0 < self.until.load(Ordering::Acquire) && !self.is_fenced();
-        if held || mutants::READ_WITHOUT_LEASE.is_planted() {
+        planted::hook!(READ_WITHOUT_LEASE => let held = true);
+        if held {
             MasterLease::Held
         } else if may_renew() && !self.is_fenced() {
             MasterLease::Lost

@@ -25,7 +25,6 @@ use ramkeep_wire::{ListVersion, Micros, WallTime};
 use crate::checkpoint;
 use crate::frames::{Certified, FrameId, Frames, ReplicaIdentity};
 use crate::layout::{CertificateSlot, Geometry};
-use crate::mutants;
 use crate::replica::ReplicaName;
 use crate::store::FrameStore;
 use batches::{Batches, FrameState};
@@ -258,9 +257,10 @@ impl Disk {
                 certified,
                 received: is_awaited.then_some(now),
                 list: self.list,
-                is_final: self.holds_acks() || mutants::ALL_CHECKPOINTS_FINAL.is_planted(),
+                is_final: self.holds_acks(),
                 has_checkpoint: false,
             };
+            planted::hook!(ALL_CHECKPOINTS_FINAL => let state = FrameState { is_final: true, ..state });
             self.batches.changed(frame, state);
         }
         let is_large = self.batches.open().is_some_and(|bytes| bytes >= SYNC_BYTES);
@@ -307,9 +307,8 @@ impl Disk {
         };
         self.probe();
         // A replica that has its checkpoint waits for the batch too (invariant 4).
-        if !(state.has_checkpoint && mutants::TRUST_INHERITED_CHECKPOINT.is_planted()) {
-            self.batches.changed(frame, state);
-        }
+        planted::hook!(TRUST_INHERITED_CHECKPOINT if state.has_checkpoint => return);
+        self.batches.changed(frame, state);
     }
 
     /// Schedules a final checkpoint for a replica that can no longer change (invariant 1).
@@ -325,9 +324,8 @@ impl Disk {
     /// Keeps the frame of an inherited replica until the replica `name` is synced. Returns false if
     /// there is nothing to wait for.
     pub(crate) fn supersede(&mut self, name: ReplicaName, old: FrameId, new: FrameId) -> bool {
-        let waits = !self.batches.is_synced(new)
-            && !self.has_failed()
-            && !mutants::SUPERSEDE_UNSYNCED.is_planted();
+        let waits = !self.batches.is_synced(new) && !self.has_failed();
+        planted::hook!(SUPERSEDE_UNSYNCED => let waits = false);
         if waits {
             self.superseded.push((name, old));
         }

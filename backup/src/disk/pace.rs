@@ -41,8 +41,6 @@ use std::time::Duration;
 use ramkeep_wire::Micros;
 use ramkeep_wire::disk::{DiskLimit, DiskState};
 
-use crate::mutants;
-
 /// Assumed rate before the first measurement, in bytes per second.
 const INITIAL_RATE: u64 = 8 << 20;
 /// Minimum size of a rate sample; a smaller sync measures latency. Such a sync counts only if it
@@ -160,9 +158,9 @@ impl Pace {
         let bytes = backlog.bytes.saturating_mul(2);
         let lag = backlog.lag;
         let options = &self.options;
-        if (bytes > self.battery_budget || lag * 2 > options.battery)
-            && !mutants::IGNORE_BATTERY.is_planted()
-        {
+        let outlasts_battery = bytes > self.battery_budget || lag * 2 > options.battery;
+        planted::hook!(IGNORE_BATTERY => let outlasts_battery = false);
+        if outlasts_battery {
             return Some(DiskLimit::Battery);
         }
         if options

@@ -134,7 +134,7 @@ pub(crate) fn restart(backup: Memory) -> Memory {
 pub(crate) fn check(backup: &Memory) {
     // A check scans all frames, which would take quadratic time in a test that fills thousands.
     let is_small = backup.store().geometry().frames() <= 256;
-    if is_small && !ramkeep_backup::mutants::ALL.iter().any(|mutant| mutant.is_planted()) {
+    if is_small && !planted::is_any_planted() {
         backup.check_invariants();
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. A reader can skip a
-//! [`hook!`], and read [`Mutant::is_planted`] as `false`. In an optimised build that is constant,
-//! and the compiler removes the hook, unless the feature `enabled` is on. Unoptimised
-//! builds need no feature, so that `cargo run` and `cargo test` share their libraries.
+//! Each crate lists its own faults in its `mutants.rs`, with [`mutants!`]. Each [`hook!`] is a line
+//! of its own, and the code without those lines is the code that ships. In an optimised build the
+//! compiler removes the hooks, unless the feature `enabled` is on. Unoptimised builds need no
+//! feature, so that `cargo run` and `cargo test` share their libraries.
 #![forbid(unsafe_code)]
 
 use std::cell::Cell;
@@ -35,6 +35,12 @@ impl Mutant {
     }
 }
 
+/// Whether this thread runs with any fault.
+#[must_use]
+pub fn is_any_planted() -> bool {
+    ENABLED && PLANTED.get().is_some()
+}
+
 /// Calls `run` with a fault, or none, planted in this thread. A panic removes the fault, too.
 ///
 /// # Panics
@@ -57,10 +63,14 @@ pub fn with<T>(mutant: impl Into<Option<Mutant>>, run: impl FnOnce() -> T) -> T 
 }
 
 /// Makes a mistake if a fault of the calling crate's `mutants` is planted, as in `hook!(NO_SYNC => return)`
-/// or `hook!(NO_SYNC if is_last => return)`.
+/// or `hook!(NO_SYNC if is_last => return)`. `hook!(NO_SYNC => let is_synced = true)` shadows a variable
+/// with a wrong value, so that the variable need not be mutable.
 #[macro_export]
 #[expect(clippy::crate_in_macro_def, reason = "each crate has its own faults")]
 macro_rules! hook {
+    ($mutant:ident $(if $condition:expr)? => let $name:ident = $wrong:expr) => {
+        let $name = if crate::mutants::$mutant.is_planted() $(&& $condition)? { $wrong } else { $name };
+    };
     ($mutant:ident $(if $condition:expr)? => $mistake:expr) => {
         if crate::mutants::$mutant.is_planted() $(&& $condition)? {
             $mistake;

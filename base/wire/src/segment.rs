@@ -11,7 +11,6 @@ use crate::certificate::{Certificate, CertificateKey, Claim, verify};
 use crate::entry::{self, Entry, EntryError};
 use crate::extract::ORIGIN_LEN;
 use crate::ids::{SegmentId, ServerId};
-use crate::mutants;
 
 /// Bytes that claim to be a segment's, from a backup or a file.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +57,8 @@ impl LogKeys {
     /// the coordinators have not decided, or have ended, do not (SAFETY 96).
     #[must_use]
     pub fn has(&self, segment: SegmentId) -> bool {
-        let has_adopted = self.adopted.is_some() || mutants::UNDECIDED_ADOPTION_COUNTS.is_planted();
+        let has_adopted = self.adopted.is_some();
+        planted::hook!(UNDECIDED_ADOPTION_COUNTS => let has_adopted = true);
         !segment.is_adopted() || (has_adopted && segment != SegmentId::ADOPTED)
     }
 

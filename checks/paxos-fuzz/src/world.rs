@@ -184,8 +184,7 @@ impl GroupWorld {
     /// Gives a peer an input, and performs the resulting actions.
     pub(crate) fn input(&mut self, id: PeerId, input: impl FnOnce(&mut Node, paxos::Time)) {
         // A planted fault tests the check that is named for it, which an assert would forestall.
-        let is_checked = self.order.is_multiple_of(CHECK_INTERVAL)
-            && !paxos::mutants::ALL.iter().any(|mutant| mutant.is_planted());
+        let is_checked = self.order.is_multiple_of(CHECK_INTERVAL) && !planted::is_any_planted();
         let now = self.now;
         let peer = self.peer(id);
         let time = peer.clock(now);

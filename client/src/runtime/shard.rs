@@ -14,7 +14,6 @@ use super::admission::AdmissionQueue;
 use super::spin::{CallRhythm, PollWindow};
 use crate::error::Error;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
-use crate::mutants;
 use crate::session::{ClientSession, OpenConnection, Target};
 
 /// The driver's interval while callers poll.
@@ -218,11 +217,8 @@ impl Shard {
     /// Fails in a forked child, which shares connections, lease and rpc ids with its parent.
     #[inline]
     pub(crate) fn check_process(&self) -> Result<(), Error> {
-        if self.process.is_inherited() && !mutants::CHILD_USES_CLIENT.is_planted() {
-            Err(Error::Forked)
-        } else {
-            Ok(())
-        }
+        planted::hook!(CHILD_USES_CLIENT => return Ok(()));
+        if self.process.is_inherited() { Err(Error::Forked) } else { Ok(()) }
     }
 
     /// Locks the state, but fails in a forked child, where the lock may be held forever.

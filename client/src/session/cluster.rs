@@ -21,7 +21,6 @@ use super::map::Routes;
 use super::{DEADLINE_EXCEEDED, NotStarted, OpId};
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
-use crate::mutants;
 use crate::types::Outcome;
 
 /// The part of the client that made a request.
@@ -127,10 +126,9 @@ impl KnownCluster {
     /// Whether the cluster version allows the item.
     #[inline]
     pub(super) fn allows(&self, item: &Item<'_>) -> bool {
+        planted::hook!(IGNORE_CLUSTER_VERSION => return true);
         let since = item.since();
-        since == ProtocolVersion::OLDEST
-            || since <= self.version()
-            || mutants::IGNORE_CLUSTER_VERSION.is_planted()
+        since == ProtocolVersion::OLDEST || since <= self.version()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -333,6 +331,7 @@ impl KnownCluster {
     }
 
     fn enqueue(&mut self, owner: AnswerOwner, request: Request, deadline: Option<Micros>) {
+        debug_assert!(!self.is_requested(owner), "an owner has one request at most");
         let queued = self.conversation.ask(UNUSED_TIMESTAMP, owner, request, deadline);
         queued.expect("callers leave capacity for the map and the lease");
     }

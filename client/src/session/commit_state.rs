@@ -32,7 +32,6 @@ use super::slots::{EndedStep, StepOwner};
 use super::{Capacity, DEADLINE_EXCEEDED, MAYBE_APPLIED, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
-use crate::mutants;
 use crate::transaction::{CommitKind, PlannedKey, Prepares};
 use crate::types::Outcome;
 
@@ -115,8 +114,8 @@ impl CommitRound {
         self.in_flight -= 1;
         self.is_in_doubt |= !is_durable;
         let are_durable = self.is_over() && !self.is_in_doubt;
-        self.decision == Some(Decision::Commit)
-            && (are_durable || mutants::FORGET_BEFORE_DURABLE.is_planted())
+        planted::hook!(FORGET_BEFORE_DURABLE => let are_durable = true);
+        self.decision == Some(Decision::Commit) && are_durable
     }
 }
 
@@ -541,7 +540,7 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::DECIDE_UNCONFIRMED => a_fast_commit_is_reported_after_unsynced_votes_and_decided_after_their_confirmation,
-        mutants::FORGET_BEFORE_DURABLE => commit_records_are_dropped_only_when_every_key_has_the_decision_durably,
+        crate::mutants::DECIDE_UNCONFIRMED => a_fast_commit_is_reported_after_unsynced_votes_and_decided_after_their_confirmation,
+        crate::mutants::FORGET_BEFORE_DURABLE => commit_records_are_dropped_only_when_every_key_has_the_decision_durably,
     }
 }

@@ -33,7 +33,6 @@ use ramkeep_wire::{Micros, ProtocolVersion, TableId, Version, WallTime};
 use super::plan::{CommitKind, PlannedKey, Prepares, StoredSize, WrittenVersions};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
-use crate::mutants;
 use crate::session::{ClientSession, DEADLINE_EXCEEDED};
 use crate::types::{NewObject, NewValue, Object, Outcome};
 
@@ -318,7 +317,8 @@ impl Attempt {
         assert!(usage.seen.is_none(), "an attempt has one state of each key");
         usage.seen = Some(Object { value, version, ttl: None, is_counter: false });
         usage.is_read = true;
-        self.checks_every_read |= !mutants::ASSUMPTION_UNCHECKED.is_planted();
+        planted::hook!(ASSUMPTION_UNCHECKED => return);
+        self.checks_every_read = true;
     }
 
     /// Whether no attempt has had a conflict yet.
@@ -467,7 +467,8 @@ impl Attempt {
         }
         // One read is consistent by itself. A validation also ends a reservation.
         let are_many = keys > 1 || self.checks_every_read;
-        let is_needed = self.ticket != 0 || (are_many && !mutants::SKIP_VALIDATION.is_planted());
+        planted::hook!(SKIP_VALIDATION => let are_many = false);
+        let is_needed = self.ticket != 0 || are_many;
         let checked = used.filter(|_| is_needed);
         let watches =
             checked.map(|(table_key, _)| self.watch(now, table_key, WatchPurpose::Validate));
@@ -629,6 +630,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::ASSUMPTION_UNCHECKED => an_attempt_without_changes_validates_the_one_key_that_it_has_assumed,
+        crate::mutants::ASSUMPTION_UNCHECKED => an_attempt_without_changes_validates_the_one_key_that_it_has_assumed,
     }
 }

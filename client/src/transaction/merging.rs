@@ -15,7 +15,6 @@ use ramkeep_wire::limits::{MAX_ONE_PHASE_BYTES, MAX_ONE_PHASE_KEYS};
 use ramkeep_wire::transaction::Change;
 
 use super::{PlannedKey, Prepares};
-use crate::mutants;
 
 /// A merged commit stays well below what a master commits in one phase.
 const MAX_MERGED_KEYS: usize = MAX_ONE_PHASE_KEYS / 2;
@@ -67,7 +66,9 @@ impl MergedCommit {
                 [old.change, new.change] != [Change::Read; 2] || old.rules != new.rules
             })
         };
-        if next.keys.iter().any(overlaps) && !mutants::MERGE_OVERLAPPING.is_planted() {
+        let has_overlap = next.keys.iter().any(overlaps);
+        planted::hook!(MERGE_OVERLAPPING => let has_overlap = false);
+        if has_overlap {
             return Err(MergeRefusal::Overlaps);
         }
         self.insert(next);
@@ -123,6 +124,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::MERGE_OVERLAPPING => merged_commits_share_only_equal_reads,
+        crate::mutants::MERGE_OVERLAPPING => merged_commits_share_only_equal_reads,
     }
 }

@@ -20,7 +20,7 @@ use ramkeep_wire::Micros;
 use super::tickets::TicketSet;
 use super::{KeyFollower, LockHost, RENEWALS_PER_TTL, read, run};
 use crate::limits::backoff;
-use crate::{Error, NewObject, NewValue, Operation, Reject, mutants};
+use crate::{Error, NewObject, NewValue, Operation, Reject};
 
 /// Bounds on the time to live of a waiter's presence key, which is otherwise that of the lock. A
 /// dead or stalled waiter blocks the others for this time.
@@ -76,7 +76,8 @@ impl LockQueue {
         while !tickets.is_empty() {
             // A waiter that has just drawn its ticket has no presence key yet, and would look dead.
             if age < ARRIVAL_TIMEOUT || !self.remove_dead(host, &mut tickets, u64::MAX).await? {
-                return Ok(mutants::LOCK_SKIPS_QUEUE.is_planted());
+                planted::hook!(LOCK_SKIPS_QUEUE => return Ok(true));
+                return Ok(false);
             }
         }
         Ok(true)

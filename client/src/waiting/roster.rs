@@ -20,7 +20,7 @@ use bytes::Bytes;
 use ramkeep_wire::eviction::ROSTER_SUFFIX;
 
 use super::{LockHost, read};
-use crate::{Error, mutants};
+use crate::Error;
 
 const ROSTER_TTL: Duration = Duration::from_hours(1);
 /// The entries that one check tests. Each new member makes a check, so even if all members crash, at most about
@@ -138,9 +138,9 @@ impl Listing {
         let (before, after) = ids.split_at((self.id ^ host.now().0) as usize % ids.len());
         let mut change = RosterChange::default();
         for &id in after.iter().chain(before).filter(|id| **id != self.id).take(PROBES) {
-            if read(host, &self.keys.member(id)).await?.is_none()
-                || mutants::UNLIST_THE_LIVING.is_planted()
-            {
+            let is_gone = read(host, &self.keys.member(id)).await?.is_none();
+            planted::hook!(UNLIST_THE_LIVING => let is_gone = true);
+            if is_gone {
                 change.removed.insert(id);
             }
         }

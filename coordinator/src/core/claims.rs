@@ -16,7 +16,6 @@ use ramkeep_wire::order::{Order, OrderCommand};
 use ramkeep_wire::{Ballot, Micros, ProtocolVersion, ServerId};
 
 use super::CoreOutput;
-use crate::mutants;
 use crate::state::State;
 
 /// Maximum number of claims that are checked at once. All servers may restart together at new addresses.
@@ -123,6 +122,7 @@ pub(super) fn claimed(state: &State, request: &Enlist) -> Option<(ServerId, Vec<
     let mut elsewhere = found.addresses.clone();
     // The claimant listens at its own addresses, so the original cannot run there.
     elsewhere.retain(|address| !request.addresses.contains(address));
-    let nowhere = elsewhere.is_empty() || is_retry || mutants::KILL_THE_ORIGINAL.is_planted();
+    let nowhere = elsewhere.is_empty() || is_retry;
+    planted::hook!(KILL_THE_ORIGINAL => let nowhere = true);
     (!nowhere).then_some((original, elsewhere))
 }

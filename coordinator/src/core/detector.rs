@@ -36,7 +36,6 @@ use crate::limits::{
     MAX_GRACE, MIN_GRACE, MIN_PROBES, MIN_REPORT_INTERVAL, PAUSE_THRESHOLD, PROBE_INTERVAL,
     STARVATION_THRESHOLD,
 };
-use crate::mutants;
 use crate::state::State;
 
 /// The leader's watch over all live servers, with their last reports.
@@ -51,10 +50,9 @@ pub(super) struct FailureDetector {
 impl FailureDetector {
     /// Starts watching new servers, and stops watching crashed ones. Returns their last reports.
     pub(super) fn follow(&mut self, now: Micros, state: &State) -> Vec<Heartbeat> {
-        let is_stale = self.watches.is_empty() && mutants::TIMERS_NOT_AFRESH.is_planted();
-        let new = || if is_stale { Liveness::long_silent() } else { Liveness::new(now) };
+        planted::hook!(TIMERS_NOT_AFRESH if self.watches.is_empty() => self.watches.extend(state.servers().live().map(|(id, _)| (id, Liveness::long_silent()))));
         for (server, _) in state.servers().live() {
-            self.watches.entry(server).or_insert_with(new);
+            self.watches.entry(server).or_insert_with(|| Liveness::new(now));
         }
         let crashed = self.watches.extract_if(.., |server, _| state.live_server(*server).is_err());
         crashed.filter_map(|(_, watch)| watch.heartbeat).collect()
@@ -108,9 +106,8 @@ impl FailureDetector {
 
     /// Suspends declarations of crashes for [`CRASH_HOLD`], because the cluster is stopping.
     pub(super) fn hold_crashes(&mut self, now: Micros) {
-        if !mutants::IGNORE_CRASH_HOLD.is_planted() {
-            self.holds_crashes_until = now + CRASH_HOLD;
-        }
+        planted::hook!(IGNORE_CRASH_HOLD => return);
+        self.holds_crashes_until = now + CRASH_HOLD;
     }
 
     pub(super) fn holds_crashes(&self, now: Micros) -> bool {

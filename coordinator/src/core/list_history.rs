@@ -22,7 +22,6 @@ use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
 
 use crate::limits::FORGOTTEN_KEPT;
-use crate::mutants;
 use crate::state::State;
 
 /// The list as this leader has last seen it.
@@ -48,12 +47,10 @@ impl ListHistory {
             return None;
         }
         self.follow(state);
-        let is_too_old = known < self.first && !mutants::CHANGES_ACROSS_A_GAP.is_planted();
-        let since = if is_too_old || mutants::ALWAYS_WHOLE_LISTS.is_planted() {
-            ListVersion(0)
-        } else {
-            known
-        };
+        let is_too_old = known < self.first;
+        planted::hook!(CHANGES_ACROSS_A_GAP => let is_too_old = false);
+        planted::hook!(ALWAYS_WHOLE_LISTS => let is_too_old = true);
+        let since = if is_too_old { ListVersion(0) } else { known };
         let changed = self.changed.range((Excluded(since), Unbounded));
         let changed = changed.flat_map(|(_, ids)| ids);
         let mut servers: Vec<_> = changed.map(|id| self.servers[id].1.clone()).collect();
@@ -202,6 +199,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::CHANGES_ACROSS_A_GAP => changes_give_the_whole_list_however_many_a_server_has_missed,
+        crate::mutants::CHANGES_ACROSS_A_GAP => changes_give_the_whole_list_however_many_a_server_has_missed,
     }
 }

@@ -30,7 +30,6 @@ use super::detector::FailureDetector;
 use super::recovery::{self, Recoveries};
 use super::tablet_batch::TabletBatch;
 use crate::limits::{FAST_REPLAY_POLLS, MIN_UPDATE_INTERVAL, ORDER_BACKOFF, REPLAY_POLL_INTERVAL};
-use crate::mutants;
 use crate::state::{State, grant, takeover_of};
 
 /// Work that a server must do and confirm.
@@ -314,7 +313,8 @@ impl OrderTasks {
             OrderTask::Take | OrderTask::TakeRecovered | OrderTask::Drop => {}
         }
         let batch = self.batches.get_mut(&(server, task))?;
-        let limit = if mutants::ORDERS_ONE_BY_ONE.is_planted() { 1 } else { MAX_TABLETS_PER_ORDER };
+        let limit = MAX_TABLETS_PER_ORDER;
+        planted::hook!(ORDERS_ONE_BY_ONE => let limit = 1);
         let pieces = batch.next(limit);
         if pieces.is_empty() {
             return None;

@@ -16,7 +16,6 @@ use super::Config;
 use super::view::LeaderView;
 use crate::command::Command;
 use crate::entropy::Entropy;
-use crate::mutants;
 use crate::state::State;
 
 /// How long a peer's version is trusted. After a longer silence it may run another build.
@@ -125,7 +124,8 @@ impl PeerVersions {
 /// Refuses a server that speaks `version`, if that is below the cluster's.
 pub(super) fn check_server_version(state: &State, version: ProtocolVersion) -> Result<(), Refused> {
     let needed = state.cluster_version();
-    if version >= needed || mutants::ENLIST_OLD_SERVERS.is_planted() {
+    planted::hook!(ENLIST_OLD_SERVERS => return Ok(()));
+    if version >= needed {
         return Ok(());
     }
     // Every version can read this variant.
@@ -153,8 +153,8 @@ pub(super) fn enlistment(
 
 /// Describes the live servers not ready for `wanted`. A server's version never changes.
 fn servers_behind(view: &LeaderView<'_>, wanted: ProtocolVersion) -> Vec<String> {
-    let live = view.state.servers().live().filter(|_| !mutants::RAISE_PAST_SERVERS.is_planted());
-    let behind = live.filter_map(|(id, _)| {
+    planted::hook!(RAISE_PAST_SERVERS => return Vec::new());
+    let behind = view.state.servers().live().filter_map(|(id, _)| {
         let speaks = view.detector.version(id);
         Some(format!("server {id} {}", obstacle(speaks, wanted)?))
     });

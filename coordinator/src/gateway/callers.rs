@@ -18,7 +18,6 @@ use ramkeep_wire::limits::{MAX_ACCESS_BYTES, MAX_PAYLOAD, MAX_UNSENT};
 use ramkeep_wire::{Ballot, ClusterId, Party, ProtocolVersion, ServerId, postcards};
 
 use crate::limits::MAX_LIST_BYTES;
-use crate::mutants;
 
 /// Maximum number of unanswered requests of one session. Further requests stay unread.
 pub const MAX_UNANSWERED: usize = 48;
@@ -169,8 +168,8 @@ impl Callers {
         let session = self.sessions.get_mut(&by)?;
         session.unanswered = session.unanswered.saturating_sub(1);
         let announced = session.announced.as_ref();
-        let outdated =
-            facts.filter(|facts| announced != Some(facts) && !mutants::HIDE_THE_GROUP.is_planted());
+        let outdated = facts.filter(|facts| announced != Some(facts));
+        planted::hook!(HIDE_THE_GROUP => let outdated = None);
         let with_group = outdated.map(|facts| (Response::with_group(payload, &facts), facts));
         let mut payload = payload;
         // If the facts do not fit into this envelope, they go with a later answer.
@@ -211,8 +210,8 @@ impl Callers {
         }
         let response = Response::new(ballot, Answer::ClusterVersion(version));
         let can_read = |session: &&CallerSession| {
+            planted::hook!(ANSWER_IN_OWN_VERSION => return true);
             session.version >= response.answer.since()
-                || mutants::ANSWER_IN_OWN_VERSION.is_planted()
         };
         let mut outdated = std::iter::from_fn(|| self.outdated.pop_first());
         outdated.find_map(|id| {

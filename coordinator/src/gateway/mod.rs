@@ -45,7 +45,6 @@ use ramkeep_wire::{
 
 use crate::consensus::Unreadable;
 use crate::core::{Coordinator, CoreOutput, check_sender};
-use crate::mutants;
 use callers::Callers;
 use calls::ServerRequest;
 use maps::EncodedMap;
@@ -245,7 +244,8 @@ impl Gateway {
         let ours = self.core.state().constants().map_or(unknown, |constants| constants.cluster);
         let theirs = self.callers.cluster(session).unwrap_or(unknown);
         let differ = ours != unknown && theirs != unknown && ours != theirs;
-        if differ && !mutants::KEEP_OLD_SESSIONS.is_planted() {
+        planted::hook!(KEEP_OLD_SESSIONS => let differ = false);
+        if differ {
             return Err(Refusal::Cluster(ours));
         }
         Ok(())
@@ -289,7 +289,8 @@ impl Gateway {
         let message: paxos::Envelope = read(envelope)?;
         let party = self.callers.party(session).unwrap_or(Party::NONE);
         let itself = party == Party::coordinator(PeerId(message.from.0));
-        if !itself && !mutants::HEAR_ANY_PEER.is_planted() {
+        planted::hook!(HEAR_ANY_PEER => let itself = true);
+        if !itself {
             let why = format!("only coordinator {} may send this message", message.from);
             return Err(Refusal::Malformed(why));
         }
@@ -512,7 +513,8 @@ impl Gateway {
 
     /// Whether an answer with the deadline `until` may still be sent.
     fn is_within_deadline(&self, now: Micros, until: Option<Micros>) -> bool {
-        until.is_none_or(|until| now < until) || mutants::STALE_REPLY.is_planted()
+        planted::hook!(STALE_REPLY => return true);
+        until.is_none_or(|until| now < until)
     }
 
     fn reply(&mut self, token: u64, mut response: Response) -> Option<GatewayOutput> {

@@ -20,7 +20,6 @@ use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use super::Gateway;
 use super::calls::ServerRequest;
-use crate::mutants;
 
 impl Gateway {
     pub(super) fn send(
@@ -31,10 +30,10 @@ impl Gateway {
         payload: &[u8],
         server_request: ServerRequest,
     ) {
-        if let Some(attempt) = server_request.replay()
-            && !self.polled.insert((server, attempt))
-            && !mutants::REPLAY_POLLS_PILE_UP.is_planted()
-        {
+        let is_repeated =
+            server_request.replay().is_some_and(|attempt| !self.polled.insert((server, attempt)));
+        planted::hook!(REPLAY_POLLS_PILE_UP => let is_repeated = false);
+        if is_repeated {
             return;
         }
         let kind = match server_request {
@@ -48,9 +47,8 @@ impl Gateway {
         else {
             return;
         };
-        if let ServerRequest::Order(command) = &server_request
-            && !mutants::CROWDED_ORDERS_ARE_LOST.is_planted()
-        {
+        planted::hook!(CROWDED_ORDERS_ARE_LOST => return self.report_unanswered(now, server, &server_request));
+        if let ServerRequest::Order(command) = &server_request {
             self.congested.insert(server);
             self.core.handle_queue_full(now, server, command);
         }
@@ -175,9 +173,8 @@ impl Gateway {
     /// Ends a call that will get no answer, and tells the core if it was a query.
     fn report_unanswered(&mut self, now: Micros, server: ServerId, server_request: &ServerRequest) {
         self.end_poll(server, server_request);
-        if let ServerRequest::Ask(token) = server_request
-            && !mutants::LOSE_QUESTIONS.is_planted()
-        {
+        planted::hook!(LOSE_QUESTIONS => return);
+        if let ServerRequest::Ask(token) = server_request {
             self.core.handle_backup_answer(now, server, *token, None);
         }
     }

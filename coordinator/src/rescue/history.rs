@@ -12,7 +12,6 @@ use crate::consensus::{self, Unreadable};
 use crate::core::{Config, Coordinator, default_settings};
 use crate::journal::JournalOwner;
 use crate::mirror::{MirrorKeys, MirrorRecord};
-use crate::mutants;
 use crate::state::State;
 
 /// The state and the group after a slot.
@@ -143,7 +142,8 @@ impl SurvivorJournal {
         let last = self.accepted.last_key_value().map(|(slot, _)| slot.0);
         // In another era, the same slot numbers stand for other decisions.
         let is_same_era = base.last().era == self.decided.last().era;
-        let last = last.filter(|_| is_same_era && !mutants::RESCUE_FORGETS.is_planted());
+        let last = last.filter(|_| is_same_era);
+        planted::hook!(RESCUE_FORGETS => let last = None);
         for slot in (base.slot.0 + 1..=last.unwrap_or(0)).map(Slot) {
             // A leader decides all entries of lower ballots before its `Lead`, or never.
             let is_current = |ballot: Ballot| consensus::ballot(ballot) >= base.state.ballot();

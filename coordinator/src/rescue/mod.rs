@@ -44,7 +44,6 @@ use self::survey::Chosen;
 pub use self::survey::Survey;
 use crate::core::RecoverError;
 use crate::journal::JournalOwner;
-use crate::mutants;
 
 /// Generations that a rescue skips: more than the lost coordinators can have added on their own.
 const SKIPPED_GENERATIONS: u32 = 1 << 10;
@@ -184,11 +183,10 @@ pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueE
         DiscardedEra { servers: survey.silent(&survey.own), tables: gone.collect() }
     });
     let mut state = history.state;
-    if !mutants::RESCUE_KEEPS_VERSIONS.is_planted() {
-        // Each earlier rescue that this one sets aside has issued ids from a range of its own.
-        let rescues = (group.generation - history.group.generation) / SKIPPED_GENERATIONS;
-        (0..rescues.max(1)).for_each(|_| state.skip_versions(SKIPPED_VERSIONS));
-    }
+    // Each earlier rescue that this one sets aside has issued ids from a range of its own.
+    let rescues = ((group.generation - history.group.generation) / SKIPPED_GENERATIONS).max(1);
+    planted::hook!(RESCUE_KEEPS_VERSIONS => let rescues = 0);
+    (0..rescues).for_each(|_| state.skip_versions(SKIPPED_VERSIONS));
     state.begin_era(history.slot.0, group.generation);
     Ok(Rescue {
         cluster: survey.cluster(),
@@ -222,8 +220,10 @@ fn new_group(
     });
     let mut members: Vec<Member> = members.collect();
     members.sort_by_key(|member| member.id);
-    let step = if mutants::RESCUE_KEEPS_GENERATION.is_planted() { 0 } else { SKIPPED_GENERATIONS };
-    let group = Group { id, generation: generation.max(reached).saturating_add(step), members };
+    let highest = generation.max(reached);
+    let generation = highest.saturating_add(SKIPPED_GENERATIONS);
+    planted::hook!(RESCUE_KEEPS_GENERATION => let generation = highest);
+    let group = Group { id, generation, members };
     if group.is_valid() { Ok(group) } else { Err(RescueError::Group) }
 }
 

@@ -30,7 +30,6 @@ use crate::consensus::Unreadable;
 use crate::core::RecoverError;
 use crate::journal::JournalOwner;
 use crate::mirror::MirrorKeys;
-use crate::mutants;
 use crate::state::State;
 
 /// A server that has answered.
@@ -148,18 +147,18 @@ impl Survey {
     /// refused its group, then their mirrors are right and the survivor's later era is void.
     pub(super) fn choose(&self) -> Result<Chosen, RescueError> {
         let mirrors = self.answers.iter().filter_map(|(address, answer)| {
-            let mirror = answer.mirror.as_ref();
-            Some((mirror.filter(|_| !mutants::RESCUE_IGNORES_MIRRORS.is_planted())?, Some(address)))
+            planted::hook!(RESCUE_IGNORES_MIRRORS => return None);
+            Some((answer.mirror.as_ref()?, Some(address)))
         });
         let mut bases = Vec::from_iter([(&self.journal.decided, None)].into_iter().chain(mirrors));
         bases.sort_by_key(|(history, _)| std::cmp::Reverse(history.last()));
         let mut latest = None;
         for (base, source) in bases {
             let continued = self.journal.continued(base).map_err(too_new)?;
-            if self.ahead_of(&continued.history).is_empty()
-                || mutants::RESCUE_OVERRULES_SERVERS.is_planted()
-                || mutants::RESCUE_IGNORES_MIRRORS.is_planted()
-            {
+            let is_latest = self.ahead_of(&continued.history).is_empty();
+            planted::hook!(RESCUE_OVERRULES_SERVERS => let is_latest = true);
+            planted::hook!(RESCUE_IGNORES_MIRRORS => let is_latest = true);
+            if is_latest {
                 let source = source.filter(|_| base.last() != self.own.last()).cloned();
                 return Ok(Chosen { continued, source });
             }
@@ -170,9 +169,8 @@ impl Survey {
 
     /// The addresses of the servers that have acted on a decision that `history` lacks.
     fn ahead_of(&self, history: &History) -> Vec<String> {
-        let has_freed_log = !history.has_mirrors()
-            && self.has_freed_live_log(&history.state)
-            && !mutants::RESCUE_IGNORES_LOGS.is_planted();
+        let has_freed_log = !history.has_mirrors() && self.has_freed_live_log(&history.state);
+        planted::hook!(RESCUE_IGNORES_LOGS => let has_freed_log = false);
         let is_ahead = |report: &MirrorReport| {
             // For a server without a mirror, the list shows it. After a restart, only its directory does.
             let mut known = report.server.iter().chain(report.logs.iter().flatten());

@@ -13,7 +13,6 @@ use ramkeep_wire::{LogPosition, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::Servers;
-use crate::mutants;
 
 /// The segments that one log has adopted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,8 +48,8 @@ impl Adoptions {
 
     /// Whether a log needs the segments of this crashed master.
     pub(super) fn is_adopted(&self, master: ServerId) -> bool {
+        planted::hook!(ADOPTED_FREED_EARLY => return false);
         self.0.values().any(|adoption| adoption.master == master)
-            && !mutants::ADOPTED_FREED_EARLY.is_planted()
     }
 
     pub(super) fn begin(&mut self, by: ServerId, adoption: Adoption) {

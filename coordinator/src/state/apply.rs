@@ -34,7 +34,6 @@ use super::{
     invalid, merges, replacing, together,
 };
 use crate::command::{Applied, Command, CommandOutcome, Principal};
-use crate::mutants;
 
 impl State {
     /// Applies a decided command.
@@ -153,8 +152,8 @@ impl State {
         kept: bool,
         run: impl FnOnce(&mut Self) -> CommandOutcome,
     ) -> CommandOutcome {
-        let once = by.once.filter(|_| !mutants::FORGET_ONCE.is_planted());
-        let Some(once) = once else { return run(self) };
+        planted::hook!(FORGET_ONCE => return run(self));
+        let Some(once) = by.once else { return run(self) };
         let client = once.lease.client;
         // The results ended with the lease, so a retry could not be told from a new request.
         if !self.clients.holds(client) {
@@ -210,12 +209,10 @@ impl State {
         if self.version >= ProtocolVersion::V13 {
             self.moves.rescued(self.version);
         }
-        if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
-            self.servers.skip_ids();
-        }
-        if !mutants::RESCUE_REUSES_TRIES.is_planted() {
-            self.recoveries.skip_attempts(&self.servers);
-        }
+        planted::hook!(RESCUE_REUSES_SERVER_IDS => return self.recoveries.skip_attempts(&self.servers));
+        self.servers.skip_ids();
+        planted::hook!(RESCUE_REUSES_TRIES => return);
+        self.recoveries.skip_attempts(&self.servers);
     }
 
     /// Records that a rescue continues this state after `slot`, as the era `next`.
@@ -296,7 +293,8 @@ impl State {
         list: ListVersion,
     ) -> Result<Changed, Refused> {
         // The leader has asked the servers of `list`. One that has joined since may be too old.
-        let has_changed = list != self.list_version && !mutants::RAISE_IGNORES_LIST.is_planted();
+        let has_changed = list != self.list_version;
+        planted::hook!(RAISE_IGNORES_LIST => let has_changed = false);
         if version > self.version && has_changed {
             return Err(Refused::NotUpgraded("the server list has changed".into()));
         }
@@ -319,7 +317,9 @@ impl State {
             return Ok(Applied::Server(known));
         }
         // The server was checked against `version`, and may be too old for a higher one.
-        if version < self.version && !mutants::ENLIST_ACROSS_RAISE.is_planted() {
+        let has_risen = version < self.version;
+        planted::hook!(ENLIST_ACROSS_RAISE => let has_risen = false);
+        if has_risen {
             return Err(Refused::NotUpgraded("the cluster version has risen".into()));
         }
         let forgettable = self.servers.admit(request, &self.access, &self.tables.owners())?;

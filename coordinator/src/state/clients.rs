@@ -7,7 +7,6 @@ use ramkeep_wire::{ClientId, EndedClients};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_CLIENTS, MAX_CLIENTS_PER_USER};
-use crate::mutants;
 
 /// The clients that hold a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,8 +90,8 @@ impl ClientLeases {
     #[must_use]
     pub fn ended_from(&self, from: ClientId) -> EndedClients {
         let next = ClientId(self.last + 1);
-        let from =
-            if mutants::FIRST_CLIENTS_ONLY.is_planted() { ClientId(0) } else { from.min(next) };
+        let from = from.min(next);
+        planted::hook!(FIRST_CLIENTS_ONLY => let from = ClientId(0));
         let holding = self.leases.range(from..).map(|(client, _)| *client);
         EndedClients::page(from, holding, next)
     }

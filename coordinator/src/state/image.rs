@@ -19,13 +19,13 @@ use ramkeep_wire::postcards::{self, Malformed, encode};
 use serde::de::DeserializeOwned;
 
 use super::State;
-use crate::mutants;
 
 impl State {
     /// Encodes the state as an image.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
+        planted::hook!(SNAPSHOT_WITHOUT_VERSION => return encode(self));
+        if self.version == ProtocolVersion::V12 {
             return encode(self);
         }
         let parts = self.later_parts();

@@ -10,7 +10,6 @@ use ramkeep_wire::order::RecoveredTablet;
 use ramkeep_wire::{LogPosition, ServerId};
 
 use super::Tables;
-use crate::mutants;
 
 pub(super) fn merge(
     tables: &mut Tables,
@@ -20,8 +19,9 @@ pub(super) fn merge(
 ) {
     // A part that left and came back after the owner's check has a takeover from `at` on.
     let has_stayed = |part: &Tablet| {
-        (part.owner, part.state) == (owner, TabletState::Normal)
-            && (part.takeover < at || mutants::MERGE_LATE.is_planted())
+        let is_old = part.takeover < at;
+        planted::hook!(MERGE_LATE => let is_old = true);
+        (part.owner, part.state) == (owner, TabletState::Normal) && is_old
     };
     for &RecoveredTablet { range, takeover } in merged {
         let Some(record) = tables.by_id(range.table) else {

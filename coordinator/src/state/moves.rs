@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Changed, SKIPPED_IDS, Servers, Tables, grant, invalid};
 use crate::limits::{CLOSED_MOVES_KEPT, MAX_OPEN_MOVES, RESERVED_TABLETS};
-use crate::mutants;
 
 /// The suffix of the refusal of a move that would create too many tablets.
 pub(crate) const MOVE_WHOLE: &str = "move whole ones";
@@ -115,9 +114,8 @@ impl Moves {
     /// Aborts all copying moves, because the recovery needs their memory and frames.
     pub(super) fn server_crashed(&mut self, server: ServerId) {
         self.draining.remove(&server);
-        if !mutants::CRASH_ABORTS_NO_MOVE.is_planted() {
-            self.abort(&format!("server {server} crashed"), |_| true);
-        }
+        planted::hook!(CRASH_ABORTS_NO_MOVE => return);
+        self.abort(&format!("server {server} crashed"), |_| true);
     }
 
     /// Aborts the moves of a table that is to be dropped. Refuses while one is in doubt.
@@ -139,13 +137,14 @@ impl Moves {
         if version >= ProtocolVersion::V16 {
             return;
         }
-        if version == ProtocolVersion::V15 && !mutants::RESCUE_SEARCHES_NO_MOVE.is_planted() {
+        let can_search = version == ProtocolVersion::V15;
+        planted::hook!(RESCUE_SEARCHES_NO_MOVE => let can_search = false);
+        if can_search {
             self.search.get_or_insert(known);
         }
         let copying = self.open().filter(|open| open.stage == MoveStage::Copying);
-        if !mutants::RESCUE_DOUBTS_NO_MOVE.is_planted() {
-            self.doubted = copying.map(|open| open.id).collect();
-        }
+        planted::hook!(RESCUE_DOUBTS_NO_MOVE => return);
+        self.doubted = copying.map(|open| open.id).collect();
     }
 
     pub(super) fn begin(

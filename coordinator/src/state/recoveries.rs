@@ -33,7 +33,6 @@ use serde::{Deserialize, Serialize};
 use super::tables::{Tables, grant, takeover_of};
 use super::{Changed, SKIPPED_IDS, Servers, invalid};
 use crate::limits::MAX_PLANNED_TABLETS;
-use crate::mutants;
 
 /// One recovery master's share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -230,8 +229,7 @@ impl PlannedRecoveries {
         let record = self.by_master.get(&master);
         let part = record.and_then(|record| record.partition(attempt));
         let part = part.filter(|part| part.by == by);
-        let late = record.filter(|_| mutants::TAKE_LATE_RECOVERED.is_planted());
-        let part = part.or_else(|| late.and_then(|record| record.partitions.first()));
+        planted::hook!(TAKE_LATE_RECOVERED => let part = part.or(record.and_then(|record| record.partitions.first())));
         let Some(part) = part else {
             return Err(invalid(format!("attempt {attempt} is not server {by}'s, or over")));
         };
@@ -266,6 +264,7 @@ impl PlannedRecoveries {
     /// reused and one replay gives out a tablet only once.
     #[must_use]
     pub fn needs_attempt(&self, by: ServerId, held: &HeldAttempt, tables: &Tables) -> bool {
+        planted::hook!(UNWANTED_TRIES_STAY => return true);
         let is_latest = self.is_current(by, held.id);
         let is_given = |takeover: LogPosition| {
             let mut tablets = tables.unsettled_tablets();
@@ -273,11 +272,10 @@ impl PlannedRecoveries {
                 (tablet.owner, tablet.takeover) == (by, takeover)
                     && tablet.state == TabletState::Assigning
             });
-            given && !mutants::DECIDED_TRIES_ARE_OVER.is_planted()
+            planted::hook!(DECIDED_TRIES_ARE_OVER => return false);
+            given
         };
-        is_latest
-            || held.takeover.is_some_and(is_given)
-            || mutants::UNWANTED_TRIES_STAY.is_planted()
+        is_latest || held.takeover.is_some_and(is_given)
     }
 
     /// Marks a partition's tablets as down, so that they are planned again.

@@ -34,7 +34,6 @@ use super::{Changed, SKIPPED_IDS, invalid};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
 };
-use crate::mutants;
 
 /// The recorded set of backups of a head.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -359,7 +358,9 @@ impl Servers {
             if recorded.epoch == epoch && recorded.backups == backups {
                 return Ok(false);
             }
-            if epoch <= recorded.epoch && !mutants::RECORD_ANY_EPOCH.is_planted() {
+            let is_stale = epoch <= recorded.epoch;
+            planted::hook!(RECORD_ANY_EPOCH => let is_stale = false);
+            if is_stale {
                 return Err(Refused::Epoch);
             }
         } else if found.epochs.len() >= MAX_EPOCHS_PER_MASTER {

@@ -6,7 +6,6 @@ use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::{Changed, Moves, Servers, Tables};
-use crate::mutants;
 
 /// The servers on probation, and the retired ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,9 +55,10 @@ impl Standing {
         version: ProtocolVersion,
         servers: &Servers,
     ) {
-        if version >= ProtocolVersion::V16 && !mutants::NEWCOMERS_COUNT_AT_ONCE.is_planted() {
+        if version >= ProtocolVersion::V16 {
             self.probation.insert(server);
         }
+        planted::hook!(NEWCOMERS_COUNT_AT_ONCE => self.probation.remove(&server));
         self.retired.retain(|id| Some(*id) != replaces && servers.by_id(*id).is_some());
     }
 

@@ -39,7 +39,6 @@ use serde::{Deserialize, Serialize};
 use super::replacing::Successors;
 use super::{Changed, SKIPPED_IDS, Servers};
 use crate::limits::{MAX_MAP_BYTES, RESERVED_TABLETS, TABLE_BYTES, TABLET_BYTES};
-use crate::mutants;
 
 /// A table, and the progress of its drop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -523,7 +522,8 @@ impl Tables {
     /// drops. Returns whether it did.
     pub(super) fn finish_replacing(&mut self) -> bool {
         let is_ready = self.replaced().all(TableRecord::is_released);
-        if !is_ready && !mutants::REPLACE_BEFORE_DROP.is_planted() {
+        planted::hook!(REPLACE_BEFORE_DROP => let is_ready = true);
+        if !is_ready {
             return false;
         }
         let replaced = Vec::from_iter(self.replaced().map(|old| old.table.table));

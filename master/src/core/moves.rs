@@ -6,7 +6,6 @@ use ramkeep_wire::{LogPosition, Micros, MoveId, ProtocolVersion, ServerId, postc
 
 use super::{ControlPlane, Master, MasterConfig};
 use crate::moves::Side;
-use crate::mutants;
 use crate::share::{Share, Stake};
 
 impl Master {
@@ -31,8 +30,9 @@ impl Master {
     }
 
     pub(super) fn is_synced(&self, control: &mut ControlPlane, end: LogPosition) -> bool {
-        self.store.durability().reached(end).is_some()
-            && (control.replication.reaches_disks(end) || mutants::MOVED_UNSYNCED.is_planted())
+        let is_durable = self.store.durability().reached(end).is_some();
+        planted::hook!(MOVED_UNSYNCED => return is_durable);
+        is_durable && control.replication.reaches_disks(end)
     }
 
     /// Whether an order may make this master serve a range that has moved away from it. Calls that

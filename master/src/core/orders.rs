@@ -10,7 +10,6 @@ use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
 use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh};
-use crate::mutants;
 use crate::recovery::AttemptInputs;
 use crate::replication::count_copies;
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
@@ -19,7 +18,9 @@ impl Master {
     /// Carries out an order of the coordinator.
     pub fn handle_order(&self, order: Order) -> OrderReply {
         let mut control = self.control.lock();
-        if order.ballot < control.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
+        let is_stale = order.ballot < control.ballot;
+        planted::hook!(OBEY_OLD_BALLOTS => let is_stale = false);
+        if is_stale {
             return OrderReply::StaleBallot(control.ballot);
         }
         control.ballot = control.ballot.max(order.ballot);
@@ -135,9 +136,9 @@ impl Master {
         // The target of a move may have served the range and crashed (SAFETY 58).
         let tablets = self.store.tablets();
         let mut ranges = order.tablets.iter().map(|lost| lost.range);
-        if ranges.any(|range| tablets.is_frozen(range.table, range.first, range.last))
-            && !mutants::RECOVER_FROM_FROZEN.is_planted()
-        {
+        let is_frozen = ranges.any(|range| tablets.is_frozen(range.table, range.first, range.last));
+        planted::hook!(RECOVER_FROM_FROZEN => let is_frozen = false);
+        if is_frozen {
             return OrderReply::NotReady;
         }
         // Learn of ended client leases before the replay: their completions may be gone already.
@@ -147,12 +148,11 @@ impl Master {
         let inputs = || inputs(self.following.take(id.master));
         let reply = recoveries.handle_order_with(&self.store, order, &control.list, inputs);
         // The crashed master's replicas are freed after this reply (SAFETY 46).
-        let is_early = mutants::RECOVERED_UNSYNCED.is_planted()
-            || mutants::RECOVERED_BEFORE_DURABLE.is_planted();
-        match recoveries.finished(id) {
-            Some((end, unfinished)) if !control.replication.reaches_disks(end) && !is_early => {
-                unfinished
-            }
+        let finished = recoveries.finished(id);
+        planted::hook!(RECOVERED_UNSYNCED => let finished = None);
+        planted::hook!(RECOVERED_BEFORE_DURABLE => let finished = None);
+        match finished {
+            Some((end, unfinished)) if !control.replication.reaches_disks(end) => unfinished,
             _ => match reply {
                 OrderReply::Recovered(at) => self.recovered(control, id.master, at),
                 reply => reply,

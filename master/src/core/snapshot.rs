@@ -26,7 +26,6 @@ use ramkeep_wire::snapshot::{
 use ramkeep_wire::{LogPosition, Micros, SegmentId, TableId, postcards};
 
 use super::Master;
-use crate::mutants;
 use crate::store::MasterLease;
 
 /// A write stall ends once no write was refused for this long. Clients retry within 8 ms.
@@ -144,8 +143,8 @@ impl Master {
         let current = &mut *self.snapshot.lock();
         // A cut has only the segments of the master's own log (SAFETY 97).
         let lacks_objects = self.store.tablets().is_adopting()
-            && matches!(request.step, SnapshotStep::Prepare { .. } | SnapshotStep::Pause)
-            && !mutants::SNAPSHOT_WHILE_ADOPTED.is_planted();
+            && matches!(request.step, SnapshotStep::Prepare { .. } | SnapshotStep::Pause);
+        planted::hook!(SNAPSHOT_WHILE_ADOPTED => let lacks_objects = false);
         if self.is_fenced() || lacks_objects {
             self.store.hasten_absorbing();
             return Err(SnapshotRefusal::NoMaster);
@@ -225,10 +224,10 @@ impl Master {
     /// Whether the cut may be exported. Checking a suspended lease makes the next tick renew it.
     fn may_export(&self, now: Micros, cut: LogPosition) -> bool {
         let is_held = self.lease(now) == MasterLease::Held;
+        planted::hook!(EXPORT_WITHOUT_LEASE => let is_held = true);
         let is_durable = self.store.durability().reached(cut).is_some();
-        (is_held || mutants::EXPORT_WITHOUT_LEASE.is_planted())
-            && (is_durable || mutants::EXPORT_NOT_DURABLE.is_planted())
-            && self.store.are_votes_of_cut_synced()
+        planted::hook!(EXPORT_NOT_DURABLE => let is_durable = true);
+        is_held && is_durable && self.store.are_votes_of_cut_synced()
     }
 
     fn list_cut(&self, from: SegmentId) -> SnapshotResponse {

@@ -13,7 +13,6 @@ use ramkeep_wire::standby::{
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
 use super::{ControlPlane, Master, listed};
-use crate::mutants;
 use crate::standby::{FetchedRepair, LogOutline};
 use crate::store::{LentReplica, OwnedTablet, StandbyStep};
 
@@ -250,8 +249,8 @@ impl Master {
             return OrderReply::Absorbing(progress);
         }
         let ended = self.store.ended_adoption().filter(|ended| ended.master == master);
-        let is_early = mutants::ABSORBED_UNSYNCED.is_planted();
-        if ended.is_none_or(|ended| self.is_synced(control, ended.end) || is_early) {
+        planted::hook!(ABSORBED_UNSYNCED => let ended = None);
+        if ended.is_none_or(|ended| self.is_synced(control, ended.end)) {
             OrderReply::Done
         } else {
             OrderReply::Absorbing(Default::default())

@@ -12,7 +12,6 @@ use ramkeep_wire::{LogPosition, SegmentId};
 
 use super::config::MIN_SEGMENTS;
 use super::{Log, segment_limit};
-use crate::mutants;
 
 impl Log {
     /// Whether a digest can list `segments` adopted segments and their copies.
@@ -25,9 +24,8 @@ impl Log {
     pub(crate) fn adopt(&mut self, segments: &[DigestItem]) {
         let adopted = |item: &DigestItem| DigestItem { segment: item.segment.adopted(), ..*item };
         self.adopted = segments.iter().map(adopted).collect();
-        if !mutants::ADOPTED_TOMBSTONES_DIE.is_planted() {
-            self.slots.insert(SegmentId::ADOPTED, Slot(self.memory.slots() as u32));
-        }
+        planted::hook!(ADOPTED_TOMBSTONES_DIE => return);
+        self.slots.insert(SegmentId::ADOPTED, Slot(self.memory.slots() as u32));
     }
 
     /// Appends a digest with this mark, which later digests repeat. Returns false if that needs a

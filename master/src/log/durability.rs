@@ -26,8 +26,6 @@ use crossbeam_utils::CachePadded;
 use ramkeep_memory::Slot;
 use ramkeep_wire::{LogPosition, SegmentId};
 
-use crate::mutants;
-
 /// Proof that the data in a reply is on all backups of its segment. Only this module creates one.
 #[derive(Clone, Copy, Debug)]
 pub struct Durable(());
@@ -46,7 +44,7 @@ impl Durable {
 
     /// The planted fault of acknowledging early.
     pub(crate) fn planted() -> Self {
-        assert!(mutants::ACK_EARLY.is_planted(), "only a planted fault acknowledges unproved");
+        assert!(planted::is_any_planted(), "only a planted fault acknowledges unproved");
         Self(())
     }
 }
@@ -190,9 +188,10 @@ impl Durability {
     #[inline]
     pub fn entry(&self, slot: Slot, end: u32) -> Visibility {
         let state = &self.slots[slot.0 as usize];
+        planted::hook!(SHOW_NOT_DURABLE => return Visibility::Now(Durable(())));
         // The slot's length decides, and not the log's position: that needs no segment id, and
         // holds for survivors too.
-        if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
+        if end <= state.length.load(Ordering::Acquire) {
             return Visibility::Now(Durable(()));
         }
         Visibility::After(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))

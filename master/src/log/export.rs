@@ -14,7 +14,6 @@ use ramkeep_wire::limits::SNAPSHOT_ASIDE_PART;
 
 use super::Log;
 use super::leaving::CleanableSegment;
-use crate::mutants;
 
 /// Lower bound on the limit of segments that are copied aside.
 const MIN_ASIDE: usize = 2;
@@ -38,9 +37,8 @@ pub(crate) enum ExportedBytes {
 impl Export {
     /// Whether the log must keep the segment's slot.
     pub(super) fn holds(&self, id: SegmentId) -> bool {
-        self.lengths.contains_key(&id)
-            && !self.aside.contains_key(&id)
-            && !mutants::FREE_BEFORE_EXPORT.is_planted()
+        planted::hook!(FREE_BEFORE_EXPORT => return false);
+        self.lengths.contains_key(&id) && !self.aside.contains_key(&id)
     }
 }
 

@@ -34,7 +34,6 @@ use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
 
 use super::Log;
 use super::segment::{ClosedSegment, OpenSegment};
-use crate::mutants;
 
 /// Number of ids reserved for survivors between two heads.
 pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
@@ -114,9 +113,10 @@ impl CleaningState {
         let not_safe = self.unreplicated.first().copied().into_iter().chain(self.filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
-            let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();
             let is_synced = !self.unsynced.contains(&source.id);
-            source.is_empty && is_synced && (source.within < Some(first) || early)
+            let has_safe_survivors = source.within < Some(first);
+            planted::hook!(LEAVE_BEFORE_SURVIVORS => let has_safe_survivors = true);
+            source.is_empty && is_synced && has_safe_survivors
         };
         // None may overtake: the cleaner has dropped the tombstones for objects of earlier sources,
         // so those objects would come back if their segment stayed longer.
@@ -181,7 +181,9 @@ impl Log {
         let mut last = self.leaving.last;
         planted::hook!(SURVIVOR_ABOVE_HEAD => last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2)));
         let id = SegmentId(last.0 + 1);
-        if !mutants::SURVIVOR_ABOVE_HEAD.is_planted() && id >= self.head.id {
+        let is_below_head = id < self.head.id;
+        planted::hook!(SURVIVOR_ABOVE_HEAD => let is_below_head = true);
+        if !is_below_head {
             // The ids below the head are used up, so roll over. If that fails, the cleaner retries.
             let _ = self.roll(0, segments);
             return None;
@@ -235,7 +237,8 @@ impl Log {
 
     /// Records whether the backups have synced a closed head. Until then it stays in the log.
     pub fn set_head_synced(&mut self, id: SegmentId, is_synced: bool) {
-        if is_synced || mutants::UNSYNCED_HEAD_LEAVES.is_planted() {
+        planted::hook!(UNSYNCED_HEAD_LEAVES => let is_synced = true);
+        if is_synced {
             self.leaving.unsynced.remove(&id);
         } else {
             self.leaving.unsynced.insert(id);
@@ -283,7 +286,9 @@ impl Log {
             segments += 1;
             // Such a segment counts towards the gain above, but only a later survivor may take its
             // entries (invariant 1).
-            if *id >= below && !mutants::SURVIVOR_BELOW_SOURCE.is_planted() {
+            let is_too_high = *id >= below;
+            planted::hook!(SURVIVOR_BELOW_SOURCE => let is_too_high = false);
+            if is_too_high {
                 continue;
             }
             let choice = CleanableSegment::of(*id, closed);
@@ -464,8 +469,8 @@ impl Log {
     /// holds them.
     pub(crate) fn free_omitted(&mut self) {
         let durable = self.durability.position();
-        let early = mutants::FREE_BEFORE_DURABLE.is_planted();
-        let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable || early;
+        planted::hook!(FREE_BEFORE_DURABLE => let durable = LogPosition(u64::MAX));
+        let is_due = |left_out: &mut (usize, LogPosition)| left_out.1 <= durable;
         let Some((omitted, end)) = self.leaving.left_out.take_if(is_due) else {
             return;
         };
@@ -496,8 +501,8 @@ impl Log {
         let durable = self.durability.position();
         let CleaningState { unreplicated, unnamed, .. } = &self.leaving;
         let is_named = move |id: &SegmentId| {
+            planted::hook!(FOLLOW_UNNAMED_SURVIVOR => return true);
             unnamed.get(id).is_none_or(|end| end.is_some_and(|end| end <= durable))
-                || mutants::FOLLOW_UNNAMED_SURVIVOR.is_planted()
         };
         self.closed.keys().copied().filter(|id| !unreplicated.contains(id)).filter(is_named)
     }

@@ -41,7 +41,6 @@ use ramkeep_wire::moves::{Move, MoveStage, Recalled};
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{ClusterId, LogPosition, MoveId, ServerId};
 
-use crate::mutants;
 use crate::store::Store;
 use source::Source;
 use target::Target;
@@ -87,7 +86,9 @@ impl Mover {
             return self.end(store, me, order);
         }
         // Orders can arrive late. No decision would ever end a move that began a second time.
-        if self.last >= Some(order.id) && !mutants::MOVE_BEGINS_AGAIN.is_planted() {
+        let is_over = self.last >= Some(order.id);
+        planted::hook!(MOVE_BEGINS_AGAIN => let is_over = false);
+        if is_over {
             return OrderReply::CannotMove("it is over".to_owned());
         }
         if self.current.is_none() {

@@ -10,7 +10,6 @@ use ramkeep_wire::entry::{NewEntry, Tombstone};
 use ramkeep_wire::{SegmentId, Spot, Version, extract};
 
 use crate::index::Reference;
-use crate::mutants;
 use crate::state::{AdoptedObject, Entries, Outflow, RefusedOp, work};
 use crate::store::{Store, Writer, uncopied, uncopied_at};
 
@@ -157,8 +156,8 @@ impl PartBuilder<'_> {
     /// bucket. Returns whether the part is full, and the last spot that it has covered.
     fn walk_adopted(&mut self, at: Spot, last: Spot) -> Result<(bool, Spot), RefusedOp> {
         let found = uncopied_at(self.writer, self.guard, at)?;
-        let Some((objects, end)) = found.filter(|_| !mutants::MOVE_SKIPS_ADOPTED.is_planted())
-        else {
+        planted::hook!(MOVE_SKIPS_ADOPTED => let found = None);
+        let Some((objects, end)) = found else {
             return Ok((false, last));
         };
         let mut is_full = false;

@@ -20,7 +20,6 @@ use super::MAX_PULLED;
 use super::offers::estimate;
 use super::parts::{PART_BYTES, put_entry, read_outflow};
 use super::pulling::NEAR_PULLS;
-use crate::mutants;
 use crate::state::Handover;
 use crate::store::Store;
 
@@ -71,9 +70,9 @@ impl Source {
 
     /// Serves the ranges again, because the move is aborted.
     pub(super) fn abandon(self, store: &Store) {
-        if !mutants::ABORT_DROPS_DEPARTURES.is_planted() {
-            store.keep_departures(self.departures);
-        }
+        let departures = self.departures;
+        planted::hook!(ABORT_DROPS_DEPARTURES => let departures = Default::default());
+        store.keep_departures(departures);
         store.thaw();
     }
 
@@ -253,16 +252,14 @@ fn hand_over(left: &mut Handover, part: &mut Vec<u8>) -> PullReply {
     while part.len() < PART_BYTES
         && let Some(call) = left.calls.pop()
     {
-        if !mutants::MOVE_FORGETS_CALLS.is_planted() {
-            put_entry(part, &NewEntry::Completion(call));
-        }
+        planted::hook!(MOVE_FORGETS_CALLS => continue);
+        put_entry(part, &NewEntry::Completion(call));
     }
     if !left.ended.is_empty() {
         PullReply::Ended(left.ended.remove(0))
     } else if left.calls.is_empty() {
-        if !mutants::MOVE_FORGETS_SAFE_VERSION.is_planted() {
-            put_entry(part, &NewEntry::SafeVersion(left.safe));
-        }
+        planted::hook!(MOVE_FORGETS_SAFE_VERSION => return PullReply::Last);
+        put_entry(part, &NewEntry::SafeVersion(left.safe));
         PullReply::Last
     } else {
         PullReply::Following

@@ -19,7 +19,6 @@ use ramkeep_wire::{
 use super::POLL_INTERVAL;
 use super::pace::MovePace;
 use super::pulling::{PulledPart, Puller};
-use crate::mutants;
 use crate::state::ReplayError;
 use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayStep, Store, take_one_by_one};
 
@@ -112,7 +111,8 @@ impl Target {
         let bytes = self.bytes;
         match &self.step {
             &TargetStep::Finished(FinishedReplay { takeover, end }) => {
-                if is_synced(end) || mutants::MOVED_BEFORE_DURABLE.is_planted() {
+                planted::hook!(MOVED_BEFORE_DURABLE => return OrderReply::Moved { takeover, bytes });
+                if is_synced(end) {
                     OrderReply::Moved { takeover, bytes }
                 } else {
                     OrderReply::Moving(bytes)
@@ -125,9 +125,8 @@ impl Target {
 
     /// Serves the ranges, except those of tables that were dropped since the commit.
     pub(super) fn take(mut self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
-        if !mutants::COMMIT_DROPS_DEPARTURES.is_planted() {
-            store.keep_departures(std::mem::take(&mut self.departures));
-        }
+        planted::hook!(COMMIT_DROPS_DEPARTURES => self.departures = Default::default());
+        store.keep_departures(std::mem::take(&mut self.departures));
         let all = Vec::from_iter(ranges.iter().map(|&range| RecoveredTablet { range, takeover }));
         let take = |some: &[RecoveredTablet]| store.take_recovered(some);
         if take(&all).is_err() {

@@ -48,7 +48,6 @@ use ramkeep_wire::{
     AttemptId, ClusterId, EndedClients, EndedRound, HeldAttempt, LogPosition, Micros, ServerId,
 };
 
-use crate::mutants;
 use crate::state::first_overlap;
 use crate::store::Follower;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
@@ -383,9 +382,8 @@ impl RecoveryMaster {
     pub fn end_obsolete(&mut self, store: &Store, over: &[HeldAttempt]) {
         let is_over = |active: &mut ActiveRecovery| {
             let known = active.held();
-            let old = mutants::OLD_VERDICTS_END_TRIES.is_planted();
-            let mut reported = over.iter();
-            reported.any(|reported| *reported == known || (old && reported.id == known.id))
+            planted::hook!(OLD_VERDICTS_END_TRIES => return over.iter().any(|reported| reported.id == known.id));
+            over.contains(&known)
         };
         for active in self.active.extract_if(.., is_over) {
             let AttemptId { master, attempt } = active.order.id();
@@ -434,10 +432,9 @@ impl ActiveRecovery {
 
     /// Whether this is the attempt that the order names.
     fn is_of(&self, order: &RecoveryOrder) -> bool {
-        let failed = matches!(self.progress, AttemptState::Failed(_));
+        planted::hook!(RESTART_ON_NEWS => return self.order == *order);
+        planted::hook!(FAILED_TRY_BEGINS_ANEW if matches!(self.progress, AttemptState::Failed(_)) => return false);
         self.order.id() == order.id()
-            && (self.order == *order || !mutants::RESTART_ON_NEWS.is_planted())
-            && (!failed || !mutants::FAILED_TRY_BEGINS_ANEW.is_planted())
     }
 
     /// Records a page of ended client leases, which the store has already applied.
@@ -446,9 +443,12 @@ impl ActiveRecovery {
     }
 
     fn report(&self, durable: LogPosition) -> OrderReply {
-        let knows_ended = self.ended_round.is_none() || mutants::RECOVERED_BEFORE_TOLD.is_planted();
-        let is_safe =
-            |end| (end <= durable && knows_ended) || mutants::RECOVERED_BEFORE_DURABLE.is_planted();
+        let knows_ended = self.ended_round.is_none();
+        planted::hook!(RECOVERED_BEFORE_TOLD => let knows_ended = true);
+        let is_safe = |end| {
+            planted::hook!(RECOVERED_BEFORE_DURABLE => return true);
+            end <= durable && knows_ended
+        };
         match &self.progress {
             // After this reply the old replicas can be freed, so the new ones must exist.
             AttemptState::Finished(finished) if is_safe(finished.end) => {

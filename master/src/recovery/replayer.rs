@@ -30,7 +30,6 @@ use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 use super::AttemptInputs;
 use super::gather::{FetchedReplica, ReplayJob};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
-use crate::mutants;
 use crate::store::Follower;
 use crate::store::ReplayLead;
 use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
@@ -398,7 +397,8 @@ impl Replayer {
         if let Some(estimate) = self.estimate.filter(|_| is_admitted) {
             self.replay.expect(store, estimate.objects);
         }
-        self.admitted = is_admitted || mutants::REPLAY_BEFORE_PROOF.is_planted();
+        self.admitted = is_admitted;
+        planted::hook!(REPLAY_BEFORE_PROOF => self.admitted = true);
         self.measure(store, &end);
         self.end = Some(end);
         let admitted = self.admitted;
@@ -480,7 +480,6 @@ fn digest_of(segment: &VerifiedSegment<'_>) -> Option<Vec<DigestItem>> {
         | Entry::SegmentHeader(_)
         | Entry::Active(_) => None,
     });
-    let is_first = mutants::FIRST_DIGEST_COUNTS.is_planted();
-    let digest = if is_first { digests.next() } else { digests.last() };
-    digest.map(|digest| digest.iter().collect())
+    planted::hook!(FIRST_DIGEST_COUNTS => return digests.next().map(|digest| digest.iter().collect()));
+    digests.last().map(|digest| digest.iter().collect())
 }

@@ -17,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::coordinator::Domain;
 use ramkeep_wire::{ServerId, SplitMix64};
 
-use crate::mutants;
-
 /// The backups in a copyset, unless they run short of frames.
 pub const COPYSET_SIZE: usize = 32;
 
@@ -69,8 +67,8 @@ impl Copyset {
         let mut numbers = BTreeMap::new();
         let mut number_of = |server| {
             let next = numbers.len();
-            let domain = domains.get(&server);
-            let domain = domain.filter(|_| !mutants::IGNORE_DOMAINS.is_planted())?;
+            planted::hook!(IGNORE_DOMAINS => return None);
+            let domain = domains.get(&server)?;
             Some(*numbers.entry(domain).or_insert(next))
         };
         self.own = number_of(self.me);

@@ -14,7 +14,6 @@ use ramkeep_wire::{SegmentId, ServerId};
 use super::backups::Health;
 use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
-use crate::mutants;
 
 /// Counts the backups and domains of the least replicated segment. It scans the whole log, so
 /// the pump must not call it.
@@ -85,8 +84,8 @@ fn complete_holders(
 fn other_domains(map: &ReplicaMap, holders: &[ServerId]) -> usize {
     let is_first = |(at, server): &(usize, &ServerId)| {
         let earlier = holders[..*at].iter().copied();
+        planted::hook!(COUNT_COPIES_AS_DOMAINS => return true);
         map.backups.copyset.copies_in_domain(**server, earlier) == 0
-            || mutants::COUNT_COPIES_AS_DOMAINS.is_planted()
     };
     holders.iter().enumerate().filter(is_first).count()
 }

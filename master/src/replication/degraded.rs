@@ -30,8 +30,6 @@ use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::copies::{COLD_START_WAIT, DEGRADE_DELAY};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use crate::mutants;
-
 /// The number of backups that a log needs.
 #[derive(Debug)]
 pub(crate) struct BackupTarget {
@@ -132,9 +130,9 @@ impl BackupTarget {
             self.target = self.target.max(wanted);
             return has_risen;
         };
-        if now >= *self.short_since.get_or_insert(now) + delay
-            || mutants::DEGRADE_AT_ONCE.is_planted()
-        {
+        let has_waited = now >= *self.short_since.get_or_insert(now) + delay;
+        planted::hook!(DEGRADE_AT_ONCE => let has_waited = true);
+        if has_waited {
             tracing::warn!(backups = wanted, "servers are missing: writes get fewer copies");
             debug_assert!(wanted >= self.minimum, "no write gets fewer copies than the minimum");
             self.target = wanted;

@@ -20,11 +20,11 @@ use super::backups::Health;
 use super::lease::Leases;
 use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
-use crate::mutants;
 
 /// A head's first set of backups needs no record, unless it has fewer than k (SAFETY 113).
 pub(super) fn require_records_of_short_heads(map: &mut ReplicaMap) {
-    if map.target.of_heads() == map.config.replicas || mutants::SHORT_HEAD_UNRECORDED.is_planted() {
+    planted::hook!(SHORT_HEAD_UNRECORDED => return);
+    if map.target.of_heads() == map.config.replicas {
         return;
     }
     for id in Vec::from_iter(map.heads().map(|(id, _)| id)) {

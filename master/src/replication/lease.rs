@@ -39,7 +39,6 @@ use std::time::Duration;
 use ramkeep_wire::{Micros, ServerId};
 
 use super::map::ReplicaMap;
-use crate::mutants;
 
 /// Renewals per lease length while no replication message renews the lease.
 pub(crate) const RENEWALS_PER_LEASE: u64 = 8;
@@ -96,7 +95,8 @@ impl Leases {
     pub(super) fn granted(&mut self, now: Micros, backup: ServerId, sent: Micros, lease_us: u32) {
         // The backup counts from its receipt of the request. The time of sending is certainly no
         // later, so the master's lease ends first.
-        let from = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { sent };
+        let from = sent;
+        planted::hook!(LEASE_FROM_RECEIPT => let from = now);
         if let Some(grant) = self.grants.get_mut(&backup)
             && lease_us > 0
         {

@@ -25,7 +25,6 @@ use super::healing::UnderReplicated;
 use super::paths::BackupPaths;
 use super::segment::{FIRST_EPOCH, ReplicatedSegment};
 use super::{LogSegment, ReplicatedLog, ReplicationConfig};
-use crate::mutants;
 
 /// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
 /// clients wait only for the recovery.
@@ -133,7 +132,8 @@ impl ReplicaMap {
     /// the segment from the log (SAFETY 93).
     pub(crate) fn is_ready_on(&self, id: SegmentId, standby: ServerId) -> bool {
         let is_synced = self.segments.get(&id).is_some_and(|segment| segment.was_synced);
-        self.is_closed_on(id, standby) && (is_synced || mutants::FOLLOW_UNSYNCED.is_planted())
+        planted::hook!(FOLLOW_UNSYNCED => let is_synced = true);
+        self.is_closed_on(id, standby) && is_synced
     }
 
     /// How many replicas the closed segments should have.

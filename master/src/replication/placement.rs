@@ -13,7 +13,6 @@ use super::healing::is_stalled;
 use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
 use super::spreading::Spreading;
-use crate::mutants;
 
 /// Fills up a segment's set of backups.
 pub(super) fn place(
@@ -56,6 +55,7 @@ pub(super) fn place(
 
 /// Whether a survivor must leave the last frames to an earlier one (invariant 4 of `healing.rs`).
 fn waits_for_earlier_survivor(map: &ReplicaMap, id: SegmentId) -> bool {
+    planted::hook!(SURVIVORS_OUT_OF_TURN => return false);
     let is_open = |id: &SegmentId| {
         let segment = map.segments.get(id);
         segment.is_some_and(|segment| {
@@ -66,5 +66,4 @@ fn waits_for_earlier_survivor(map: &ReplicaMap, id: SegmentId) -> bool {
     map.runs_short_of_frames()
         && is_open(&id)
         && unfinished.filter(|other| **other < id).any(is_open)
-        && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
 }

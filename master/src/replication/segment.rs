@@ -4,7 +4,6 @@ use ramkeep_wire::replicate::ReplicateAck;
 use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
 
 use super::replica::Replica;
-use crate::mutants;
 
 /// A change of an open segment's set of backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +87,9 @@ impl ReplicatedSegment {
             self.new_attempt();
         }
         let mut replica = Replica::new(backup);
-        if self.has_unsynced_writes() && !mutants::NEW_BACKUP_IS_IN_TIME.is_planted() {
+        let is_overdue = self.has_unsynced_writes();
+        planted::hook!(NEW_BACKUP_IS_IN_TIME => let is_overdue = false);
+        if is_overdue {
             replica.overdue = self.durable;
         }
         self.replicas.push(replica);
@@ -169,10 +170,10 @@ impl ReplicatedSegment {
     fn new_attempt(&mut self) {
         debug_assert!(!self.closed_everywhere, "only an open segment changes its epoch");
         // A backup of a failed attempt may keep a short replica with that attempt's epoch.
-        if !(mutants::REUSE_EPOCH.is_planted() && self.max_epoch > FIRST_EPOCH) {
-            self.max_epoch = ReplicationEpoch(self.max_epoch.0 + 1);
-        }
-        self.change = Some(BackupChange { epoch: self.max_epoch, recording: false });
+        let epoch = ReplicationEpoch(self.max_epoch.0 + 1);
+        planted::hook!(REUSE_EPOCH if self.max_epoch > FIRST_EPOCH => let epoch = self.max_epoch);
+        self.max_epoch = epoch;
+        self.change = Some(BackupChange { epoch, recording: false });
     }
 
     /// Whether `k` backups hold a certified replica and no change is in progress.

@@ -10,7 +10,6 @@ use ramkeep_wire::ServerId;
 use super::map::ReplicaMap;
 use super::syncing::Syncing;
 use super::{ReplicatedLog, ReplicationOutput};
-use crate::mutants;
 
 #[derive(Debug, Default)]
 pub(super) struct SegmentLists {
@@ -39,17 +38,17 @@ impl SegmentLists {
         send: &mut impl FnMut(ReplicationOutput),
     ) {
         for to in std::mem::take(&mut self.owed) {
-            if map.backups.is_connected(to) && !mutants::FREE_ONLY_ONCE.is_planted() {
+            planted::hook!(FREE_ONLY_ONCE => continue);
+            if map.backups.is_connected(to) {
                 let mut segments = log.all();
                 planted::hook!(KEEP_NO_NEW_SURVIVORS => drop_new_survivors(map, &mut segments));
-                if !mutants::KEEP_FORGETS_LEAVING.is_planted() {
-                    for id in syncing.leaving() {
-                        segments.push(id);
-                        // The backup may have inherited a replica, which no later list would free.
-                        map.abandoned.add(to, id);
-                    }
-                    segments.sort_unstable();
+                for id in syncing.leaving() {
+                    planted::hook!(KEEP_FORGETS_LEAVING => break);
+                    segments.push(id);
+                    // The backup may have inherited a replica, which no later list would free.
+                    map.abandoned.add(to, id);
                 }
+                segments.sort_unstable();
                 send(ReplicationOutput::Keep { to, segments });
             }
         }

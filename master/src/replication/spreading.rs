@@ -23,7 +23,6 @@ use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
 use super::slow::SlowBackups;
 use super::syncing::Syncing;
-use crate::mutants;
 
 /// Segments that one pump examines.
 const EXAMINE_BATCH: usize = 64;
@@ -105,7 +104,8 @@ impl Spreading {
                 None => self.misplaced.remove(&id),
             };
         }
-        if now < self.next_check || mutants::NEVER_SPREAD.is_planted() {
+        planted::hook!(NEVER_SPREAD => return);
+        if now < self.next_check {
             return;
         }
         let is_busy = !map.lacking.is_idle() || map.is_healing() || map.is_recovering();

@@ -8,14 +8,13 @@ use super::Replication;
 use super::replica::Replica;
 use super::segment::ReplicatedSegment;
 use super::spreading::head_blocks_drain;
-use crate::mutants;
 
 impl Replication {
     /// Expiry time of the lease, or [`Micros`] 0 without one. Valid only for k > 0.
     pub(crate) fn lease_until(&self) -> Micros {
         let of = |head: &ReplicatedSegment| {
-            let gone = |backup| mutants::LEASE_IGNORES_OLD_SET.is_planted() && !head.is_on(backup);
-            let grantors = head.grantors.iter().filter(|backup| !gone(**backup));
+            let grantors = head.grantors.iter();
+            planted::hook!(LEASE_IGNORES_OLD_SET => return grantors.filter(|backup| head.is_on(**backup)).map(|backup| self.leases.until(*backup)).min());
             // A recovery needs only one of them, so the first grant to expire ends the lease.
             grantors.map(|backup| self.leases.until(*backup)).min()
         };
@@ -26,11 +25,9 @@ impl Replication {
         {
             return of(head).unwrap_or_default();
         }
-        let newest = self.map.active.last().copied();
-        let old = |id| mutants::LEASE_IGNORES_OLD_HEAD.is_planted() && Some(id) != newest;
-        let heads = self.map.heads().filter(|(id, _)| !old(*id));
-        let until = heads.filter_map(|(_, head)| of(head));
-        until.min().unwrap_or_default()
+        let heads = self.map.heads();
+        planted::hook!(LEASE_IGNORES_OLD_HEAD => return heads.filter(|(id, _)| Some(id) == self.map.active.last()).find_map(|(_, head)| of(head)).unwrap_or_default());
+        heads.filter_map(|(_, head)| of(head)).min().unwrap_or_default()
     }
 
     /// Whether the first head is open on all its backups, and synced: tablets may be taken (SAFETY
@@ -39,8 +36,8 @@ impl Replication {
         let is_open = |s: &ReplicatedSegment| {
             s.closed_everywhere || s.open_on_all(self.map.target.required())
         };
+        planted::hook!(READY_WITHOUT_HEAD => return true);
         self.map.config.replicas == 0
-            || mutants::READY_WITHOUT_HEAD.is_planted()
             || (self.map.segments.values().any(is_open)
                 && self.syncing.position(&self.map) > LogPosition::ZERO)
     }
@@ -51,7 +48,8 @@ impl Replication {
     pub(crate) fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {
         let (id, head) = self.map.heads().next()?;
         let synced = self.syncing.position(&self.map).segment();
-        if synced < id && !mutants::FLOOR_ABOVE_SYNCED.is_planted() {
+        planted::hook!(FLOOR_ABOVE_SYNCED => let synced = id);
+        if synced < id {
             self.map.segments.get(&synced).map(|head| (synced, head.epoch))
         } else {
             Some((id, head.epoch))

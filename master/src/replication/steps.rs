@@ -15,7 +15,6 @@ use super::placement::place;
 use super::replica::{NextMessage, ReplicaGoal, SendLimits};
 use super::segment::ReplicatedSegment;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
-use crate::mutants;
 use crate::share::Share;
 
 /// A segment, and what may be sent for it now.
@@ -146,9 +145,9 @@ impl Replication {
             segment.grantors = Vec::new();
             self.map.active.remove(&id);
             // It has closed while servers were missing. It is healed when one returns.
-            if segment.replicas.len() < self.map.config.replicas
-                && !mutants::SHORT_SEGMENT_IS_WHOLE.is_planted()
-            {
+            let is_short = segment.replicas.len() < self.map.config.replicas;
+            planted::hook!(SHORT_SEGMENT_IS_WHOLE => let is_short = false);
+            if is_short {
                 self.map.lacking.park(id);
             }
             if segment.replicas.len() == self.map.config.replicas {
@@ -181,10 +180,9 @@ fn may_close(map: &ReplicaMap, id: SegmentId) -> bool {
     // A log must always have an open head. Otherwise a recovery could not tell whether its newest
     // segment is missing.
     let next = map.heads().find(|(head, _)| *head > id);
+    planted::hook!(CLOSE_BEFORE_OPEN => return segment.change.is_none() && next.is_some());
     segment.change.is_none()
-        && next.is_some_and(|(_, next)| {
-            next.open_on_all(map.target.required()) || mutants::CLOSE_BEFORE_OPEN.is_planted()
-        })
+        && next.is_some_and(|(_, next)| next.open_on_all(map.target.required()))
 }
 
 /// The backup and the bytes in flight of each copy that may share a window with this segment.

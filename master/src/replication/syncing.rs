@@ -46,7 +46,6 @@ use super::map::ReplicaMap;
 use super::replica::Replica;
 use super::segment::ReplicatedSegment;
 use super::{ReplicatedLog, ReplicationOutput};
-use crate::mutants;
 
 /// Interval between sync queries while something waits for a sync.
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -129,7 +128,8 @@ impl Syncing {
 
     /// Whether the replicas that a segment has left behind must stay (invariant 3).
     pub(super) fn keeps(&self, id: SegmentId) -> bool {
-        let is_replaced = !self.closed.contains(&id) || mutants::ORPHANS_UNSYNCED.is_planted();
+        let is_replaced = !self.closed.contains(&id);
+        planted::hook!(ORPHANS_UNSYNCED => let is_replaced = true);
         !is_replaced || self.leaving.iter().any(|leaving| leaving.1 == id)
     }
 
@@ -170,10 +170,8 @@ impl Syncing {
 
     /// Whether a head is not on disks because it waits for another backup (invariant 2).
     fn awaits_replacement(&self, map: &ReplicaMap, head: &ReplicatedSegment) -> bool {
-        self.has_disks
-            && !self.is_degraded
-            && head.is_short_of_disks(map.target.required())
-            && !mutants::SYNCED_WITHOUT_REPLACEMENT.is_planted()
+        planted::hook!(SYNCED_WITHOUT_REPLACEMENT => return false);
+        self.has_disks && !self.is_degraded && head.is_short_of_disks(map.target.required())
     }
 
     /// Times out the wait for a replacement. Otherwise, full backups would never get frames back.
@@ -257,7 +255,8 @@ impl Syncing {
             return;
         };
         let is_synced = !waits && segment.is_closed_on_disks(&map.backups);
-        if segment.is_new_survivor && (is_synced || mutants::SURVIVOR_UNSYNCED.is_planted()) {
+        planted::hook!(SURVIVOR_UNSYNCED if segment.is_new_survivor => let is_synced = true);
+        if segment.is_new_survivor && is_synced {
             segment.is_new_survivor = false;
             segment.was_synced = true;
             log.survivor_closed(id);
@@ -281,8 +280,8 @@ impl Syncing {
     pub(super) fn keep_until_synced(&mut self, map: &ReplicaMap, id: SegmentId) {
         let digest = map.heads().next();
         let digest = digest.map(|(head, segment)| LogPosition::new(head, segment.durable.max(1)));
-        let is_early = mutants::FREE_UNSYNCED.is_planted();
-        if let Some(position) = digest.filter(|at| !is_early && !self.reaches(map, *at)) {
+        planted::hook!(FREE_UNSYNCED => let digest = None);
+        if let Some(position) = digest.filter(|at| !self.reaches(map, *at)) {
             self.leaving.push_back((position, id));
         }
     }
@@ -310,7 +309,8 @@ impl Syncing {
         map.backups.forget_old_disk_states(now);
         let is_late = |(_, head): (_, &ReplicatedSegment)| head.is_late(&map.backups);
         let is_late = self.unsynced_heads(map).chain(map.heads()).any(is_late);
-        self.is_late = is_late && !mutants::IGNORE_LATE_DISKS.is_planted();
+        planted::hook!(IGNORE_LATE_DISKS => let is_late = false);
+        self.is_late = is_late;
     }
 
     /// Sends the due sync queries. Runs after lease renewals, which need an idle replica.

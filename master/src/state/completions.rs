@@ -53,7 +53,6 @@ use ramkeep_wire::{
     ClientId, EndedClients, KeyHash, KnownEnded, LogPosition, RpcId, TableId, Version,
 };
 
-use crate::mutants;
 use crate::state::answer::MutationAnswer;
 use crate::state::tablets::{Owned, first_overlap, single_hash};
 
@@ -349,7 +348,10 @@ impl Completions {
     }
 
     fn look_up(&mut self, client: ClientId, limit: usize) -> Result<usize, Status> {
-        let has_ended = || self.ended.has(client) && !mutants::SERVE_ENDED_CLIENTS.is_planted();
+        let has_ended = || {
+            planted::hook!(SERVE_ENDED_CLIENTS => return false);
+            self.ended.has(client)
+        };
         let index = match self.indexes.get(&client) {
             Some(index) => *index,
             None if has_ended() => return Err(Status::LeaseOver),

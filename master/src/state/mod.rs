@@ -56,7 +56,7 @@ pub(crate) use cleaner_pace::{
 };
 pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
 pub(crate) use counts::{BatchCounts, OperationCounts};
-pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, without_expiry_if};
+pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, without_expiry};
 pub(crate) use departures::{Departures, cause_of_expiry};
 pub(crate) use entries::{Entries, LocatedObject};
 pub(crate) use evictor::{

@@ -23,7 +23,6 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
 use ramkeep_wire::{KeyHash, Micros, TableId};
 
-use crate::mutants;
 use crate::state::changes::{ChangeObserver, KeyChange};
 use crate::state::tablets::Tablets;
 
@@ -209,11 +208,10 @@ impl ParkedWaits {
 
     /// Ends the waits for keys that this master does not serve with these tablets.
     pub(crate) fn end_unserved(&mut self, tablets: &Tablets) {
-        if !mutants::WAIT_SURVIVES_TABLET.is_planted() {
-            self.end_where(|parked| {
-                tablets.owned_at(parked.wait.table, &[], parked.wait.hash).is_none()
-            });
-        }
+        planted::hook!(WAIT_SURVIVES_TABLET => return);
+        self.end_where(|parked| {
+            tablets.owned_at(parked.wait.table, &[], parked.wait.hash).is_none()
+        });
     }
 
     /// Ends all waits, because their rights must be checked again.

@@ -14,7 +14,6 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{self, Entry, Object};
 
 use crate::index::Reference;
-use crate::mutants;
 use crate::state::{
     DueRange, ExpiryStep, Owned, RefusedOp, Tablets, WallClock, WorkBudget, due_time, work,
 };
@@ -156,7 +155,8 @@ impl Store {
     pub fn remove_overdue(&self, now: WallTime) -> ExpiryStep {
         let mut writer = self.writer();
         writer.departures.forget_unsubscribed(now);
-        let may_append = self.write_refusal().is_none() && !mutants::EXPIRE_UNLOGGED.is_planted();
+        let may_append = self.write_refusal().is_none();
+        planted::hook!(EXPIRE_UNLOGGED => let may_append = false);
         if !may_append || !(writer.deadlines.is_due(now) || writer.deadlines.is_urgent) {
             return ExpiryStep::default();
         }

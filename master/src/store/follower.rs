@@ -34,7 +34,6 @@ use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
 
 use crate::index::Reference;
-use crate::mutants;
 use crate::state::{
     Completions, CopyBuffer, DamagedLoan, IndexedReplica, KeyEntry, LentReplica, Remainder,
     Removals, ReplicaIndex, Tablets,
@@ -196,14 +195,13 @@ impl Follower {
             // removed elsewhere since.
             self.is_invalidated |= self.tablets.overlapping(&lost.range).is_some()
                 || self.tablets.take(lost.range, lost.takeover).is_err();
-            if !mutants::FOLLOW_SKIPS_NEW_TABLET.is_planted() {
-                // These segments were indexed while the tablet was unknown, so its entries were
-                // skipped.
-                let since = self.slots.range(lost.takeover.segment()..);
-                self.unfinished.extend(since.map(|(id, _)| *id));
-                self.pending.extend(self.unfinished.difference(&self.unlisted));
-                self.walk.take_if(|walk| !walk.is_drop);
-            }
+            planted::hook!(FOLLOW_SKIPS_NEW_TABLET => continue);
+            // These segments were indexed while the tablet was unknown, so its entries were
+            // skipped.
+            let since = self.slots.range(lost.takeover.segment()..);
+            self.unfinished.extend(since.map(|(id, _)| *id));
+            self.pending.extend(self.unfinished.difference(&self.unlisted));
+            self.walk.take_if(|walk| !walk.is_drop);
         }
         self.is_invalidated |= self.tablets.iter().count() > MAX_TABLETS;
     }
@@ -263,13 +261,13 @@ impl Follower {
     }
 
     fn next_walk(&mut self) -> Option<Walk> {
-        let skips = mutants::FOLLOW_PAST_GAP.is_planted();
         let mut pending = self.pending.iter().map(|id| (id, &self.log.segments[id]));
-        let next = pending.find(|(_, replica)| replica.is_some() || !skips);
+        let next = pending.next();
+        planted::hook!(FOLLOW_PAST_GAP => let next = next.into_iter().chain(pending).find(|(_, replica)| replica.is_some()));
         // A pending segment below an indexed one is a late survivor. Its objects may have died, and
         // a freed segment may hold the only proof.
-        let may_drop = next.is_none_or(|(id, _)| *id > self.highest)
-            || mutants::DROP_BEFORE_SURVIVORS.is_planted();
+        let may_drop = next.is_none_or(|(id, _)| *id > self.highest);
+        planted::hook!(DROP_BEFORE_SURVIVORS => let may_drop = true);
         if may_drop && let Some(id) = self.unlisted.first() {
             return Some(Walk { slot: self.slots[id], at: 0, is_drop: true });
         }

@@ -20,8 +20,6 @@ use ramkeep_wire::coordinator::{Answer, GroupFacts, Refused, Response};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::{Ballot, ClusterId, Micros, ProtocolVersion};
 
-use crate::mutants;
-
 /// Timeout for connecting to a coordinator, and for its response. The next one is then tried.
 pub const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay after which a new process also connects to the next coordinator. The first attempt
@@ -283,7 +281,8 @@ impl Peers {
     /// If not, the request must be repeated.
     pub fn evaluate_response(&mut self, now: Micros, peer: usize, response: &Response) -> bool {
         let older = response.ballot < self.ballot;
-        let stale = older && !mutants::TAKE_OLD_BALLOT.is_planted();
+        let stale = older;
+        planted::hook!(TAKE_OLD_BALLOT => let stale = false);
         if let Some(peer) = self.get_mut(peer) {
             peer.silent = false;
         }
@@ -366,12 +365,11 @@ impl Peers {
         }
         let current = self.current;
         self.all.iter_mut().for_each(|peer| peer.member = named(peer));
-        if !mutants::ONLY_LEARN_COORDINATORS.is_planted() {
-            let removed = self
-                .all
-                .extract_if(.., |peer| !peer.member && !peer.configured && peer.number != current);
-            self.removed.extend(removed.map(|peer| peer.number));
-        }
+        let removed = self.all.extract_if(.., |peer| {
+            planted::hook!(ONLY_LEARN_COORDINATORS => return false);
+            !peer.member && !peer.configured && peer.number != current
+        });
+        self.removed.extend(removed.map(|peer| peer.number));
         for address in facts.coordinators.iter().take(MAX_COORDINATORS) {
             self.learn(address, 2 * MAX_COORDINATORS);
             if let Some(peer) = self.number(address).and_then(|number| self.get_mut(number)) {

@@ -6,7 +6,6 @@ use ramkeep_wire::Micros;
 
 use super::{KnownPeer, MAX_ELECTION_BACKOFF, Peers, SILENT_PEER_COOLDOWN};
 use crate::limits::{RETRY_BACKOFF, backoff};
-use crate::mutants;
 
 /// Backoff while only coordinators of another cluster answer, which may last long.
 const FOREIGN_CLUSTER_BACKOFF: Duration = Duration::from_secs(1);
@@ -64,9 +63,9 @@ impl Peers {
         self.failures_in_round += 1;
         let includes_all = self.is_rotation_silent();
         let in_rotation = self.all.iter().filter(|peer| includes_all || self.is_in_rotation(peer));
-        if self.failures_in_round >= in_rotation.count()
-            && !mutants::REDIRECT_WITHOUT_REST.is_planted()
-        {
+        let has_tried_all = self.failures_in_round >= in_rotation.count();
+        planted::hook!(REDIRECT_WITHOUT_REST => let has_tried_all = false);
+        if has_tried_all {
             self.failures_in_round = 0;
             self.backoffs += 1;
             // If coordinators answer, an election may end at any moment, so the pause stays short.

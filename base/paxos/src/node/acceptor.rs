@@ -7,7 +7,6 @@
 use super::context::PeerContext;
 use crate::limits::{MAX_COUNT, MAX_JUMP};
 use crate::message::Body;
-use crate::mutants;
 use crate::types::{Ballot, Group, PeerId, Time};
 
 /// A lease granted to a leader: while it runs, another peer's `Prepare` gets no new promise.
@@ -57,8 +56,9 @@ impl Acceptor {
 
     /// Whether a lease granted to a peer other than `peer` may still run.
     pub(super) fn granted_to_other(&self, now: Time, peer: PeerId) -> bool {
+        planted::hook!(PROMISE_IN_GRANT => return false);
         let grant = self.grant.filter(|grant| now < grant.until);
-        grant.is_some_and(|grant| grant.to != Some(peer)) && !mutants::PROMISE_IN_GRANT.is_planted()
+        grant.is_some_and(|grant| grant.to != Some(peer))
     }
 
     /// The highest round that this peer knows of.

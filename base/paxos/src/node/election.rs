@@ -27,7 +27,6 @@ use super::groups::quorum;
 use super::journal::DeferredStep;
 use super::leader::Leader;
 use crate::message::Body;
-use crate::mutants;
 use crate::types::{Ballot, PeerId, Slot, Time};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -98,8 +97,9 @@ impl ElectionTask {
     }
 
     fn holds_lease(&self, cx: &PeerContext) -> bool {
+        planted::hook!(PROMISE_IN_GRANT => return false);
         let lease = self.lease_until(cx);
-        lease.is_some_and(|until| cx.now < until) && !mutants::PROMISE_IN_GRANT.is_planted()
+        lease.is_some_and(|until| cx.now < until)
     }
 
     /// Whether no lease forbids a promise. A leader's own lease counts as a grant to itself.
@@ -173,7 +173,9 @@ impl ElectionTask {
     ) -> bool {
         acceptor.observe(ballot);
         let promised = acceptor.promised();
-        if ballot < promised && !mutants::ACCEPT_LOWER.is_planted() {
+        let is_outdated = ballot < promised;
+        planted::hook!(ACCEPT_LOWER => let is_outdated = false);
+        if is_outdated {
             cx.send(from, Body::Nack { ballot, promised });
             return false;
         }

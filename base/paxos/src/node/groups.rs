@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::mutants;
 use crate::types::{Group, Incarnation, Member, PeerId, Slot};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -42,9 +41,8 @@ impl Groups {
 
     /// Whether this incarnation of `peer` is a member of the current group.
     pub(super) fn contains(&self, peer: PeerId, incarnation: Incarnation) -> bool {
-        self.member(peer).is_some_and(|member| {
-            member.incarnation == incarnation || mutants::COUNT_WIPED_MEMBER.is_planted()
-        })
+        planted::hook!(COUNT_WIPED_MEMBER => return self.member(peer).is_some());
+        self.member(peer).is_some_and(|member| member.incarnation == incarnation)
     }
 
     fn generation(&self) -> Option<u32> {

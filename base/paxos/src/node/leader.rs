@@ -30,7 +30,6 @@ use crate::limits::{
     MAX_BATCH, MAX_BATCH_BYTES, MAX_COMMAND, MAX_IN_FLIGHT, MAX_WAITING, MAX_WAITING_BYTES,
 };
 use crate::message::{Body, Reported};
-use crate::mutants;
 use crate::types::{Ballot, Entry, Group, Member, PeerId, Slot, Time};
 
 /// A slot proposed and not decided.
@@ -226,14 +225,15 @@ impl Leader {
     }
 
     fn is_blocked(&self) -> bool {
-        self.barrier.is_some() && !mutants::SKIP_BARRIER.is_planted()
+        planted::hook!(SKIP_BARRIER => return false);
+        self.barrier.is_some()
     }
 
     /// Handles a decided group, which has replaced `old`.
     pub(super) fn handle_new_group(&mut self, cx: &PeerContext, old: Option<Group>) {
         // The pending change was meant for the previous group.
         self.change = None;
-        let old = old.filter(|_| !mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted());
+        planted::hook!(SKIP_PREPARE_OF_NEW_GROUP => let old = None);
         for member in old.iter().flat_map(|old| &old.members) {
             // A new disk under the same id has promised and granted nothing.
             if !group(cx).contains(member.id, member.incarnation) {
@@ -266,9 +266,8 @@ impl Leader {
     fn next_proposal(&mut self, cx: &PeerContext) -> Option<(Slot, Entry, Vec<Token>)> {
         let group = group(cx);
         // After a change, the new group may have decided slots of which the old one knows nothing.
-        let prepared = self.prepared(group)
-            || (mutants::SKIP_PREPARE_OF_NEW_GROUP.is_planted()
-                && cx.groups.applied().values().any(|before| self.prepared(before)));
+        let prepared = self.prepared(group);
+        planted::hook!(SKIP_PREPARE_OF_NEW_GROUP if cx.groups.applied().values().any(|old| self.prepared(old)) => let prepared = true);
         let is_full = self.in_flight.len() >= MAX_IN_FLIGHT;
         if !self.usable || !prepared || self.is_blocked() || is_full {
             return None;
@@ -319,8 +318,9 @@ impl Leader {
         decided: Slot,
     ) -> Option<(Slot, Vec<Token>)> {
         let (&slot, _) = self.in_flight.iter().find(|(slot, proposal)| {
-            (**slot == decided.next() || mutants::APPLY_OUT_OF_ORDER.is_planted())
-                && quorum(group(cx), |id| proposal.votes.contains(&id))
+            let is_next = **slot == decided.next();
+            planted::hook!(APPLY_OUT_OF_ORDER => let is_next = true);
+            is_next && quorum(group(cx), |id| proposal.votes.contains(&id))
         })?;
         self.barrier.take_if(|barrier| *barrier == slot);
         Some((slot, self.in_flight.remove(&slot).expect("found above").tokens))
@@ -360,9 +360,9 @@ impl Leader {
         }
         // The member counts from when it got the request. The leader counts from an earlier
         // moment, so its lease ends first, however long the answer took.
-        let since = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { stamp };
+        planted::hook!(LEASE_FROM_RECEIPT => let stamp = now);
         let progress = self.progress.entry(from).or_default();
-        progress.granted = progress.granted.max(Some(since));
+        progress.granted = progress.granted.max(Some(stamp));
         progress.decided = progress.decided.max(decided);
         progress.last_seen = now;
     }

@@ -36,7 +36,6 @@ use bytes::Bytes;
 
 use crate::limits::Sizes;
 use crate::message::Envelope;
-use crate::mutants;
 use crate::record::{Record, Snapshot, Stored};
 use crate::types::{Ballot, Group, Member, PeerId, Slot, Time};
 
@@ -98,7 +97,9 @@ impl Node {
         node.load(stored)?;
         let is_sole_member = node.is_member() && node.cx.others().is_empty();
         // Grants are not on the disk, and the peer may have given one just before it stopped.
-        if has_run && !is_sole_member && !mutants::FORGET_GRANT.is_planted() {
+        let may_have_granted = has_run && !is_sole_member;
+        planted::hook!(FORGET_GRANT => let may_have_granted = false);
+        if may_have_granted {
             node.acceptor.grant_lease(&node.cx, None);
         }
         if is_sole_member {

@@ -9,7 +9,6 @@ use super::leader::Leader;
 use super::{Action, Node, Token};
 use crate::limits::MAX_COUNT;
 use crate::message::{Body, Envelope};
-use crate::mutants;
 use crate::record::Snapshot;
 use crate::types::{Ballot, Entry, Group, Incarnation, Member, PeerId, Slot};
 
@@ -275,7 +274,9 @@ impl Node {
         while self.log.decided() < commit
             && let Some((accepted, _)) = self.log.get(self.log.decided().next())
         {
-            if *accepted != ballot && !mutants::COMMIT_ANY_BALLOT.is_planted() {
+            let is_of_other_ballot = *accepted != ballot;
+            planted::hook!(COMMIT_ANY_BALLOT => let is_of_other_ballot = false);
+            if is_of_other_ballot {
                 break;
             }
             self.apply(self.log.decided().next(), Vec::new());

@@ -198,7 +198,7 @@ impl Lab {
             }
         }
         // A planted fault must show in what the peers do, and not stop at an assert.
-        if !paxos::mutants::ALL.iter().any(|mutant| mutant.is_planted()) {
+        if !planted::is_any_planted() {
             self.node(id).check_invariants();
         }
     }

@@ -14,7 +14,6 @@ use ramkeep_wire::access::Holder;
 use ramkeep_wire::hello::{Refusal, SharedKey};
 use ramkeep_wire::{ClusterId, Party, ProtocolVersion, ServerId};
 
-use crate::mutants;
 use crate::protocol::principal::PeerPrincipal;
 
 /// Party, cluster and shared key of a process. Clones share one state.
@@ -195,11 +194,8 @@ pub(crate) fn check_same_cluster(
         };
     }
     let asks = accepting.party.as_coordinator().is_some() && connecting.party.as_server().is_none();
-    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() {
-        Ok(())
-    } else {
-        Err(IdentityMismatch::Unknown)
-    }
+    planted::hook!(HELLO_UNKNOWN_CLUSTER => return Ok(()));
+    if asks { Ok(()) } else { Err(IdentityMismatch::Unknown) }
 }
 
 /// Why two sides may not connect.
@@ -223,5 +219,6 @@ impl IdentityMismatch {
 
 /// Whether an envelope addressed to `to` is for `me`. `NONE` addresses any process (SAFETY 6).
 pub(crate) fn is_for(me: Party, to: Party) -> bool {
-    to == Party::NONE || to == me || mutants::IGNORE_SERVER_ID.is_planted()
+    planted::hook!(IGNORE_SERVER_ID => return true);
+    to == Party::NONE || to == me
 }

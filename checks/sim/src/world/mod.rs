@@ -255,7 +255,7 @@ impl World {
             processes: BTreeMap::new(),
             listeners: BTreeMap::new(),
             next_process: 1,
-            has_planted_fault: crate::mutants().iter().any(|mutant| mutant.is_planted()),
+            has_planted_fault: planted::is_any_planted(),
             config,
         }
     }

@@ -19,7 +19,6 @@ use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, ServerId};
 
 use crate::limits::{MAX_CLOCK_ROUND_TRIP, MAX_COLD_CLOCK_SPREAD, MAX_DRIFTED_CLOCK_SPREAD};
-use crate::mutants;
 use crate::state::State;
 
 const TOLERANCE_US: u64 = CLOCK_TOLERANCE.as_micros() as u64;
@@ -97,7 +96,8 @@ impl Clocks {
         let have_drifted = heard > 2 && heard == expected;
         let limit = if have_drifted { MAX_DRIFTED_CLOCK_SPREAD } else { MAX_COLD_CLOCK_SPREAD };
         let doubt = self.dispute(limit).or(is_outnumbered.then_some(UnknownTime::Unconfirmed));
-        self.unknown = doubt.filter(|_| !mutants::GUESS_THE_TIME.is_planted());
+        planted::hook!(GUESS_THE_TIME => let doubt = None);
+        self.unknown = doubt;
         let earliest = self.leads.values().map(|leads| leads.wall).min();
         self.agreed = earliest.filter(|_| self.unknown.is_none());
     }

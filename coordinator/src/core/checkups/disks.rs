@@ -15,7 +15,6 @@ use ramkeep_wire::{Micros, ServerId};
 
 use crate::core::backoff::FailedAddresses;
 use crate::limits::FULL_DISK_DELAY;
-use crate::mutants;
 use crate::state::State;
 
 /// A disk is clearly larger than another if it has room for this many percent of the other's frames.
@@ -206,9 +205,9 @@ impl Disks {
         let smallest = sound.iter().map(|(_, watch)| watch.frames.frames).min().unwrap_or(0);
         faults.retain(|id, fault| {
             let watch = &self.0[id];
-            let is_smaller = u64::from(watch.frames.frames) * LARGER_PERCENT
-                <= u64::from(smallest) * 100
-                || mutants::TAKE_OUT_THE_FIRST_FULL.is_planted();
+            let is_smaller =
+                u64::from(watch.frames.frames) * LARGER_PERCENT <= u64::from(smallest) * 100;
+            planted::hook!(TAKE_OUT_THE_FIRST_FULL => let is_smaller = true);
             // The cleaner may still free frames, and the other disks may be about to fill.
             let lasts = watch.is_on_probation
                 || watch.full_since.is_some_and(|since| now.since(since) >= FULL_DISK_DELAY);

@@ -43,7 +43,6 @@ use super::{Config, CoreOutput, RecoverError};
 use crate::command::Command;
 use crate::consensus::{Consensus, Unreadable, peer, time};
 use crate::entropy::Entropy;
-use crate::mutants;
 use crate::state::{DivergedServers, State};
 
 /// The state that only a leader has. It is not replicated, and is reset when leadership changes.
@@ -135,9 +134,10 @@ impl Coordinator {
             address: config.address.clone(),
             peers: peers.map(|(id, at)| (peer(*id), at.clone())).collect(),
             timing: config.timing,
-            founds: config.founds || mutants::FOUND_UNASKED.is_planted(),
+            founds: config.founds,
             seed: entropy.draw(),
         };
+        planted::hook!(FOUND_UNASKED => let setup = Setup { founds: true, ..setup });
         let mut core = Self {
             consensus: Consensus::new(now, setup, stored)?,
             entropy,
@@ -234,8 +234,8 @@ impl Coordinator {
         let member = group.member(setup.me)?;
         let own = member.incarnation == setup.incarnation;
         let elsewhere = own && member.address != setup.address;
-        let asks = elsewhere && !mutants::START_COPIES.is_planted();
-        asks.then(|| member.address.clone())
+        planted::hook!(START_COPIES => return None);
+        elsewhere.then(|| member.address.clone())
     }
 
     /// The replicated state.

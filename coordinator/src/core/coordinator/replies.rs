@@ -18,7 +18,6 @@ use crate::consensus::peer;
 use crate::core::publishing::Publication;
 use crate::core::{CoreOutput, recovery};
 use crate::limits::{CLIENT_LEASE, LEARNER_TTL};
-use crate::mutants;
 
 impl Coordinator {
     /// Answers from the state. The answer is valid while the leader lease runs.
@@ -34,8 +33,8 @@ impl Coordinator {
 
     /// The deadline of an answer from the state.
     fn leased(&self) -> Option<Micros> {
-        let until = Some(self.consensus.lease_until());
-        until.filter(|_| !mutants::ANSWER_WITHOUT_LEASE.is_planted())
+        planted::hook!(ANSWER_WITHOUT_LEASE => return None);
+        Some(self.consensus.lease_until())
     }
 
     /// The answer with the page of the tablet map that follows version `known`.

@@ -18,7 +18,6 @@ use crate::core::moves::placement;
 use crate::core::request_checks::{check_request, check_sender, is_lease_authentic};
 use crate::core::upgrade::{check_server_version, enlistment};
 use crate::core::waiting::WaitCondition;
-use crate::mutants;
 use crate::state::check_enlist;
 
 impl Coordinator {
@@ -397,7 +396,8 @@ impl Coordinator {
     /// Enlists a server with a mirror, unless it has diverged. Its first server list would make it free
     /// the replicas of the masters that the rescue has lost (SAFETY 127).
     fn enlist_after(&mut self, server: Enlisting, published: DecisionId) {
-        if !self.state.has_lost(published) || mutants::ENLIST_THE_DIVERGED.is_planted() {
+        planted::hook!(ENLIST_THE_DIVERGED => return self.enlist(server));
+        if !self.state.has_lost(published) {
             return self.enlist(server);
         }
         if let Err(why) = check_enlist(&server.request) {
@@ -417,10 +417,9 @@ impl Coordinator {
         let Some(address) = addresses.first() else { return };
         self.dirty = true;
         // A supervisor restarts such a server again and again, which is not worth a decision each.
-        if self.leader.diverged.add(address, server)
-            && self.state.cluster_version() >= ProtocolVersion::V16
-            && !mutants::ELECTION_FORGETS_DIVERGED.is_planted()
-        {
+        let is_new = self.leader.diverged.add(address, server);
+        planted::hook!(ELECTION_FORGETS_DIVERGED => let is_new = false);
+        if is_new && self.state.cluster_version() >= ProtocolVersion::V16 {
             self.propose(
                 &Command::ServerDiverged { address: address.clone(), server },
                 Origin::Own,

@@ -49,7 +49,6 @@ use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
 use crate::limits::{LINK_WARNING_DELAY, MAX_GRACE, PROBE_INTERVAL};
-use crate::mutants;
 use crate::state::{Server, State};
 
 /// The links of all live servers, and the result of the leader's last check of them.
@@ -293,9 +292,8 @@ impl Cuts {
         if !predicted.keys().eq(chosen.keys()) {
             return Err("further links have just begun to fail".to_owned());
         }
-        if !mutants::TAKE_OUT_REGARDLESS.is_planted() {
-            self.check_recoverable(view, &chosen)?;
-        }
+        planted::hook!(TAKE_OUT_REGARDLESS => return Ok(chosen));
+        self.check_recoverable(view, &chosen)?;
         Ok(chosen)
     }
 

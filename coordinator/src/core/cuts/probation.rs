@@ -27,7 +27,6 @@ use crate::core::backoff::FailedAddresses;
 use crate::core::checkups::UnknownTime;
 use crate::core::view::LeaderView;
 use crate::limits::PROBATION;
-use crate::mutants;
 use crate::state::{Server, State};
 
 /// The probation of one server.
@@ -178,7 +177,8 @@ impl Cuts {
                     && (is_cut_off || (is_successor && !self.has_followed))
             }
         };
-        if is_tested && !mutants::NO_PROBATION.is_planted() {
+        planted::hook!(NO_PROBATION => let is_tested = false);
+        if is_tested {
             if is_cut_off {
                 watch = LinkWatch::after_cut(now);
             }

@@ -11,7 +11,6 @@ use super::Cuts;
 use crate::consensus::{peer, time};
 use crate::core::checkups::Checkups;
 use crate::limits::{CHECKUP_INTERVAL, STEP_DOWN_COOLDOWN};
-use crate::mutants;
 
 /// Minimum number of servers that others reach and the leader does not, for the fault to count as its own.
 const MIN_UNREACHED: usize = 2;
@@ -53,9 +52,9 @@ impl StepDown {
         checkups: &Checkups,
         node: &mut paxos::Node,
     ) {
-        if !mutants::LEAD_OUT_OF_REACH.is_planted()
-            && let Some(why) = checkups.members.fault_of(PeerId(node.setup().me.0))
-        {
+        let fault = checkups.members.fault_of(PeerId(node.setup().me.0));
+        planted::hook!(LEAD_OUT_OF_REACH => let fault = None);
+        if let Some(why) = fault {
             self.step_down(
                 now,
                 node,

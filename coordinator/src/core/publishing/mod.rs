@@ -40,7 +40,6 @@ use ramkeep_wire::{Ballot, Micros, ProtocolVersion, ServerId};
 use self::mirrors::Mirrors;
 use super::view::LeaderView;
 use crate::limits::MIRROR_TIMEOUT;
-use crate::mutants;
 use crate::state::State;
 
 /// A message that tells a server or a client of a decision.
@@ -108,8 +107,8 @@ impl Publisher {
 
     /// The slot that a message would have to wait for.
     fn awaited(&self) -> Option<Slot> {
-        let last = self.unpublished.back().map(|(slot, _)| *slot);
-        last.filter(|_| !mutants::PUBLISH_UNMIRRORED.is_planted())
+        planted::hook!(PUBLISH_UNMIRRORED => return None);
+        self.unpublished.back().map(|(slot, _)| *slot)
     }
 
     /// The last published slot with a binding command.

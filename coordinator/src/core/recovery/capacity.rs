@@ -8,7 +8,6 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
 
 use super::view::RecoveryView;
-use crate::mutants;
 
 /// The capacity that is assumed for a server that has not reported.
 pub(super) const UNKNOWN_CAPACITY: u64 = 1 << 40;
@@ -49,7 +48,8 @@ impl RecoveryView<'_> {
     }
 
     fn drains(&self, server: ServerId) -> bool {
-        self.state.moves().draining().contains(&server) && !mutants::DRAINING_IS_ROOM.is_planted()
+        planted::hook!(DRAINING_IS_ROOM => return false);
+        self.state.moves().draining().contains(&server)
     }
 
     /// Those of `servers` that neither drain nor are on probation, if `enough`, or else all.

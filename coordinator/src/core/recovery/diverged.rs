@@ -8,13 +8,13 @@ use ramkeep_wire::coordinator::{RecoveryMoments, RecoveryReport};
 
 use super::Recoveries;
 use crate::core::view::LeaderView;
-use crate::mutants;
 
 impl Recoveries {
     /// Records which recoveries must wait. A master that has worked under the rescued group is recovered
     /// as usual, so that an old directory which turns up late does not make each crash an outage.
     pub(super) fn hold_for_diverged(&mut self, view: &LeaderView<'_>) {
-        let is_objected = !view.diverged.is_empty() && !mutants::RECOVER_PAST_DIVERGED.is_planted();
+        let is_objected = !view.diverged.is_empty();
+        planted::hook!(RECOVER_PAST_DIVERGED => let is_objected = false);
         for (master, progress) in &mut self.active {
             let is_unheard = view.state.recoveries().may_be_forgotten(*master)
                 && !self.reports.contains_key(master);

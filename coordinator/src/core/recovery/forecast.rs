@@ -14,7 +14,6 @@ use super::capacity::{UNKNOWN_CAPACITY, placeable};
 use super::text::{listed, size};
 use super::view::RecoveryView;
 use crate::core::view::LeaderView;
-use crate::mutants;
 
 /// Of added `--memory`, about two thirds is room for a takeover.
 const MEMORY_PER_ROOM: (u64, u64) = (3, 2);
@@ -48,9 +47,10 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
         domains.entry(domain.to_string()).or_default().push(server);
     }
     // Nothing is left after the loss of the only domain.
-    if domains.len() == 1 || mutants::FORECAST_IGNORES_DOMAINS.is_planted() {
+    if domains.len() == 1 {
         domains.clear();
     }
+    planted::hook!(FORECAST_IGNORES_DOMAINS => domains.clear());
     let servers = Vec::from_iter(masters.iter().map(|id| (format!("server {id}"), vec![*id])));
     let domains =
         Vec::from_iter(domains.into_iter().map(|(name, gone)| (format!("domain {name}"), gone)));

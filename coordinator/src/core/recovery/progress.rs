@@ -12,7 +12,6 @@ use super::rescued::RescueDoubt;
 use super::search::EndSearch;
 use super::securing::EndSecuring;
 use crate::limits::RECOVERY_BACKOFF;
-use crate::mutants;
 use crate::state::State;
 
 /// When a recovery reached each milestone.
@@ -162,10 +161,9 @@ pub(super) struct RecoveryProgress {
 impl RecoveryProgress {
     /// Stops using estimates. An attempt has failed or did not fit, perhaps because of a low one.
     pub(super) fn distrust_estimates(&mut self) {
-        if !mutants::ESTIMATE_AGAIN.is_planted() {
-            self.has_failed = true;
-            self.estimates.clear();
-        }
+        planted::hook!(ESTIMATE_AGAIN => return);
+        self.has_failed = true;
+        self.estimates.clear();
     }
 
     pub(super) fn new(now: Micros) -> Self {
@@ -202,8 +200,8 @@ impl RecoveryProgress {
         let is_divided = parts.len() > 1 || self.down > 0;
         let needs_securing = is_divided
             && state.cluster_version() >= ProtocolVersion::V15
-            && !state.recoveries().is_partly_recovered(master)
-            && !mutants::END_UNSECURED.is_planted();
+            && !state.recoveries().is_partly_recovered(master);
+        planted::hook!(END_UNSECURED => let needs_securing = false);
         let end =
             record.map(|record| record.end).filter(|end| needs_securing && *end != LogEnd::NOTHING);
         if end != self.securing.as_ref().map(|securing| securing.end) {

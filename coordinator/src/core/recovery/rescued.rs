@@ -32,15 +32,16 @@ use super::queries::RecoveryRound;
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::core::view::LeaderView;
-use crate::mutants;
 use crate::state::State;
 
 /// The crashed masters whose logs are read for a mark, whether they have tablets or not.
 pub(super) fn possible_standbys(state: &State) -> impl Iterator<Item = ServerId> {
     let unfenced =
         state.servers().iter().filter(|(_, server)| server.is_crashed() && !server.fenced);
-    let is_read = !mutants::RESCUE_FREES_UNREAD.is_planted();
-    unfenced.map(|(id, _)| id).filter(move |id| is_read && state.may_hide_takeover(*id))
+    unfenced.map(|(id, _)| id).filter(|id| {
+        planted::hook!(RESCUE_FREES_UNREAD => return false);
+        state.may_hide_takeover(*id)
+    })
 }
 
 impl RecoveryProgress {

@@ -15,7 +15,6 @@ use super::partitions::Candidate;
 use super::progress::RecoveryProgress;
 use super::view::RecoveryView;
 use crate::limits::JOIN_TIMEOUT;
-use crate::mutants;
 
 /// Minimum size of a log for which a new leader waits for the claims of standbys. A smaller log is
 /// replayed in about the time of the wait.
@@ -34,9 +33,9 @@ impl RecoveryView<'_> {
     /// The live server that serves the tablets of a crashed master, although they are down.
     pub(super) fn serving_standby(&self, master: ServerId) -> Option<ServerId> {
         let (standby, readiness) = self.standbys.of(self.now, master)?;
-        let is_forgotten = mutants::RESCUE_FORGETS_ADOPTION.is_planted();
+        planted::hook!(RESCUE_FORGETS_ADOPTION => return None);
         let is_decided = self.state.adopted_master(standby) == Some(master);
-        (readiness == Readiness::Serves && !is_decided && !is_forgotten).then_some(standby)
+        (readiness == Readiness::Serves && !is_decided).then_some(standby)
     }
 
     /// Counts the frames that standbys need for the data that they are copying (SAFETY 24).

@@ -5,7 +5,6 @@ use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Gather, GatherPhase, NeededSegment};
-use crate::mutants;
 
 impl Gather {
     /// Once all inventories are in, marks unavailable segments as lost, unless an operator gave
@@ -30,8 +29,9 @@ impl Gather {
         }
         for (segment, needed) in missing {
             self.needed.remove(&segment);
-            let ignored = mutants::MISSING_SEGMENT_IGNORED.is_planted();
-            if self.given_up.contains(&segment) || ignored {
+            let is_given_up = self.given_up.contains(&segment);
+            planted::hook!(MISSING_SEGMENT_IGNORED => let is_given_up = true);
+            if is_given_up {
                 let master = self.master;
                 tracing::warn!(%master, %segment, "skipping a segment that an operator gave up");
             } else {
@@ -65,8 +65,8 @@ impl Gather {
         } else {
             self.needed.is_empty()
         };
-        let stops_early = mutants::FIRST_DAMAGE_ONLY.is_planted() && !self.lost.is_empty();
-        if !(verified || stops_early) {
+        planted::hook!(FIRST_DAMAGE_ONLY if !self.lost.is_empty() => let verified = true);
+        if !verified {
             return Ok(());
         }
         if self.lost.is_empty() {

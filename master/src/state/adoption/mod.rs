@@ -41,7 +41,6 @@ use ramkeep_wire::standby::{Absorbing, TakeoverMark};
 use ramkeep_wire::{CertificateKey, KeyHash, LogPosition, Micros, SegmentId, ServerId, TableId};
 
 use crate::log::Log;
-use crate::mutants;
 use crate::state::memory::Account;
 use crate::state::quotas::Quotas;
 use crate::state::replays::{ReplayId, Replays};
@@ -210,8 +209,8 @@ impl Adoptions {
     /// (SAFETY 99).
     pub(crate) fn missing_mark(&self, grants: &[TabletGrant]) -> Option<TakeoverMark> {
         let adoption = self.active.as_ref().filter(|adoption| !adoption.was_served)?;
-        let is_needed = grants.iter().any(|grant| adoption.overlaps(grant))
-            && !mutants::TAKEOVER_UNMARKED.is_planted();
+        let is_needed = grants.iter().any(|grant| adoption.overlaps(grant));
+        planted::hook!(TAKEOVER_UNMARKED => let is_needed = false);
         is_needed.then_some(TakeoverMark { master: adoption.master, takeover: adoption.takeover? })
     }
 

@@ -10,7 +10,6 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::indexes::SortedBy;
 
 use super::Adoptions;
-use crate::mutants;
 use crate::state::answer::RefusedOp;
 use crate::state::sorted::{BuildState, SortedIndex, SortedIndexes, SortedSet};
 
@@ -29,12 +28,14 @@ pub(crate) fn adopted_set<'a>(
     table: TableId,
     by: &SortedBy,
 ) -> Result<Option<&'a SortedSet>, RefusedOp> {
-    let is_read = adoptions.has_table(table) && !mutants::RANGE_SKIPS_ADOPTED.is_planted();
+    let is_read = adoptions.has_table(table);
+    planted::hook!(RANGE_SKIPS_ADOPTED => let is_read = false);
     let Some(adoption) = adoptions.active.as_ref().filter(|_| is_read) else {
         return Ok(None);
     };
     let is_complete = |index: &SortedIndex| {
-        index.state == BuildState::Built || mutants::RANGE_OF_UNSORTED_ADOPTED.is_planted()
+        planted::hook!(RANGE_OF_UNSORTED_ADOPTED => return true);
+        index.state == BuildState::Built
     };
     let mut all = adoption.replicas.sorted.tables.get(&table).into_iter().flatten();
     let index = all.find(|index| index.by == *by && is_complete(index));

@@ -8,7 +8,6 @@ mod due_ranges;
 
 use std::time::Duration;
 
-use planted::Mutant;
 use ramkeep_wire::data::Departure;
 use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
 use ramkeep_wire::{SegmentId, TableId, WallTime};
@@ -114,12 +113,8 @@ impl Deadlines {
     }
 }
 
-/// Returns the entry unchanged, or with an infinite deadline if `fault` is planted.
-#[inline]
-pub(crate) fn without_expiry_if(fault: Mutant, entry: NewEntry<'_>) -> NewEntry<'_> {
-    if !fault.is_planted() {
-        return entry;
-    }
+/// The mistake of the planted faults that forget a deadline.
+pub(crate) fn without_expiry(entry: NewEntry<'_>) -> NewEntry<'_> {
     let object = match entry {
         NewEntry::Object(object) => Some(object),
         NewEntry::Verbatim(bytes) => object_in_memory(bytes),

@@ -12,7 +12,6 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::GrowthLimits;
 use ramkeep_wire::{EndedClients, KeyHash, LogPosition, Micros, SegmentId, TableId, Version};
 
-use crate::mutants;
 use crate::state::changes::{ChangeObserver, KeyChange};
 use crate::state::tablets::{OwnedTablet, Tablets, overlap};
 use inflow::InflowLimit;
@@ -175,13 +174,12 @@ impl OutgoingMoves {
     /// Whether a recovery may find entries of a tablet from before its takeover, if it can find
     /// segments from `oldest` on.
     pub(crate) fn has_stale(&self, tablet: &OwnedTablet, oldest: SegmentId) -> bool {
+        planted::hook!(MERGE_STALE => return false);
         let range = tablet.range;
         let start = TabletGrant { first: KeyHash(0), last: KeyHash(0), ..range };
         let mut of_table =
             self.discarded.range(start..).take_while(|stale| stale.table == range.table);
-        of_table.any(|stale| overlap(stale, &range))
-            && oldest <= tablet.takeover.segment()
-            && !mutants::MERGE_STALE.is_planted()
+        of_table.any(|stale| overlap(stale, &range)) && oldest <= tablet.takeover.segment()
     }
 }
 

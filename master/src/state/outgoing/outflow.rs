@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::{Spot, TableId, Version};
 
-use crate::mutants;
 use crate::state::tablets::{Owned, Tablets};
 
 /// Bytes of memory per dirty key, in addition to the key itself.
@@ -51,9 +50,9 @@ impl Outflow {
     pub(crate) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
         // The walk will find a key ahead of its cursor in the state that it has then.
         let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
-        let is_missed = removed > Version(0) && mutants::MOVE_MISSES_REMOVALS.is_planted();
+        planted::hook!(MOVE_MISSES_REMOVALS if removed > Version(0) => let is_sent = false);
         let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
-        if is_sent && !is_missed && tablet.is_some() {
+        if is_sent && tablet.is_some() {
             self.mark_dirty(owned.table(), owned.key(), removed);
         }
     }

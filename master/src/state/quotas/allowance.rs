@@ -40,8 +40,6 @@ use std::time::Duration;
 use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, ServerId, TableId};
 
-use crate::mutants;
-
 /// The number of key hashes.
 pub(super) const ALL_HASHES: u128 = 1 << u64::BITS;
 /// A table is near its quota if less than `1 / NEAR_DIVISOR` of that is free.
@@ -294,7 +292,7 @@ impl Allowance {
             self.set_limit(limit, own);
         }
         self.open_claim = open_claim;
-        let open_claim = open_claim.filter(|_| !mutants::HIDE_OPEN_CLAIM.is_planted());
+        planted::hook!(HIDE_OPEN_CLAIM => let open_claim = None);
         own.max(limit).max(open_claim.unwrap_or(0))
     }
 

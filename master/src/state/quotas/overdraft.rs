@@ -1,8 +1,6 @@
 //! Lets a transaction exceed the memory or a quota by a fixed amount, if its client declares that it frees
 //! as much elsewhere. Only removed data makes that amount available again (SAFETY 80).
 
-use crate::mutants;
-
 /// The amount by which usage has exceeded its limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Overdraft {
@@ -17,7 +15,8 @@ impl Overdraft {
     pub(crate) fn take(&mut self, size: u64, more: u64, limit: u64) -> bool {
         self.debt = self.debt.saturating_sub(self.size.saturating_sub(size));
         self.size = size;
-        let fits = self.debt + more <= limit || mutants::OVERDRAW_WITHOUT_END.is_planted();
+        let fits = self.debt + more <= limit;
+        planted::hook!(OVERDRAW_WITHOUT_END => let fits = true);
         if fits {
             self.debt += more;
             self.size += more;

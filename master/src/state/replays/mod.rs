@@ -13,7 +13,6 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
 use crate::log::{Log, SizeClasses};
-use crate::mutants;
 use crate::state::memory::{Account, MemoryNeed};
 use crate::state::tablets::{Overlap, first_overlap, single_hash};
 
@@ -319,7 +318,8 @@ impl Replays {
             known.dropped.insert(table);
             let is_dropped = |range: &TabletGrant| known.dropped.contains(&range.table);
             let is_over = known.ranges.iter().all(is_dropped);
-            concerned.push((known.id, is_over || mutants::DROP_ENDS_REPLAY.is_planted()));
+            planted::hook!(DROP_ENDS_REPLAY => let is_over = true);
+            concerned.push((known.id, is_over));
         }
         concerned
     }

@@ -24,7 +24,6 @@ use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 use ramkeep_wire::{Spot, TableId};
 
-use crate::mutants;
 use crate::state::answer::RefusedOp;
 use crate::state::work;
 
@@ -124,7 +123,8 @@ impl SortedIndexes {
         let all = self.tables.get_mut(&table).into_iter().flatten();
         let kept = all.filter(|index| index.is_maintained());
         for (index, (old, new)) in kept.zip(old.keys.iter().zip(&new.keys)) {
-            if old == new || (old.is_some() && mutants::INDEX_KEEPS_OLD_VALUE.is_planted()) {
+            planted::hook!(INDEX_KEEPS_OLD_VALUE if old.is_some() => continue);
+            if old == new {
                 continue;
             }
             index.change(&mut self.bytes, |set| {

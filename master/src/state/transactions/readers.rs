@@ -16,7 +16,6 @@ use ramkeep_wire::{KeyHash, TableId, WallTime};
 
 use super::records::LockFilter;
 use super::{KeyLocation, Transactions};
-use crate::mutants;
 use crate::state::clock::{WallClock, WallTimer};
 
 /// Time that a reader waits before it pauses new write locks.
@@ -107,7 +106,8 @@ impl WaitingReaders {
             return self.insert(id, lock, now);
         };
         let is_due = now >= own.since + STARVATION_TIMEOUT && lock != own.first_lock;
-        let begins = is_due && own.paused.is_none() && !mutants::READERS_STARVE.is_planted();
+        let begins = is_due && own.paused.is_none();
+        planted::hook!(READERS_STARVE => let begins = false);
         if begins {
             own.paused = Some(now);
         }
@@ -172,7 +172,8 @@ impl Transactions {
         let (table, hash) = location;
         let lock = self.records.changing_lock(location);
         self.readers.record((table, kind, hash), lock, wall);
-        lock.is_some() && !mutants::READ_IGNORES_LOCK.is_planted()
+        planted::hook!(READ_IGNORES_LOCK => return false);
+        lock.is_some()
     }
 
     /// Records whether locks blocked a page. `request` identifies the page across attempts.

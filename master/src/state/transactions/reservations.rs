@@ -25,7 +25,6 @@ use ramkeep_wire::{Micros, WallTime};
 
 use super::parked::{PARKED_HEARTBEAT, ParkedRead, ParkedReads};
 use super::{KeyLocation, Transactions};
-use crate::mutants;
 use crate::state::answer::RefusedOp;
 use crate::state::clock::WallTimer;
 
@@ -200,7 +199,8 @@ impl Reservations {
         planted::hook!(RESERVE_FOR_EVER => own.limit = None);
         let limit = if claim.may_write { MAX_RESERVATIONS } else { MAX_READER_RESERVATIONS };
         let is_maintained = known.is_some() || self.by_ticket.len() < limit;
-        if is_maintained && !mutants::RESERVE_NOTHING.is_planted() {
+        planted::hook!(RESERVE_NOTHING => let is_maintained = false);
+        if is_maintained {
             if let Some(replaced) = self.by_ticket.insert((location, ticket), own) {
                 self.lines.remove(&(location, replaced.since, ticket));
             }
@@ -298,8 +298,8 @@ impl Transactions {
         now: WallTime,
     ) -> Result<(), RefusedOp> {
         let reservations = &mut self.reservations;
-        let is_locked =
-            self.records.is_locked(location) && !mutants::WRITE_IGNORES_LOCK.is_planted();
+        let is_locked = self.records.is_locked(location);
+        planted::hook!(WRITE_IGNORES_LOCK => let is_locked = false);
         let since = reservations.find(location, PLAIN, now).map_or(now, |own| own.since);
         if is_locked || reservations.ahead(location, PLAIN, since, now) > 0 {
             let claim = KeyClaim {

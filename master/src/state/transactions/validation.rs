@@ -13,7 +13,6 @@ use super::Transactions;
 use super::readers::ReaderKind;
 use super::reservations::KeyClaim;
 use crate::log::Log;
-use crate::mutants;
 use crate::state::answer::{MutationAnswer, RefusedOp};
 use crate::state::clock::WallClock;
 use crate::state::entries::LocatedObject;
@@ -44,7 +43,8 @@ impl Absences {
     pub(crate) fn removed(&mut self, hash: KeyHash, end: LogPosition) {
         let (count, last) = &mut self.removals[hash.0 as usize % STRIPES];
         *last = end;
-        *count = count.wrapping_add((!mutants::MISS_FORGETS_REMOVALS.is_planted()).into());
+        planted::hook!(MISS_FORGETS_REMOVALS => return);
+        *count = count.wrapping_add(1);
     }
 
     pub(crate) fn tablets_taken(&mut self, at: LogPosition) {
@@ -105,7 +105,9 @@ impl Transactions {
                 if ticket != 0 {
                     self.reservations.end(location, ticket, wall.now());
                 }
-                if self.records.is_changing(location) && !mutants::READ_IGNORES_LOCK.is_planted() {
+                let is_changing = self.records.is_changing(location);
+                planted::hook!(READ_IGNORES_LOCK => let is_changing = false);
+                if is_changing {
                     return Err(RefusedOp(Status::Rejected).into());
                 }
                 false

@@ -12,8 +12,7 @@ use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, 
 
 use crate::index::Reference;
 use crate::log::{CleanableSegment, OpenSegment};
-use crate::mutants;
-use crate::state::{Tablets, due_time_of_entry, without_expiry_if};
+use crate::state::{Tablets, due_time_of_entry, without_expiry};
 use crate::store::engine::{Store, Writer};
 
 /// Entries relocated under one hold of the writer's lock.
@@ -159,23 +158,22 @@ impl LiveEntry {
             let takeover = takeover.or_else(|| writer.replays().replayed_since(table, self.hash));
             // A segment is shorter than 16 MiB.
             let position = LogPosition::new(source.id, self.at as u32);
+            planted::hook!(RELOCATE_OVER_TAKEOVER => return true);
             // A recovery ignores entries from before the takeover. In a survivor, such an entry
             // could land after it, and count again.
             takeover.is_some_and(|takeover| position >= takeover)
-                || mutants::RELOCATE_OVER_TAKEOVER.is_planted()
         };
         let kills = |table, victim| {
-            writer.log().outlives(victim)
-                && after_takeover(table)
-                && !mutants::DROP_LIVE_TOMBSTONES.is_planted()
+            planted::hook!(DROP_LIVE_TOMBSTONES => return false);
+            writer.log().outlives(victim) && after_takeover(table)
         };
         let counts = match self.what {
             LiveKind::Object(replaces) => {
                 // Entries have no mark of death. An object is live exactly if the index points at
                 // this copy.
-                let is_shown = writer.index().has(self.hash, Reference::new(source.slot, self.at))
-                    || mutants::RELOCATE_THE_DEAD.is_planted()
-                    || mutants::SHOW_COPIES_UNASKED.is_planted();
+                let is_shown = writer.index().has(self.hash, Reference::new(source.slot, self.at));
+                planted::hook!(RELOCATE_THE_DEAD => let is_shown = true);
+                planted::hook!(SHOW_COPIES_UNASKED => let is_shown = true);
                 if let Some(victim) = replaces {
                     let object = object_in_memory(entry).expect("it was parsed as an object");
                     return match (is_shown, kills(object.table, victim)) {
@@ -193,9 +191,8 @@ impl LiveEntry {
             }
             LiveKind::Tombstone(table, victim) => kills(table, victim),
             LiveKind::Completion(table, client, rpc) => {
-                writer.completions().has(client, rpc)
-                    && after_takeover(table)
-                    && !mutants::DROP_LIVE_COMPLETIONS.is_planted()
+                planted::hook!(DROP_LIVE_COMPLETIONS => return None);
+                writer.completions().has(client, rpc) && after_takeover(table)
             }
         };
         counts.then_some(NewEntry::Verbatim(entry))
@@ -211,7 +208,8 @@ impl LiveEntry {
         survivor: &mut OpenSegment,
     ) {
         let len = entry.encoded_len();
-        let copy = without_expiry_if(mutants::CLEANER_FORGETS_EXPIRY, *entry);
+        let copy = *entry;
+        planted::hook!(CLEANER_FORGETS_EXPIRY => let copy = without_expiry(copy));
         let copy = writer.append_to_survivor(survivor, copy, len);
         let slot = survivor.slot();
         // Bytes that act as a tombstone stay live while the dead object is in the log.

@@ -50,7 +50,6 @@ mod shrinking;
 use ramkeep_wire::{SegmentId, entry};
 
 use crate::log::{CleanableSegment, FrameBudget, OpenSegment};
-use crate::mutants;
 use crate::state::{ASSIST_PER_BYTE, free_target};
 use crate::store::engine::{Store, Writer};
 use aside::SnapshotCopy;
@@ -352,9 +351,9 @@ impl Cleaner {
 
 /// Whether nothing in a segment would be relocated.
 fn is_dead(writer: &Writer, source: &CleanableSegment) -> bool {
-    let tombstones = writer.log().usage.tombstones(source.slot);
-    let forgotten = u64::from(mutants::UNREAD_WITH_TOMBSTONES.is_planted()) * tombstones;
-    writer.live_bytes(source.slot) == forgotten
+    let live = writer.live_bytes(source.slot);
+    planted::hook!(UNREAD_WITH_TOMBSTONES => return live == writer.log().usage.tombstones(source.slot));
+    live == 0
 }
 
 impl Store {

@@ -11,7 +11,6 @@ use ramkeep_wire::{KeyHash, LogPosition, SegmentId, SegmentKind, ServerId};
 use super::{Store, Writer};
 use crate::index::Reference;
 use crate::log::Appended;
-use crate::mutants;
 use crate::state::{
     AdoptedVictim, Adoption, DAMAGED, DamagedSegment, EndedAdoption, LentReplica, MemoryNeed,
     Owned, RefusedOp, Remainder, ReplayId, work,
@@ -62,7 +61,8 @@ impl Writer {
         victim: AdoptedVictim,
     ) -> Result<Appended, RefusedOp> {
         let adopted = NewEntry::Tombstone(Tombstone { segment: SegmentId::ADOPTED, ..tombstone });
-        let adopted = Some(adopted).filter(|_| !mutants::NO_ADOPTED_TOMBSTONE.is_planted());
+        let adopted = Some(adopted);
+        planted::hook!(NO_ADOPTED_TOMBSTONE => let adopted = None);
         let group = [completion, adopted, Some(NewEntry::Tombstone(tombstone))];
         let appended = self.append(&Vec::from_iter(group.into_iter().flatten()), 0, 0)?;
         let len = adopted.map_or(0, |entry| entry.encoded_len());

@@ -17,7 +17,6 @@ use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
 
 use super::{Store, Writer};
-use crate::mutants;
 use crate::state::{
     CallAdmission, CallingClient, Fresh, LocatedObject, MutationAnswer, Owned, RefusedOp,
     WallClock, WriteId,
@@ -118,8 +117,8 @@ impl Writer {
 
     /// Logs and saves the result of a call that ran on another master, if it may still be retried.
     pub(crate) fn replay_completion(&mut self, completion: &Completion) -> Result<(), RefusedOp> {
-        if !mutants::COMPLETIONS_NOT_REPLAYED.is_planted() && self.completions.apply_ack(completion)
-        {
+        planted::hook!(COMPLETIONS_NOT_REPLAYED => return Ok(()));
+        if self.completions.apply_ack(completion) {
             self.append_completion(completion)
         } else {
             Ok(())
@@ -143,9 +142,9 @@ impl Writer {
         }
         // The prepare may still be on its way. A logged result makes it vote no, also after a
         // crash.
-        if let Some(veto) = self.completions.veto(participant)
-            && !mutants::GONE_WITHOUT_VETO.is_planted()
-        {
+        let veto = self.completions.veto(participant);
+        planted::hook!(GONE_WITHOUT_VETO => let veto = None);
+        if let Some(veto) = veto {
             may_append.then(|| self.append_completion(&veto))?.ok()?;
         }
         Some(Vote::Gone)
@@ -218,8 +217,9 @@ impl Store {
     /// Blocks new locks in these tables. Returns whether none of their records is left, so that a
     /// drop breaks no transaction's atomicity (SAFETY 71).
     pub fn close_tables(&self, tables: &[TableId]) -> bool {
-        self.writer().transactions.records.close_tables(tables, &self.tablets())
-            || mutants::DROP_IGNORES_LOCKS.is_planted()
+        let are_closed = self.writer().transactions.records.close_tables(tables, &self.tablets());
+        planted::hook!(DROP_IGNORES_LOCKS => return true);
+        are_closed
     }
 
     /// Looks up a participant's lock or commit record.

@@ -13,7 +13,6 @@ use ramkeep_wire::{Spot, TableId};
 
 use super::objects::PendingObject;
 use super::{Store, Writer};
-use crate::mutants;
 use crate::state::{AdoptedObject, Owned, RefusedOp, ReplayError, charged_len};
 
 const RETRY_LATER: RefusedOp = RefusedOp(Status::RetryLater);
@@ -164,11 +163,9 @@ pub(crate) fn copy_for_scan(
 ) -> Result<(Spot, u64), RefusedOp> {
     let writer = &mut *store.writer();
     let before = writer.work();
-    let found = if writer.adoptions.has_table(table) && !mutants::SCAN_SKIPS_ADOPTED.is_planted() {
-        uncopied_at(writer, guard, at)?
-    } else {
-        None
-    };
+    let is_adopted = writer.adoptions.has_table(table);
+    planted::hook!(SCAN_SKIPS_ADOPTED => let is_adopted = false);
+    let found = if is_adopted { uncopied_at(writer, guard, at)? } else { None };
     let Some((objects, end)) = found else {
         return Ok((Spot(u64::MAX), 0));
     };

@@ -9,7 +9,6 @@ use ramkeep_wire::order::TabletGrant;
 
 use super::Writer;
 use crate::log::CLEANER_RESERVE;
-use crate::mutants;
 use crate::state::{RefusedOp, whole};
 
 impl Writer {
@@ -77,8 +76,8 @@ impl Writer {
 
     /// Like [`Self::room_for_replays`], but assumes that all sorted indexes are evicted.
     pub(crate) fn room_for_data(&self, next: u64) -> u64 {
-        let stay = mutants::INDEXES_BEFORE_DATA.is_planted();
-        self.room_beside(u64::from(stay) * self.indexes.bytes, next)
+        planted::hook!(INDEXES_BEFORE_DATA => return self.room_beside(self.indexes.bytes, next));
+        self.room_beside(0, next)
     }
 
     #[inline]
@@ -116,15 +115,14 @@ impl Writer {
         let off_log =
             self.index_bytes() + account.kept + account.promised.off_log + self.side_excess();
         let segments = account.segments(&self.log, off_log);
-        let kept = if mutants::FILL_THE_RESERVE.is_planted() { 0 } else { CLEANER_RESERVE };
-        let segments = segments.saturating_sub(kept);
-        self.log.frames.limit(segments)
+        planted::hook!(FILL_THE_RESERVE => return self.log.frames.limit(segments));
+        self.log.frames.limit(segments.saturating_sub(CLEANER_RESERVE))
     }
 
     /// Records whether backups are short of frames, which stops the log's growth. `recovers` means
     /// that a running recovery will free frames soon.
     pub fn update_frame_budget(&mut self, are_short: bool, recovers: bool) {
-        let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
+        planted::hook!(GROW_WITHOUT_FRAMES => let are_short = false);
         let segments = self.log.client_segment_count();
         self.log.frames.update(are_short, recovers, segments);
     }

@@ -45,7 +45,6 @@ use ramkeep_wire::{
 use crate::index::{Index, IndexWriter};
 use crate::locks::spin_then_lock;
 use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS, segment_limit};
-use crate::mutants;
 use crate::state::{
     AccessTimes, Account, Adoptions, CleanerPace, Completions, Deadlines, Departures, Entries,
     Evictor, LockFilter, OperationCounts, OutgoingMoves, ParkedWaits, Quotas, RedisGarbage,
@@ -520,6 +519,7 @@ impl Writer {
     #[must_use]
     #[inline]
     pub fn has_spent(&self, budget: WorkBudget) -> bool {
-        self.work() >= budget.0 && !mutants::WORK_WITHOUT_BUDGET.is_planted()
+        planted::hook!(WORK_WITHOUT_BUDGET => return false);
+        self.work() >= budget.0
     }
 }

@@ -32,7 +32,6 @@ use super::copying::copy_if_adopted;
 use super::{Writer, observers};
 use crate::index::{IndexWriter, Reference};
 use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
-use crate::mutants;
 use crate::state::{
     CountedHashes, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned, RefusedOp,
     WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
@@ -121,9 +120,9 @@ impl Writer {
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
                 // A transaction has voted on this version, and may have committed already.
-                if self.transactions.records.is_locked(owned.location())
-                    && !mutants::LOCKED_KEY_EXPIRES.is_planted()
-                {
+                let is_locked = self.transactions.records.is_locked(owned.location());
+                planted::hook!(LOCKED_KEY_EXPIRES => let is_locked = false);
+                if is_locked {
                     return Err(RefusedOp(Status::RetryLater));
                 }
                 self.departures.admit(owned.table())?;
@@ -302,8 +301,9 @@ impl Writer {
         }
         let tombstone = NewEntry::Tombstone(tombstone);
         let group = [completion.unwrap_or(tombstone), tombstone];
-        let takes = u64::from(mutants::REMOVAL_NEEDS_ROOM.is_planted()) * old.len as u64;
-        self.append(&group[usize::from(completion.is_none())..], takes, 0)
+        let group = &group[usize::from(completion.is_none())..];
+        planted::hook!(REMOVAL_NEEDS_ROOM => return self.append(group, old.len as u64, 0));
+        self.append(group, 0, 0)
     }
 
     /// Takes an object, whose tombstone is in the log, out of index and account.

@@ -12,7 +12,6 @@ use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId, TableId};
 
 use super::{Store, Writer};
-use crate::mutants;
 use crate::state::{Handover, NotTaken, OwnedTablet, Tablets, overlap, whole};
 
 impl Store {
@@ -151,11 +150,10 @@ impl Store {
     /// Stops all operations in the sorted `ranges`.
     pub(crate) fn freeze(&self, ranges: &[TabletGrant]) -> Handover {
         let mut writer = self.writer();
-        if !mutants::MOVE_WITHOUT_FREEZE.is_planted() {
-            self.change_tablets(&writer, |tablets| tablets.set_frozen(ranges));
-            writer.waits.end_unserved(&self.tablets());
-            writer.transactions.reservations.wake_all();
-        }
+        self.change_tablets(&writer, |tablets| tablets.set_frozen(ranges));
+        planted::hook!(MOVE_WITHOUT_FREEZE => self.change_tablets(&writer, |tablets| tablets.set_frozen(&[])));
+        writer.waits.end_unserved(&self.tablets());
+        writer.transactions.reservations.wake_all();
         Handover {
             calls: writer.completions.logged_completions(ranges),
             ended: writer.completions.ended().pages(),
@@ -184,12 +182,11 @@ impl Store {
         writer.quotas.release(ranges, &self.tablets());
         self.change_tablets(writer, |tablets| tablets.release(ranges, target));
         writer.completions.forget_ranges(ranges);
-        if !mutants::RELEASE_KEEPS_QUOTA.is_planted() {
-            writer.quotas.divide(&self.access(), &self.tablets());
-        }
         for range in ranges {
             writer.sweep.add(*range);
         }
+        planted::hook!(RELEASE_KEEPS_QUOTA => return);
+        writer.quotas.divide(&self.access(), &self.tablets());
     }
 
     /// Whether ranges of this table have moved away from here.

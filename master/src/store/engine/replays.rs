@@ -6,7 +6,6 @@ use ramkeep_wire::{TableId, Version};
 
 use super::sorted_memory::make_room;
 use super::{Store, Writer};
-use crate::mutants;
 use crate::state::{MemoryNeed, Removals, ReplayError, ReplayId, Tablets};
 
 impl Writer {
@@ -57,20 +56,16 @@ impl Writer {
         let needs = need.total() - rounding + kept;
         let room = room(self, 0) + need.off_log - rounding;
         self.replays.promise(&mut self.account, id, MemoryNeed::default());
-        if needs <= room || mutants::ADMIT_UNMEASURED.is_planted() {
-            Ok(())
-        } else {
-            Err(ReplayError::NoRoom { needs, room })
-        }
+        planted::hook!(ADMIT_UNMEASURED => return Ok(()));
+        if needs <= room { Ok(()) } else { Err(ReplayError::NoRoom { needs, room }) }
     }
 
     /// Reserves `need` for a replay, or fails if it does not fit even without the sorted indexes.
     pub(crate) fn admit(&mut self, id: ReplayId, need: MemoryNeed) -> Result<(), ReplayError> {
         self.check_room(id, need, 0, Self::room_for_data)?;
-        if !mutants::PROMISE_NOTHING.is_planted() {
-            self.replays.promise(&mut self.account, id, need);
-            make_room(self, 0, 1);
-        }
+        planted::hook!(PROMISE_NOTHING => return Ok(()));
+        self.replays.promise(&mut self.account, id, need);
+        make_room(self, 0, 1);
         Ok(())
     }
 

@@ -11,7 +11,6 @@ use ramkeep_wire::{LogPosition, Micros, SegmentId};
 
 use super::Store;
 use crate::log::ExportedBytes;
-use crate::mutants;
 
 /// The snapshot state that threads read without the writer's lock.
 #[derive(Debug, Default)]
@@ -34,9 +33,8 @@ impl Store {
     /// Pauses mutations, and cuts the log at its end, which is returned.
     pub(crate) fn cut(&self, until: Micros) -> LogPosition {
         let mut writer = self.writer();
-        if !mutants::CUT_WITHOUT_PAUSE.is_planted() {
-            self.cut.paused_until.store(until.0, Ordering::Release);
-        }
+        planted::hook!(CUT_WITHOUT_PAUSE => let until = Micros(0));
+        self.cut.paused_until.store(until.0, Ordering::Release);
         self.cut.is_exporting.store(true, Ordering::Release);
         self.cut.votes_end.store(self.durability().last_awaited().0, Ordering::Release);
         writer.log.begin_export();
@@ -46,8 +44,9 @@ impl Store {
     /// Whether the votes in the cut are synced. The reader of a snapshot commits a transaction whose
     /// keys are all locked, so a power failure must not take those locks back (SAFETY 75).
     pub(crate) fn are_votes_of_cut_synced(&self) -> bool {
+        planted::hook!(EXPORT_UNSYNCED_LOCKS => return true);
         let end = LogPosition(self.cut.votes_end.load(Ordering::Acquire));
-        self.durability().synced(end).is_some() || mutants::EXPORT_UNSYNCED_LOCKS.is_planted()
+        self.durability().synced(end).is_some()
     }
 
     /// Whether mutations wait for the other masters to cut their logs.
@@ -61,7 +60,8 @@ impl Store {
     pub fn end_overdue_pause(&self, clock: impl FnOnce() -> Micros) {
         let paused = &self.cut.paused_until;
         let until = paused.load(Ordering::Acquire);
-        if until != 0 && clock().0 >= until && !mutants::PAUSE_FOR_EVER.is_planted() {
+        planted::hook!(PAUSE_FOR_EVER => return);
+        if until != 0 && clock().0 >= until {
             // If this fails, another thread has ended the pause.
             let _ = paused.compare_exchange(until, 0, Ordering::AcqRel, Ordering::Acquire);
         }
@@ -71,10 +71,9 @@ impl Store {
     /// log has not grown.
     pub(crate) fn resume(&self, cut: LogPosition) -> bool {
         let has_lasted = self.cut.paused_until.swap(0, Ordering::AcqRel) != 0;
-        has_lasted
-            || self.writer().log.appended_position() == cut
-            || mutants::CUT_WITHOUT_PAUSE.is_planted()
-            || mutants::ACCEPT_BROKEN_PAUSE.is_planted()
+        planted::hook!(CUT_WITHOUT_PAUSE => return true);
+        planted::hook!(ACCEPT_BROKEN_PAUSE => return true);
+        has_lasted || self.writer().log.appended_position() == cut
     }
 
     /// Ends the pause, and releases all segments of the cut.

@@ -5,7 +5,6 @@ use ramkeep_wire::TableId;
 
 use super::Writer;
 use crate::index::Reference;
-use crate::mutants;
 use crate::state::{
     BuildState, Owned, RebuildCondition, RefusedOp, SortedIndexes, build_headroom,
     cost_of_sort_keys,
@@ -15,7 +14,8 @@ use crate::state::{
 /// nothing if the data would not fit anyway.
 #[inline]
 pub(crate) fn make_room(writer: &mut Writer, data: u64, more: u64) {
-    if writer.indexes.bytes > 0 && !mutants::INDEXES_BEFORE_DATA.is_planted() {
+    planted::hook!(INDEXES_BEFORE_DATA => return);
+    if writer.indexes.bytes > 0 {
         evict_indexes_for(writer, data, more);
     }
 }

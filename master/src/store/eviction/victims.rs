@@ -7,7 +7,6 @@ use ramkeep_wire::eviction::ROSTER_SUFFIX;
 use ramkeep_wire::redis_keys::{HashDeadlines, id_of_parts, is_part};
 
 use crate::index::Reference;
-use crate::mutants;
 use crate::state::{EvictionScope, Owned, RefusedOp, SampledKey, Tablets, VictimSearch, work};
 use crate::store::engine::{Store, Writer};
 
@@ -109,17 +108,20 @@ impl EvictionStep<'_> {
         // The deadlines of a hash's fields do not make its key one that expires.
         let expires = object.expiry.is_some()
             && HashDeadlines::of(object.value).is_none_or(|hash| hash.of_key.is_some());
+        let belongs_to_collection = is_part(object.key);
+        planted::hook!(EVICT_PARTS => let belongs_to_collection = false);
         let stays = !self.scope.has(object.table)
             || !policy.covers(expires)
             || (expires && object.key.ends_with(ROSTER_SUFFIX))
-            || (is_part(object.key) && !mutants::EVICT_PARTS.is_planted())
+            || belongs_to_collection
             || (self.skips_collections && id_of_parts(object.value).is_some());
         if stays {
             return None;
         }
         let owned = self.tablets.owned(object.table, object.key)?;
         let is_locked = writer.transactions.records.is_locked(owned.location());
-        (!is_locked || mutants::EVICT_LOCKED.is_planted()).then_some(owned)
+        planted::hook!(EVICT_LOCKED => let is_locked = false);
+        (!is_locked).then_some(owned)
     }
 
     /// Removes a key, unless it has been used since it was sampled. Returns the bytes that this frees.

@@ -17,7 +17,6 @@ use ramkeep_wire::{TableId, Version};
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::log::FrameBudget;
-use crate::mutants;
 use crate::state::{
     Fresh, MutationAnswer, Owned, RefusedOp, SortedIndexes, Tablets, WallClock, charged_len, work,
 };
@@ -67,17 +66,13 @@ impl<'a> OnePhase<'a> {
     ) -> MutationResult {
         let keys = self.find_keys(writer)?;
         let log_bytes = admit(writer, &keys)?;
-        if !mutants::COMMIT_SPANS_HEADS.is_planted() {
-            writer.reserve_in_head(log_bytes)?;
-        }
+        planted::hook!(COMMIT_SPANS_HEADS => let log_bytes = 0);
+        writer.reserve_in_head(log_bytes)?;
         self.check_conflicts(writer, &keys)?;
 
         // Without backups each entry is visible at once. The filter sends readers to the writer's lock.
-        let hidden = if writer.log().is_replicated() || mutants::COMMIT_SHOWS_PART.is_planted() {
-            &[][..]
-        } else {
-            &keys[..]
-        };
+        let hidden = if writer.log().is_replicated() { &[][..] } else { &keys[..] };
+        planted::hook!(COMMIT_SHOWS_PART => let hidden = &[][..]);
         hidden.iter().for_each(|key| self.store.locks.add(key.owned.hash(), 1));
         let applied = writer.with_reserved_head(|writer| {
             writer.append(&[call.completion(keys[0].owned, COMMITTED, None)], 0, 0)?;
@@ -132,13 +127,14 @@ impl<'a> OnePhase<'a> {
         for FoundKey { part, owned, current } in keys {
             // The loop goes on after a conflict, so that the reservations of the other keys end
             // too.
-            passes &= writer.transactions.takes_turn(
+            let has_turn = writer.transactions.takes_turn(
                 owned.location(),
                 part.change,
                 self.commit.priority,
                 self.wall,
-            ) || mutants::COMMIT_IGNORES_LOCKS.is_planted();
-            passes &= !part.item.rules.reject(current.map(|old| old.version));
+            );
+            planted::hook!(COMMIT_IGNORES_LOCKS => let has_turn = true);
+            passes &= has_turn && !part.item.rules.reject(current.map(|old| old.version));
         }
         if passes { Ok(()) } else { Err(CONFLICT) }
     }

@@ -13,7 +13,6 @@ use ramkeep_wire::{LogPosition, Version};
 
 use super::{Mutation, ObjectContent};
 use crate::log::{Log, Visibility};
-use crate::mutants;
 use crate::state::{Owned, RefusedOp};
 use crate::store::engine::{CurrentObject, PendingObject, Store, Writer, copy_if_adopted};
 
@@ -76,7 +75,8 @@ fn record_commit(
     participant: &Participant,
     peers: &[u8],
 ) -> Result<(), RefusedOp> {
-    if peers.is_empty() || mutants::COMMIT_LEAVES_NO_RECORD.is_planted() {
+    planted::hook!(COMMIT_LEAVES_NO_RECORD => return Ok(()));
+    if peers.is_empty() {
         return Ok(());
     }
     let key = participant.key(RecordKind::Commit);
@@ -107,7 +107,8 @@ fn apply(
         (Change::Read, _) | (Change::Remove, None) => Ok(None),
         (Change::Remove, Some(old)) => {
             // A miss also reveals the earlier removals of other clients, so those must be durable too.
-            let checks_others = locked.is_now() && !mutants::OWN_REMOVAL_SHOWS_OTHERS.is_planted();
+            let checks_others = locked.is_now();
+            planted::hook!(OWN_REMOVAL_SHOWS_OTHERS => let checks_others = false);
             let basis = if checks_others { writer.log().durability().miss() } else { locked };
             let removed = writer.remove_object(None, owned, &old)?;
             Ok(removed.awaited().map(|end| CertainChange { end, basis }))
@@ -120,12 +121,13 @@ fn apply(
                 ..ObjectContent::default()
             };
             // The prepare has already admitted the value.
-            let is_reserved = !mutants::COMMIT_NEEDS_ROOM.is_planted();
+            let is_reserved = true;
+            planted::hook!(COMMIT_NEEDS_ROOM => let is_reserved = false);
             let mut mutation = Mutation::untracked(writer, guard, owned, RejectRules::default());
             let written = mutation.append(content, None, is_reserved)?;
             // Any other version depends on the master, and a successor may assign a lower one.
-            let is_certain = current.is_some_and(|old| written.version == old.version.next())
-                || mutants::SHOW_UNCERTAIN_VERSION.is_planted();
+            let is_certain = current.is_some_and(|old| written.version == old.version.next());
+            planted::hook!(SHOW_UNCERTAIN_VERSION => let is_certain = true);
             let end = written.visibility.awaited().filter(|_| is_certain);
             Ok(end.map(|end| CertainChange { end, basis: locked }))
         }

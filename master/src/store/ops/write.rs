@@ -15,7 +15,6 @@ use ramkeep_wire::transaction::Shrinks;
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::log::{FrameBudget, LOST_VERSIONS, Log};
-use crate::mutants;
 use crate::state::{MutationAnswer, RefusedOp};
 use crate::store::engine::{PendingObject, admit_value};
 
@@ -144,5 +143,6 @@ fn version_after(log: &Log, old: Version) -> Version {
 }
 
 fn first_version(log: &Log) -> Version {
-    if mutants::REUSE_VERSION.is_planted() { Version(1) } else { log.safe_version() }
+    planted::hook!(REUSE_VERSION => return Version(1));
+    log.safe_version()
 }

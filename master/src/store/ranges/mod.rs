@@ -22,7 +22,6 @@ use ramkeep_wire::limits::{
 use ramkeep_wire::transaction::{Change, Lock, RecordKind};
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
-use crate::mutants;
 use crate::state::{
     AdoptedObject, Interval, Records, RefusedOp, SortKeys, SortedIndex, SortedSet, Tablets,
     WallClock, adopted_set, are_valid_ranges, forget_adopted_sort_key, intervals, split, union,
@@ -109,8 +108,9 @@ impl<'g> PageContext<'g> {
     }
 
     fn owns(&self, hash: KeyHash) -> bool {
+        planted::hook!(RANGE_SHOWS_UNOWNED => return true);
         let next = self.own.get(self.own.partition_point(|range| range.1 < hash));
-        next.is_some_and(|range| range.0 <= hash) || mutants::RANGE_SHOWS_UNOWNED.is_planted()
+        next.is_some_and(|range| range.0 <= hash)
     }
 
     /// Encodes a page from its candidates. Fails if a lock blocks the first candidate.
@@ -237,7 +237,8 @@ impl<'g> PageContext<'g> {
             let (prefix, key) = split(by, sort_key);
             let owned = tablets.owned_entry(self.table, key, hash);
             let is_changing = writer.transactions.records.is_changing((self.table, hash));
-            if is_changing && !mutants::SCAN_IGNORES_LOCKS.is_planted() {
+            planted::hook!(SCAN_IGNORES_LOCKS => let is_changing = false);
+            if is_changing {
                 return at;
             }
             let Some(owned) = owned else { continue };

@@ -13,10 +13,8 @@ use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version};
 
 use super::tombstones::Tombstones;
 use super::{Replay, calls};
-use crate::mutants;
 use crate::state::{
-    DAMAGED, Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail,
-    without_expiry_if,
+    DAMAGED, Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry,
 };
 use crate::store::engine::{PendingObject, Store, Writer, make_room, without_replaces};
 
@@ -112,7 +110,8 @@ impl Replay {
                     self.removals.record_table(table, version);
                 }
             }
-            if !counts && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
+            planted::hook!(REPLAY_IGNORES_TAKEOVER => let counts = true);
+            if !counts {
                 continue;
             }
             if chosen.is_some_and(|chosen| !chosen.has(segment.origin(at))) {
@@ -261,7 +260,7 @@ fn replay_object(
     if is_adopting && writer.adoptions.outdates(owned, version)? {
         return Ok(false);
     }
-    let entry = without_expiry_if(mutants::REPLAY_FORGETS_EXPIRY, entry);
+    planted::hook!(REPLAY_FORGETS_EXPIRY => let entry = without_expiry(entry));
     // A replay has more room than the append would allow a client.
     let key_len = object.key.len();
     let takes = charged_len(key_len, entry.encoded_len());

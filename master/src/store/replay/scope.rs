@@ -4,7 +4,6 @@ use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
 
-use crate::mutants;
 use crate::state::{ReplayError, Tablets};
 
 /// The tablets of a replay, with the takeovers of the masters that wrote their entries.
@@ -36,7 +35,8 @@ impl Scope {
     #[inline]
     pub(super) fn counts(&self, table: TableId, hash: KeyHash, at: LogPosition) -> Option<bool> {
         let tablet = self.tablets.tablet_of(table, hash)?;
-        if !at.segment().is_adopted() || mutants::ADOPTED_IGNORES_TAKEOVER.is_planted() {
+        planted::hook!(ADOPTED_IGNORES_TAKEOVER => return Some(at >= tablet.takeover));
+        if !at.segment().is_adopted() {
             return Some(at >= tablet.takeover);
         }
         let original = LogPosition::new(at.segment().original(), at.offset());

@@ -35,7 +35,6 @@ use super::replies::{DirectReplies, HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::{DataSession, TurnReport};
 use crate::lease::MasterLease;
-use crate::mutants;
 use crate::state::{
     BatchCounts, CallingClient, MAX_ASSIST_BYTES, Sample, Sampler, Tablets, WaitInbox, WallClock,
 };
@@ -161,7 +160,8 @@ impl<'s> OperationBatch<'s> {
     /// Ends the batch: sends or holds the answers. `lease` is called after all lookups and must
     /// read the clock then.
     pub fn end(mut self, mut lease: impl FnMut() -> MasterLease) {
-        let too_early = mutants::LEASE_BEFORE_LOOKING.is_planted().then(&mut lease);
+        let too_early = None;
+        planted::hook!(LEASE_BEFORE_LOOKING => let too_early = Some(lease()));
         if !self.scans.is_empty() && !self.output.is_full() {
             self.scans.step(
                 self.store,
@@ -339,7 +339,8 @@ impl Drop for OperationBatch<'_> {
 
 #[inline]
 pub(super) fn exceeds_budget(work: u64) -> bool {
-    work >= MAX_WORK && !mutants::WORK_WITHOUT_BUDGET.is_planted()
+    planted::hook!(WORK_WITHOUT_BUDGET => return false);
+    work >= MAX_WORK
 }
 
 impl DataSession {

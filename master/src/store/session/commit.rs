@@ -12,7 +12,6 @@ use ramkeep_wire::transaction::Change;
 
 use super::batch::OperationBatch;
 use super::replies::response;
-use crate::mutants;
 use crate::state::{MutationAnswer, RefusedOp, WallClock};
 use crate::store::ops::OnePhase;
 
@@ -30,7 +29,8 @@ impl OperationBatch<'_> {
         let answer = self.call_commit(item, hash, &commit, &mut versions);
         let result =
             ResponseItem { version: answer.version, ..response(item.id, answer.status, &versions) };
-        let is_fast = commit.is_fast || mutants::COMMIT_BEFORE_SYNC.is_planted();
+        let is_fast = commit.is_fast;
+        planted::hook!(COMMIT_BEFORE_SYNC => let is_fast = true);
         if answer.status == Status::Ok && !is_fast && self.has_backups() {
             self.answer_when_synced(reply, &result, answer.appended);
         } else {

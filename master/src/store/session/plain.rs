@@ -10,7 +10,6 @@ use ramkeep_wire::limits::LARGE_VALUE;
 use super::batch::OperationBatch;
 use super::replies::{object_response, response};
 use crate::log::Visibility;
-use crate::mutants;
 use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
 use crate::store::expiry;
 use crate::store::ops::{self, rights_of};
@@ -103,12 +102,12 @@ impl OperationBatch<'_> {
     /// after the new tablets are stored, so a reader that missed a swept object sees them here.
     #[inline(never)]
     fn has_lost(&self, owned: Owned<'_>) -> bool {
+        planted::hook!(MISS_IGNORES_DROP => return false);
         let now = self.store.tablets();
         let table = owned.table();
         let hash = owned.hash();
         !Arc::ptr_eq(&now, &self.tablets)
             && now.tablet_of(table, hash) != self.tablets.tablet_of(table, hash)
-            && !mutants::MISS_IGNORES_DROP.is_planted()
     }
 
     /// Removes an overdue object and reads again. The miss waits for the tombstone (SAFETY 35).

@@ -36,7 +36,6 @@ use ramkeep_wire::{LogPosition, Version};
 
 use crate::lease::MasterLease;
 use crate::log::{Durability, Durable, Visibility};
-use crate::mutants;
 
 /// Number of sent bytes from which the buffer is compacted.
 const COMPACT_AT: usize = 64 << 10;
@@ -405,7 +404,9 @@ impl<'s> ReplySink<'s> {
         header: &Header,
         item: ResponseItem<'_>,
     ) -> bool {
-        if (direct.lease)() != MasterLease::Held && !mutants::SEND_WITHOUT_LEASE.is_planted() {
+        let is_held = (direct.lease)() == MasterLease::Held;
+        planted::hook!(SEND_WITHOUT_LEASE => let is_held = true);
+        if !is_held {
             return false;
         }
         self.replies.finish();

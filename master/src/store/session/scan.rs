@@ -31,7 +31,6 @@ use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::Reference;
 use crate::log::Visibility;
-use crate::mutants;
 use crate::state::{Entries, LocatedObject, OccupiedSpots, RefusedOp, SLICE_WORK, WallClock};
 use crate::store::engine::{Store, copy_for_scan};
 use crate::store::expiry;
@@ -221,10 +220,9 @@ impl Scans {
         }
         // If the range has left during this step, the sweep may have taken objects that the page
         // should have.
-        if matches!(progress, PageProgress::Until(_))
-            && !scan.is_owned(store)
-            && !mutants::PAGE_IGNORES_DROP.is_planted()
-        {
+        let was_dropped = matches!(progress, PageProgress::Until(_)) && !scan.is_owned(store);
+        planted::hook!(PAGE_IGNORES_DROP => let was_dropped = false);
+        if was_dropped {
             progress = PageProgress::Refused(Status::WrongServer);
         }
         match progress {
@@ -269,8 +267,9 @@ impl OpenPage {
     /// Limits the page by the locks, on the first call. Returns false if its first spot is locked.
     fn find_end(&mut self, store: &Store, wall: WallClock<'_>) -> bool {
         if self.end.is_none() {
-            let locked = (store.locks.has_any() && !mutants::SCAN_IGNORES_LOCKS.is_planted())
-                .then(|| self.first_locked(store, wall));
+            let has_locks = store.locks.has_any();
+            planted::hook!(SCAN_IGNORES_LOCKS => let has_locks = false);
+            let locked = has_locks.then(|| self.first_locked(store, wall));
             self.end = match locked.flatten() {
                 Some(spot) => (spot > self.at).then(|| Spot(spot.0 - 1)),
                 None => Some(self.bounds.end),

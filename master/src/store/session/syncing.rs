@@ -24,7 +24,6 @@ use ramkeep_wire::{KeyHash, RpcId, Version};
 
 use super::batch::OperationBatch;
 use super::replies::response;
-use crate::mutants;
 use crate::state::RefusedOp;
 
 impl OperationBatch<'_> {
@@ -42,7 +41,8 @@ impl OperationBatch<'_> {
         if let Some(prepare) = locked.filter(|prepare| !prepare.grace_period.is_zero()) {
             self.grant_grace_period(item, &prepare);
         }
-        let waits = locked.is_some() && !mutants::VOTE_BEFORE_SYNC.is_planted();
+        let waits = locked.is_some();
+        planted::hook!(VOTE_BEFORE_SYNC => let waits = false);
         if !waits || !self.has_backups() {
             return self.answer_mutation(reply, item.id, &answer);
         }
@@ -66,7 +66,9 @@ impl OperationBatch<'_> {
     ) -> Result<(), RefusedOp> {
         self.tablets.served(participant.table, &[], participant.hash)?;
         let records = &self.writer.as_ref().expect("it is locked").transactions.records;
-        if !records.has(participant, RecordKind::Lock) && !mutants::CONFIRM_LOST_LOCK.is_planted() {
+        let is_locked = records.has(participant, RecordKind::Lock);
+        planted::hook!(CONFIRM_LOST_LOCK => let is_locked = true);
+        if !is_locked {
             return Err(RefusedOp(Status::Rejected));
         }
         self.answer_when_synced(reply, &response(id, Status::Ok, &[]), false);
@@ -75,7 +77,8 @@ impl OperationBatch<'_> {
 
     /// Grants the requested grace period. Read-only clients get none, as it blocks writers.
     fn grant_grace_period(&mut self, item: &Item<'_>, prepare: &Prepare<'_>) {
-        if self.peer.may(Op::Write, item.table) && !mutants::NO_GRACE_PERIOD.is_planted() {
+        planted::hook!(NO_GRACE_PERIOD => return);
+        if self.peer.may(Op::Write, item.table) {
             let first = RpcId(item.rpc.0.saturating_sub(prepare.intent.index.into()));
             let transaction = TransactionId { client: self.caller.client, first };
             let writer = self.writer.as_mut().expect("it is locked");
@@ -86,14 +89,13 @@ impl OperationBatch<'_> {
     /// Whether the acknowledgement of this participant's commit must wait for the disks. A
     /// participant without a lock may have been committed by this master a moment ago.
     pub(super) fn commit_needs_sync(&self, participant: &Participant) -> bool {
+        planted::hook!(RECEIPT_BEFORE_SYNC => return false);
         let is_alone = || {
             let found = self.store.record(&self.guard, participant, RecordKind::Lock);
             let lock = found.and_then(|found| Lock::read(found.object.value));
             lock.is_some_and(|lock| lock.intent.peers.is_empty())
         };
-        self.has_backups()
-            && !(participant.index == 0 && is_alone())
-            && !mutants::RECEIPT_BEFORE_SYNC.is_planted()
+        self.has_backups() && !(participant.index == 0 && is_alone())
     }
 
     /// Holds a reply until all that was appended so far is synced.

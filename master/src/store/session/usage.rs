@@ -8,7 +8,6 @@ use ramkeep_wire::{KeyHash, LogPosition, postcards};
 use super::batch::OperationBatch;
 use super::replies::response;
 use crate::log::Visibility;
-use crate::mutants;
 use crate::state::{RefusedOp, are_valid_ranges, whole};
 use crate::store::eviction;
 
@@ -101,7 +100,8 @@ impl OperationBatch<'_> {
     ) {
         // Without the lease, a redirect would replace the only copy of the departures. An empty answer
         // does need it, or a front could keep asking a master that was replaced.
-        let needs_lease = !has_departures || mutants::DEPARTURES_NEED_LEASE.is_planted();
+        let needs_lease = !has_departures;
+        planted::hook!(DEPARTURES_NEED_LEASE => let needs_lease = true);
         match self.store.durability().visibility(end) {
             Visibility::Now(durable) if !needs_lease => {
                 self.start = self.output.put_without_lease(self.start, durable, reply, answer);

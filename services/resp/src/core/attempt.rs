@@ -36,7 +36,6 @@ use crate::data::{
     CHANNELS, DbKey, Keyspace, ObjectChange, REGISTRY, SavepointOf, Stop, object_key, part_of,
 };
 use crate::limits::{DATABASES, MAX_READ, POP_COMMIT_TIMEOUT};
-use crate::mutants;
 use crate::protocol::Reply;
 
 /// Size of the replies, in bytes, at which a transaction accepts no more jobs.
@@ -167,7 +166,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             && self.keyspace.changes().next().is_some();
         // A timeout could lose an element that the commit has popped, so the front waits longer for
         // the outcome.
-        if may_have_element && !mutants::POP_ENDS_AT_DEADLINE.is_planted() {
+        planted::hook!(POP_ENDS_AT_DEADLINE => let may_have_element = false);
+        if may_have_element {
             self.transaction.extend_deadline(self.front.host.now() + POP_COMMIT_TIMEOUT);
         }
         Ok(all)
@@ -268,11 +268,13 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         for (db_key, stamp) in &job.watched {
             // An earlier job of this transaction may have changed the key, which no stamp shows
             // yet.
-            let has_changed = self.keyspace.is_changed(db_key)
-                || (self.stamp(db_key).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted())
-                || (!mutants::WATCH_IGNORES_FIELDS.is_planted()
-                    && self.has_new_expiry(db_key).await?);
-            if has_changed {
+            if self.keyspace.is_changed(db_key) {
+                return Ok(None);
+            }
+            let has_new_stamp = self.stamp(db_key).await? != *stamp;
+            planted::hook!(WATCH_UNCHECKED => let has_new_stamp = false);
+            planted::hook!(WATCH_IGNORES_FIELDS if !has_new_stamp => continue);
+            if has_new_stamp || self.has_new_expiry(db_key).await? {
                 return Ok(None);
             }
         }

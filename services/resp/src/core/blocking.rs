@@ -20,7 +20,6 @@ use super::{
 use crate::commands::{BlockingForm, BlockingPlan, PUT_BACK, RESOLVE_IDS};
 use crate::data::object_key;
 use crate::limits::{MAX_BLOCKED_KEYS, POP_COMMIT_TIMEOUT, RESET_TIMEOUT};
-use crate::mutants;
 use crate::protocol::{Reply, Request};
 
 /// The memory of an entry in a wait list, excluding the copies of its key.
@@ -52,9 +51,10 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         {
             self.probe_client().await;
         }
-        if let Some(unwanted) = reply.take_if(|_| self.caller.has_cancelled_blocking())
+        let unwanted = reply.take_if(|_| self.caller.has_cancelled_blocking());
+        planted::hook!(NO_PUT_BACK => let unwanted = None);
+        if let Some(unwanted) = unwanted
             && let Some(request) = form.undo(step.args(), &unwanted)
-            && !mutants::NO_PUT_BACK.is_planted()
         {
             self.put_back(request).await;
         }

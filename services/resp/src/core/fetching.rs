@@ -13,7 +13,6 @@ use super::objects::stored;
 use super::{CommandFault, FrontHost, HostTransaction, JobAttempt, User};
 use crate::data::{CHANNELS, DbKey, ListedKeys, has_stamp, next_free_list};
 use crate::limits::{DATABASES, MAX_READ};
-use crate::mutants;
 
 /// Maximum number of objects read in one round trip. Their memory is charged after each.
 pub(super) const READ_BATCH: usize = 512;
@@ -117,7 +116,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         db_keys: Vec<(DbKey, Option<u64>)>,
         are_keys: bool,
     ) -> Result<(), CommandFault> {
-        let checks_parts = !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted();
+        let checks_parts = !are_keys;
+        planted::hook!(LATE_PART_UNCHECKED => let checks_parts = false);
         let mut rest = &db_keys[..];
         while let Some(((db, _), _)) = rest.first() {
             // A publisher needs no read right, because it never sees the log's contents.

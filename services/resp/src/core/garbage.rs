@@ -25,7 +25,6 @@ use ramkeep_client::{Error, Object, Operation, Reject};
 use super::objects::stored;
 use super::{FrontCore, FrontHost, HostTable, HostTransaction};
 use crate::data::{REGISTRY, Registration, part_key};
-use crate::mutants;
 
 /// Maximum number of collections that are removed concurrently.
 const MAX_COLLECTIONS: usize = 256;
@@ -63,8 +62,8 @@ pub(super) struct PartRemoval<'a, H: FrontHost> {
 
 /// Whether the `object` of a collection's key still uses its parts.
 pub(super) fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
-    !mutants::COLLECT_USED.is_planted()
-        && own.zip(object).is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
+    planted::hook!(COLLECT_USED => return false);
+    own.zip(object).is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
 }
 
 /// Removes the unused collections among these from a database, and from the registry.
@@ -131,9 +130,8 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             }
             // With a change, the commit waits until the disks of the key's master have its state.
             self.keep_order(transaction);
-            if !mutants::COLLECT_UNSYNCED.is_planted() {
-                transaction.put(table, &part_key(id, 1), None);
-            }
+            planted::hook!(COLLECT_UNSYNCED => return Ok(PartUsage::Unused(own)));
+            transaction.put(table, &part_key(id, 1), None);
             Ok(PartUsage::Unused(own))
         };
         self.host.transact(None, classify).await

@@ -23,7 +23,6 @@ use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
 use crate::commands::{CommandName, KeyEffect};
 use crate::data::{PartPlacement, ReadWindow, object_key};
 use crate::limits::{MAX_BATCHED_READS, SMALL_CHARGE};
-use crate::mutants;
 use crate::protocol::Reply;
 
 /// A mix of `GET`s and `SET`s does without a keyspace if so many commands follow its first. A shorter one often
@@ -271,7 +270,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
 
     /// Reserves memory for the replies of a batch, if the commands that wait may join one.
     fn reserve_reads(&self, waiting: usize) -> Option<ReadWindow> {
-        let is_unordered = self.is_unordered || mutants::PIPELINES_UNORDERED.is_planted();
+        let is_unordered = self.is_unordered;
+        planted::hook!(PIPELINES_UNORDERED => let is_unordered = true);
         if !is_unordered || waiting == 0 {
             return None;
         }

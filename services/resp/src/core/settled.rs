@@ -29,7 +29,6 @@ use super::fetching::READ_BATCH;
 use super::{CommandFault, FrontCore, FrontHost, User};
 use crate::data::{KeyLookups, KeyType, StoredValue};
 use crate::limits::MAX_UNREAD;
-use crate::mutants;
 use crate::protocol::Reply;
 
 /// Number of rounds before falling back to a transaction. The first may only refresh the times.
@@ -121,8 +120,8 @@ impl<H: FrontHost> FrontCore<H> {
                         let is_settled = index_of(&times, dates.master)
                             .is_ok_and(|at| dates.since <= times[at].1);
                         reads.results.push(Ok(object));
-                        reads.ends_unsettled =
-                            !is_settled && !mutants::EVERY_READ_SETTLED.is_planted();
+                        planted::hook!(EVERY_READ_SETTLED => let is_settled = true);
+                        reads.ends_unsettled = !is_settled;
                         is_over = reads.ends_unsettled;
                     }
                     Err(Error::TableNotFound) => is_over = true,

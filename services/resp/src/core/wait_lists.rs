@@ -34,7 +34,6 @@ use super::{BlockingStage, Caller, FrontCore, FrontHost, TaskSignal};
 use crate::commands::BlockedFor;
 use crate::data::DbKey;
 use crate::limits::MAX_BLOCKED_KEYS;
-use crate::mutants;
 
 /// Fairness delay. A front waits this long for each other front whose first waiter is older. A new
 /// client waits this long for the clients that are already blocked.
@@ -173,7 +172,9 @@ impl<H: FrontHost> Drop for WaitTicket<'_, H> {
             let was_woken = list.woken.borrow_mut().remove(&self.number).is_some();
             // One change can bring several elements, or this client may leave without taking its
             // own.
-            if was_woken && list.is_exclusive() && !mutants::TURN_NOT_PASSED.is_planted() {
+            let passes_turn = was_woken && list.is_exclusive();
+            planted::hook!(TURN_NOT_PASSED => let passes_turn = false);
+            if passes_turn {
                 list.wake(WAKE_FANOUT);
             }
             list.signal.raise();

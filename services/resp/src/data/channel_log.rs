@@ -11,7 +11,6 @@ use ramkeep_wire::checksum::crc32c;
 use super::format::{read_bytes, write_bytes};
 use super::{CommandResult, Keyspace, REGISTRY, StoredValue};
 use crate::limits::{MESSAGE_RETENTION, MESSAGE_RETENTION_BYTES};
-use crate::mutants;
 
 /// The table of the log and of the subscriptions, beside the databases.
 pub const CHANNELS: u8 = REGISTRY + 1;
@@ -101,7 +100,8 @@ impl LogEnd {
             self = self.behind(&records[start..until]);
             start = until;
         }
-        let is_whole = self == end || mutants::GAP_UNNOTICED.is_planted();
+        let is_whole = self == end;
+        planted::hook!(GAP_UNNOTICED => let is_whole = true);
         is_whole.then(|| std::iter::from_fn(move || read_message(&mut records)))
     }
 }
@@ -155,6 +155,6 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::GAP_UNNOTICED => a_missing_or_replaced_message_is_noticed,
+        crate::mutants::GAP_UNNOTICED => a_missing_or_replaced_message_is_noticed,
     }
 }

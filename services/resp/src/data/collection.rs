@@ -22,7 +22,6 @@ use super::{
     each, object_key, part_key,
 };
 use crate::limits::{MAX_MEMBER, MAX_STRING};
-use crate::mutants;
 
 /// Bytes of the checksum before a member. Its first bit is 0.
 pub(super) const SPOT_LEN: usize = 4;
@@ -305,11 +304,10 @@ impl Collection {
     pub(crate) fn rename(&mut self, key: &Bytes) {
         self.key = key.clone();
         self.is_changed = true;
-        if !mutants::RENAME_UNREGISTERED.is_planted() {
-            // The save must rewrite part 0. With the old key there, a collector would take the
-            // parts for garbage.
-            self.registered = (0, 0);
-        }
+        planted::hook!(RENAME_UNREGISTERED => return);
+        // The save must rewrite part 0. With the old key there, a collector would take the
+        // parts for garbage.
+        self.registered = (0, 0);
     }
 
     /// Puts the same elements under a key of the database `db`.

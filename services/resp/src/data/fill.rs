@@ -23,7 +23,6 @@ use ramkeep_wire::limits::MAX_VALUE;
 use super::NODE_BYTES;
 use super::node::{CHILD_LEN, TreeNode};
 use crate::limits::MAX_MEMBER;
-use crate::mutants;
 
 /// The number of long keys that fill a node.
 const LONG_KEYS_PER_NODE: usize = 8;
@@ -78,10 +77,10 @@ pub(super) fn split(node: TreeNode, node_bytes: usize) -> Vec<TreeNode> {
         }
         filled += next;
     }
-    if let [.., start, last] = &mut boundaries[..]
-        && !mutants::UNEVEN_SPLIT.is_planted()
-    {
-        *last = middle(&node, *start..node.len(), node_bytes);
+    if let [.., start, last] = &mut boundaries[..] {
+        let even = middle(&node, *start..node.len(), node_bytes);
+        planted::hook!(UNEVEN_SPLIT => let even = *last);
+        *last = even;
     }
     boundaries.push(node.len());
     boundaries.windows(2).map(|pair| node.slice(pair[0]..pair[1])).collect()

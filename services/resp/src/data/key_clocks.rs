@@ -23,7 +23,6 @@ use super::field_deadlines::{self, FieldDeadlines};
 use super::{
     Collection, CommandResult, DbKey, KeyType, Keyspace, Stop, StoredValue, client_key, object_key,
 };
-use crate::mutants;
 
 /// The clock of a key's master, as one attempt sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,9 +121,8 @@ impl Keyspace {
                 self.note_deleted(db_key.clone());
             }
             let Some(object) = self.known(&db_key).flatten() else { continue };
-            if !FieldDeadlines::of_root(&object.value).may_have_new_expiry(now)
-                || mutants::FIELD_EXPIRY_UNRECORDED.is_planted()
-            {
+            planted::hook!(FIELD_EXPIRY_UNRECORDED => continue);
+            if !FieldDeadlines::of_root(&object.value).may_have_new_expiry(now) {
                 continue;
             }
             if !self.is_changed(&db_key) {

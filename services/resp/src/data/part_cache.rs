@@ -11,7 +11,6 @@ use foldhash::HashMap;
 
 use super::{DbKey, StoredValue, has_stamp};
 use crate::limits::MAX_CACHED_PARTS;
-use crate::mutants;
 
 /// Maximum size of a cached part. A larger part holds one long element.
 const MAX_PART_BYTES: usize = 17 << 10;
@@ -29,8 +28,10 @@ fn size(value: &Bytes) -> usize {
 
 impl PartCache {
     pub(crate) fn get(&self, db_key: &DbKey, stamp: u64) -> Option<StoredValue> {
-        let is_current =
-            |value: &&Bytes| has_stamp(value, stamp) || mutants::CACHE_IGNORES_STAMPS.is_planted();
+        let is_current = |value: &&Bytes| {
+            planted::hook!(CACHE_IGNORES_STAMPS => return true);
+            has_stamp(value, stamp)
+        };
         let value = self.parts.borrow().get(db_key).filter(is_current)?.clone();
         Some(StoredValue { value, ..StoredValue::default() })
     }

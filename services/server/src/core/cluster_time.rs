@@ -15,8 +15,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, WallTime};
 
-use crate::mutants;
-
 /// The origin before the first checkup, and so always below cluster version 16.
 const UNSET: i64 = i64::MIN;
 
@@ -40,11 +38,8 @@ impl ClusterTime {
         let origin_us = self.origin_us.load(Ordering::Relaxed);
         let expected = now.0.saturating_add_signed(origin_us);
         let is_close = u128::from(wall.0.abs_diff(expected)) <= CLOCK_TOLERANCE.as_micros();
-        if is_close || origin_us == UNSET || mutants::TRUST_WALL_CLOCK.is_planted() {
-            wall
-        } else {
-            WallTime(expected)
-        }
+        planted::hook!(TRUST_WALL_CLOCK => return wall);
+        if is_close || origin_us == UNSET { wall } else { WallTime(expected) }
     }
 
     /// Takes the origin of a checkup, and returns the answer. The first origin is this machine's own.

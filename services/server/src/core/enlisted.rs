@@ -32,7 +32,6 @@ use super::resolver::Resolver;
 use super::standby::StandbyCalls;
 use super::stopping::Stops;
 use super::surveys::QuotaSurveys;
-use crate::mutants;
 
 const TICK: Duration = Duration::from_millis(10);
 /// The interval between ticks while idle. Waking up is most of an idle server's work.
@@ -161,7 +160,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn is_over(&self) -> bool {
         // A server that leaves has fenced its own master, and must still tell the leader.
         let is_fenced = !self.is_leaving && self.master().is_some_and(|master| master.is_fenced());
-        (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()
+        planted::hook!(OUTLIVE_THE_DECISION => return false);
+        self.is_crashed || is_fenced
     }
 
     /// Applies a newer server list to the backup and the prober. The master gets it afterwards.
@@ -171,13 +171,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         self.list = list.clone();
         self.idle_until = None;
-        if !mutants::KNOW_BEFORE_FENCING.is_planted() {
-            self.fence();
-        }
         self.probes.take_list(list);
         self.paths.peers.retain(|peer| self.probes.knows(*peer));
         let me = list.servers.iter().find(|entry| entry.server == self.me);
         self.is_crashed |= me.is_some_and(|entry| entry.state == ServerState::Crashed);
+        planted::hook!(KNOW_BEFORE_FENCING => return);
+        self.fence();
     }
 
     /// Gives the list to the backup, which fences crashed masters and frees recovered ones.

@@ -24,8 +24,6 @@ use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
 use ramkeep_wire::replicate::Replicate;
 use ramkeep_wire::{Party, SegmentId, ServerId, postcards};
 
-use crate::mutants;
-
 /// Size from which a replication message is checksummed once for all backups, and sent from the
 /// segment's memory. Smaller ones are cheaper to copy and checksum for each backup.
 const MIN_SHARED_BYTES: usize = 4 << 10;
@@ -106,6 +104,12 @@ impl<C: LinkCarrier> BackupLinks<C> {
         let _guard = self.changes.lock();
         self.remove_locked(master, |link| link.server == server);
         let mut links = self.links.load().to_vec();
+        assert!(
+            links.iter().all(|link| link.number != number),
+            "a connection's number is not reused"
+        );
+        let is_only = links.iter().all(|link| link.server != server);
+        assert!(is_only || planted::is_any_planted(), "a backup has at most one connection");
         links.push(BackupLink { server, number, carrier });
         self.links.store(LinkTable::of(links));
         // Last, because another worker may send to the backup as soon as the master knows of it.
@@ -121,7 +125,8 @@ impl<C: LinkCarrier> BackupLinks<C> {
     /// The caller must hold the `changes` lock.
     fn remove_locked(&self, master: &Master, over: impl Fn(&BackupLink<C>) -> bool) {
         let before = self.links.load();
-        if !before.iter().any(&over) || mutants::KEEP_OLD_LINK.is_planted() {
+        planted::hook!(KEEP_OLD_LINK => return);
+        if !before.iter().any(&over) {
             return;
         }
         let (over, left): (Vec<_>, Vec<_>) = before.iter().cloned().partition(over);

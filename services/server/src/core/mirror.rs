@@ -16,8 +16,6 @@ use ramkeep_wire::mirror::{
     DecisionId, MAX_MIRROR, MAX_MIRROR_PART, MirrorId, MirrorPart, MirrorProgress,
 };
 
-use crate::mutants;
-
 const MAGIC: &[u8; 8] = b"RKMIRROR";
 const HEADER: usize = 24;
 
@@ -77,7 +75,9 @@ impl Mirror {
 
     /// Takes a part from the leader. Parts may be repeated or late.
     pub(super) fn handle_part(&mut self, part: &MirrorPart) -> Result<MirrorProgress, Diverged> {
-        if part.lineage.has_lost(self.published) && !mutants::FOLLOW_ANY_LINEAGE.is_planted() {
+        let has_diverged = part.lineage.has_lost(self.published);
+        planted::hook!(FOLLOW_ANY_LINEAGE => let has_diverged = false);
+        if has_diverged {
             return Err(Diverged);
         }
         let era = part.lineage.era;
@@ -119,6 +119,7 @@ impl Mirror {
     /// Notes that the mirror `id` has every decision up to `through`.
     fn complete(&mut self, id: MirrorId, through: DecisionId) {
         if let Some((_, bytes)) = self.incoming.take_if(|(incoming, _)| *incoming == id) {
+            assert!(Some(id) > self.id, "only a later mirror replaces one");
             self.bytes = bytes;
             self.id = Some(id);
             self.written = None;
@@ -159,6 +160,7 @@ impl Mirror {
     /// Takes the result of a write. A failed one counts as saved too: the cluster must not wait for a
     /// broken disk, and the mirror can still be read from memory.
     pub(super) fn handle_written(&mut self, write: &MirrorWrite, is_ok: bool) {
+        assert!(write.through <= self.through, "the file is not ahead of the mirror");
         self.saved = write.through;
         // The file's contents are unknown, so the next write replaces all of it.
         if !is_ok {

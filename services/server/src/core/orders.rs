@@ -21,7 +21,6 @@ use super::plane::DataPlane;
 use super::resolver::votes_of;
 use super::server::{ServerCore, ServerPhase};
 use super::standby;
-use crate::mutants;
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Answers the envelopes of [`super::CONTROL_KINDS`] in a batch, up to its output limit, and
@@ -179,7 +178,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// ballot of the leader that answered last.
     fn obey(&mut self, leader_ballot: Ballot, ballot: Ballot) -> Result<(), Ballot> {
         self.ballot = self.ballot.max(leader_ballot);
-        if ballot < self.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
+        let is_stale = ballot < self.ballot;
+        planted::hook!(OBEY_OLD_BALLOTS => let is_stale = false);
+        if is_stale {
             return Err(self.ballot);
         }
         self.ballot = self.ballot.max(ballot);

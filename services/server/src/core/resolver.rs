@@ -37,8 +37,6 @@ use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::transaction::{Decision, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, MapVersion, Micros, Party, ServerId, postcards};
 
-use crate::mutants;
-
 /// A record is stale after one to two times this timeout. A live client ends it far sooner.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(150);
 /// Time after which no client is expected to end a stale lock.
@@ -138,9 +136,8 @@ impl StaleRecord {
     /// votes that must be requested again.
     fn decision(&mut self, id: RecordId, synced: LogPosition) -> Option<Decision> {
         let (own, kind) = id;
-        let own_yes_counts = self.peers.is_empty()
-            || self.within <= synced
-            || mutants::COMMIT_UNSYNCED_LOCK.is_planted();
+        let own_yes_counts = self.peers.is_empty() || self.within <= synced;
+        planted::hook!(COMMIT_UNSYNCED_LOCK => let own_yes_counts = true);
         let has = |vote| self.peers.iter().any(|(_, known)| *known == vote);
         let is_primary_lock = kind == RecordKind::Lock && own.index == 0;
         let decision = match kind {
@@ -354,9 +351,9 @@ impl Resolver {
         });
         let at = answer.at;
         let votes = Vec::from_iter(votes);
-        let is_believed = mutants::BELIEVE_EARLY_VOTES.is_planted();
-        let unconfirmed = match self.unconfirmed.remove(&server) {
-            None if is_believed => UnconfirmedVotes { at, votes },
+        let earlier = self.unconfirmed.remove(&server);
+        planted::hook!(BELIEVE_EARLY_VOTES if earlier.is_none() => let earlier = Some(UnconfirmedVotes { at: answer.durable, votes: votes.clone() }));
+        let unconfirmed = match earlier {
             Some(unconfirmed) if unconfirmed.at <= answer.durable => unconfirmed,
             unconfirmed => {
                 // A master that is cut off from its backups may have been replaced.
@@ -528,7 +525,7 @@ mod tests {
     }
 
     planted::caught! {
-        mutants::COMMIT_UNSYNCED_LOCK => a_primary_commits_only_when_its_own_lock_is_synced_too,
-        mutants::BELIEVE_EARLY_VOTES => a_vote_counts_when_a_later_answer_says_that_it_is_durable,
+        crate::mutants::COMMIT_UNSYNCED_LOCK => a_primary_commits_only_when_its_own_lock_is_synced_too,
+        crate::mutants::BELIEVE_EARLY_VOTES => a_vote_counts_when_a_later_answer_says_that_it_is_durable,
     }
 }

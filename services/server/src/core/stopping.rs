@@ -32,7 +32,6 @@ use super::enlisted::Enlisted;
 use super::inquiry::Inquiry;
 use super::interface::SharedBackup;
 use super::links::LinkCarrier;
-use crate::mutants;
 
 /// How long a notice counts at most. Without a leader, nobody declares its sender crashed.
 const NOTICE_TTL: Duration = Duration::from_secs(60);
@@ -172,6 +171,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         let has_ended = self.is_crashed || self.master().is_some_and(|master| master.is_fenced());
         self.stop_serving();
+        let is_fenced = self.master().is_none_or(|master| master.is_fenced());
+        assert!(is_fenced || planted::is_any_planted(), "no copy moves any more");
         let copies = self.last_copies(|peer| {
             self.has_vouched(now, peer) || (has_ended && self.serves_recovery(now, peer))
         });
@@ -246,8 +247,8 @@ impl<S: FrameStore> LastHoldings<S> {
         batch: usize,
         mut sync: impl FnMut() -> Result<(), String>,
     ) -> Result<(), SaveError> {
-        let master = self.master.as_ref().filter(|_| !mutants::STOP_WITHOUT_SAVING.is_planted());
-        let Some(master) = master else { return Ok(()) };
+        planted::hook!(STOP_WITHOUT_SAVING => return Ok(()));
+        let Some(master) = &self.master else { return Ok(()) };
         let backup = self.backup.as_ref().ok_or(SaveError::NoBackup)?;
         let log = master.final_log();
         let needed = log.messages().len();

@@ -38,7 +38,6 @@ use super::exporter::{Exporter, WindowShare};
 use super::masters::{MasterReply, Masters, obstacle};
 use super::options::TakeOptions;
 use super::reader::check_segment;
-use crate::mutants;
 
 /// Maximum bytes in flight from all masters together.
 const MAX_WINDOW: usize = 32 << 20;
@@ -152,9 +151,10 @@ impl Copying {
         let share = self.share();
         let exporter = self.exporters.get_mut(&server).expect("it has just answered");
         let whole = exporter.pop_complete();
-        if let Some((name, bytes)) = &whole
+        let unverified = whole.as_ref();
+        planted::hook!(EXPORT_UNVERIFIED => let unverified = None);
+        if let Some((name, bytes)) = unverified
             && let Err(error) = check_segment(server, name, bytes)
-            && !mutants::EXPORT_UNVERIFIED.is_planted()
         {
             masters.end(now, server, Some(name.segment));
             return Err(TakeError::Corrupt { server, error });

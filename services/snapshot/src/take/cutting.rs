@@ -29,7 +29,6 @@ use super::catalog::{Catalog, CatalogVersion};
 use super::cut::{MasterCut, SegmentName};
 use super::error::Obstacle;
 use super::masters::{MasterReply, Masters, RESPONSE_TIMEOUT, obstacle};
-use crate::mutants;
 
 /// Delay before a retry with a master whose cut is not durable yet.
 const LIST_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -133,7 +132,9 @@ impl Cutting {
         masters: &mut Masters,
         catalog: CatalogVersion,
     ) -> Result<(), Obstacle> {
-        if catalog != self.catalog && !mutants::CUT_IGNORES_MAP.is_planted() {
+        let has_changed = catalog != self.catalog;
+        planted::hook!(CUT_IGNORES_MAP => let has_changed = false);
+        if has_changed {
             return Err(Obstacle::Changed);
         }
         self.phase = CutPhase::Listing(now + RESPONSE_TIMEOUT);

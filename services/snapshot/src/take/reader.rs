@@ -27,7 +27,6 @@ use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, ServerId, TableId
 
 use super::cut::{Cut, MasterCut, SegmentName};
 use super::records::{LocatedEntry, SavedRecord};
-use crate::mutants;
 
 /// Why segments cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -197,7 +196,9 @@ impl Survey {
             return;
         };
         // The master may have owned the tablet once before. Entries of that time are stale.
-        if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
+        let is_stale = position < tablet.takeover;
+        planted::hook!(READER_IGNORES_TAKEOVER => let is_stale = false);
+        if is_stale {
             return;
         }
         // Kept for unwanted tables too, because a transaction can span tables.

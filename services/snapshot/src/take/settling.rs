@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 
 use super::reader::LiveObjects;
 use super::records::SavedRecord;
-use crate::mutants;
 
 impl LiveObjects {
     /// Whether a wanted object depends on a transaction. Then [`settle`] needs the logs of all masters.
@@ -44,10 +43,10 @@ pub fn settle(logs: &mut [LiveObjects]) {
     let committed = BTreeSet::from_iter(committed.map(|record| record.participant.transaction));
     for log in logs {
         for record in std::mem::take(&mut log.records) {
-            if record.is_pending()
-                && committed.contains(&record.participant.transaction)
-                && !mutants::READER_IGNORES_LOCKS.is_planted()
-            {
+            let has_committed =
+                record.is_pending() && committed.contains(&record.participant.transaction);
+            planted::hook!(READER_IGNORES_LOCKS => let has_committed = false);
+            if has_committed {
                 log.commit(record);
             }
         }

@@ -14,7 +14,6 @@ use ramkeep_wire::{Micros, Party};
 
 use super::table::{OutboundRules, OutboundTable};
 use super::{OutboundEnd, OutboundId};
-use crate::mutants;
 
 /// The limits of the calls in a table.
 #[derive(Clone, Copy, Debug)]
@@ -156,8 +155,8 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         end: &OutboundEnd,
     ) -> Option<EndedCalls<K, T>> {
         let (key, was_up) = self.outbound.handle_down(now, connection)?;
-        let calls =
-            if mutants::FORGET_LOST_CALLS.is_planted() { Vec::new() } else { self.end_calls(&key) };
+        planted::hook!(FORGET_LOST_CALLS => return Some(EndedCalls { key, was_up, lost: CallLost::from(end), calls: Vec::new() }));
+        let calls = self.end_calls(&key);
         Some(EndedCalls { key, was_up, lost: CallLost::from(end), calls })
     }
 

@@ -20,7 +20,6 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party};
 
 use super::{OutboundAction, OutboundEnd, OutboundId, OutboundRules, OutboundTable};
-use crate::mutants;
 
 /// It exceeds a jumbo frame, and fits TCP's first window.
 static PADDING: [u8; 10 << 10] = [0; 10 << 10];
@@ -64,9 +63,11 @@ impl<K: Ord + Clone> PathTests<K> {
     #[must_use]
     pub fn new(id_space: u8) -> Self {
         let rules = OutboundRules { backoff: Duration::ZERO, max_waiting: 0 };
+        let sends_probes = true;
+        planted::hook!(SMALL_PATH_TESTS => let sends_probes = false);
         Self {
             outbound: OutboundTable::new(id_space, rules),
-            sends_probes: !mutants::SMALL_PATH_TESTS.is_planted(),
+            sends_probes,
             open: BTreeMap::new(),
             passed: BTreeMap::new(),
         }

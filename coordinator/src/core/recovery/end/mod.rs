@@ -53,7 +53,6 @@ use ramkeep_wire::{
     BootId, ClusterId, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
 };
 
-use crate::mutants;
 use explain::describe_holders;
 use ramkeep_wire::segment::LogKeys;
 pub(super) use suspects::Suspects;
@@ -189,8 +188,9 @@ impl CrashedLog {
         };
         let covers = |server| accepted.dead.contains(server);
         let covers_tail = |left| {
-            let is_left = |kept| kept <= left || mutants::LOST_TAIL_GROWS.is_planted();
-            accepted.tail.is_some_and(is_left) && loss.dead.iter().all(covers)
+            let is_left = accepted.tail.is_some_and(|kept| kept <= left);
+            planted::hook!(LOST_TAIL_GROWS => let is_left = accepted.tail.is_some());
+            is_left && loss.dead.iter().all(covers)
         };
         loss.tail.is_none_or(covers_tail)
             && loss.segments.iter().all(|segment| accepted.segments.contains(segment))
@@ -245,10 +245,11 @@ impl CrashedLog {
     /// Whether no later set of backups is recorded for a replica's segment.
     fn has_current_epoch(&self, replica: &ReplicaInfo) -> bool {
         let recorded = self.epochs.get(&replica.segment);
-        (recorded.is_none_or(|epoch| replica.epoch >= *epoch)
-            || mutants::END_IGNORES_EPOCH.is_planted())
-            && (self.floor.is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
-                || mutants::END_IGNORES_FLOOR.is_planted())
+        planted::hook!(END_IGNORES_EPOCH => let recorded = None);
+        let floor = self.floor;
+        planted::hook!(END_IGNORES_FLOOR => let floor = None);
+        recorded.is_none_or(|epoch| replica.epoch >= *epoch)
+            && floor.is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
     }
 
     fn claim(&self, replica: &ReplicaInfo) -> Claim {
@@ -271,9 +272,8 @@ impl CrashedLog {
 
 impl HeldReplica {
     fn is_from_before_boot(&self) -> bool {
-        self.replica.inherited
-            && self.replica.boot != self.boot
-            && !mutants::END_IGNORES_REBOOT.is_planted()
+        planted::hook!(END_IGNORES_REBOOT => return false);
+        self.replica.inherited && self.replica.boot != self.boot
     }
 }
 
@@ -352,9 +352,9 @@ impl EndFinder {
             let (next, _) = heads.range(replica.segment..).next()?;
             (is_later && self.is_verifiable(held)).then_some((*next, held))
         });
-        if let Some((next, closed)) = overtaking.max_by_key(|(next, _)| *next)
-            && !mutants::END_AT_OVERTAKEN_HEAD.is_planted()
-        {
+        let overtaking = overtaking.max_by_key(|(next, _)| *next);
+        planted::hook!(END_AT_OVERTAKEN_HEAD => let overtaking = None);
+        if let Some((next, closed)) = overtaking {
             // A backup could invent a closed head, so it must match its certificate first.
             if self.facts_of(closed).is_none() {
                 return FinderStep::Read(*closed);
@@ -452,11 +452,8 @@ impl EndFinder {
 
     /// Whether a closed replica is trusted. `None`: it must be read first.
     fn is_intact(&self, dead: &CrashedLog, held: &HeldReplica) -> Option<bool> {
-        if dead.gave_up(held.replica.segment) || mutants::BELIEVE_INVENTORIES.is_planted() {
-            Some(true)
-        } else {
-            self.suspects.is_intact(held)
-        }
+        planted::hook!(BELIEVE_INVENTORIES => return Some(true));
+        if dead.gave_up(held.replica.segment) { Some(true) } else { self.suspects.is_intact(held) }
     }
 
     fn facts_of(&self, held: &HeldReplica) -> Option<&HeadFacts> {
@@ -574,15 +571,14 @@ impl EndFinder {
         if let Some(held) = to_verify.next() {
             return FinderStep::Verify(**held);
         }
-        let missing =
-            if mutants::MISSING_SEGMENT_IGNORED.is_planted() { Vec::new() } else { missing };
+        planted::hook!(MISSING_SEGMENT_IGNORED => let missing = Vec::new());
         let end = last.map_or(LogEnd::NOTHING, |(replica, _)| end_of(replica));
         if missing.is_empty() && no_end.is_none() {
             return FinderStep::Found(found(end, &present));
         }
         // A segment that was given up stays given up, so the new loss must name it too.
-        let forgets = mutants::NAME_WHAT_IS_NEW.is_planted();
-        let given_up = present.iter().filter(|item| dead.gave_up(item.segment) && !forgets);
+        let given_up = Vec::from_iter(present.iter().filter(|item| dead.gave_up(item.segment)));
+        planted::hook!(NAME_WHAT_IS_NEW => let given_up = Vec::new());
         let named = missing.iter().chain(given_up);
         let mut segments: Vec<_> = named.map(|item| item.segment).collect();
         segments.sort_unstable();

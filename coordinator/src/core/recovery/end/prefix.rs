@@ -41,7 +41,6 @@ use super::{
     CrashedBackups, CrashedLog, EndFinder, FinderStep, HeldReplica, PowerCut, UnknownEnd,
     describe_holders, is_certified_head, longest,
 };
-use crate::mutants;
 
 const CUT_SHORT: &str = "a power failure may have lost the latest writes; all earlier ones are \
     there. `ramkeep recovery accept-power-loss` goes on without them";
@@ -65,14 +64,15 @@ impl EndFinder {
         let away = gone.crashed_in.iter().filter(|crashed| **crashed > list);
         let away = away.count();
         // All backups of a later head could be among the absent ones.
-        if away >= usize::from(dead.replicas) && !mutants::PREFIX_WITHOUT_BACKUPS.is_planted() {
+        let may_hide_head = away >= usize::from(dead.replicas);
+        planted::hook!(PREFIX_WITHOUT_BACKUPS => let may_hide_head = false);
+        let may_hide_short_head = gone.may_hold_short_head;
+        planted::hook!(PREFIX_IGNORES_SHORT_HEADS => let may_hide_short_head = false);
+        if may_hide_head || may_hide_short_head {
             return None;
         }
-        if gone.may_hold_short_head && !mutants::PREFIX_IGNORES_SHORT_HEADS.is_planted() {
-            return None;
-        }
-        let floor = dead.floor.filter(|_| !mutants::PREFIX_BELOW_FLOOR.is_planted());
-        let floor = floor.map_or(SegmentId(0), |floor| floor.0);
+        let floor = dead.floor.map_or(SegmentId(0), |floor| floor.0);
+        planted::hook!(PREFIX_BELOW_FLOOR => let floor = SegmentId(0));
         let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
         for held in inventory.iter().filter(|held| held.replica.segment >= floor) {
             if is_certified_head(&held.replica) && self.is_verifiable(held) {
@@ -94,7 +94,8 @@ impl EndFinder {
             let lacks_adopted = loss.as_ref().map_or(dead.keys.adopted.is_some(), |loss| {
                 loss.segments.iter().any(|segment| segment.is_adopted())
             });
-            if lacks_adopted && !mutants::PREFIX_BEFORE_ADOPTION.is_planted() {
+            planted::hook!(PREFIX_BEFORE_ADOPTION => let lacks_adopted = false);
+            if lacks_adopted {
                 return None;
             }
             let is_whole = loss.as_ref().is_some_and(|loss| loss.segments.is_empty());

@@ -44,7 +44,6 @@ use super::text::and_more;
 use crate::limits::{
     MAX_LISTED, NEW_BACKUP_TIMEOUT, RECOVERY_BACKOFF, SHORT_RETRY_DELAY, SILENT_BACKUP_TIMEOUT,
 };
-use crate::mutants;
 
 /// Maximum number of invalid heads from one backup in a search, because a backup may invent any
 /// number. The next search continues after those that failed.
@@ -454,11 +453,8 @@ impl ReplicaRead {
     fn retry(&mut self, now: Micros, wait: Duration) -> ReadProgress {
         self.query.retry_after(now, wait);
         let is_over = now >= *self.fails_since.get_or_insert(now) + SILENT_BACKUP_TIMEOUT;
-        if is_over && !mutants::WAIT_FOR_THE_HEAD.is_planted() {
-            ReadProgress::Withheld
-        } else {
-            ReadProgress::InProgress
-        }
+        planted::hook!(WAIT_FOR_THE_HEAD => let is_over = false);
+        if is_over { ReadProgress::Withheld } else { ReadProgress::InProgress }
     }
 
     fn answered(&mut self, now: Micros, answer: Option<(BackupResponse, Vec<u8>)>) -> ReadProgress {

@@ -18,7 +18,6 @@ use crate::data::{
     CollectionContents, CollectionDamage, CollectionRoot, KeyType, Registration, check_invariants,
     client_key, part_key, part_of, salvage,
 };
-use crate::mutants;
 
 /// A check's finding for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -245,7 +244,8 @@ impl<H: FrontHost> TableCollections<H> {
             let found = transaction.read(table, key).await?;
             let root = found.and_then(|found| CollectionRoot::read(&found.value));
             let is_same = root.is_some_and(|root| root.value() == old);
-            if !is_same && !mutants::REPAIR_OVERWRITES.is_planted() {
+            planted::hook!(REPAIR_OVERWRITES => let is_same = true);
+            if !is_same {
                 return Ok(false);
             }
             if joins {

@@ -17,7 +17,6 @@ use ramkeep_client::{Error, Object, Version};
 use super::TableCollections;
 use crate::core::{FrontHost, HostTransaction};
 use crate::data::{CollectionRoot, GatheredParts, part_key};
-use crate::mutants;
 
 /// Parts that are read in one round trip.
 const READ_BATCH: usize = 256;
@@ -110,7 +109,8 @@ impl<H: FrontHost> TableCollections<H> {
         loop {
             let state = self.pass(key, object, reading, scope).await?;
             let is_damaged = matches!(state, KeyState::Damaged(_));
-            if !is_damaged || mutants::DAMAGE_UNCHECKED.is_planted() {
+            planted::hook!(DAMAGE_UNCHECKED => return Ok(state));
+            if !is_damaged {
                 return Ok(state);
             }
             if reading.fetched.get() >= fetched_before / 2 {

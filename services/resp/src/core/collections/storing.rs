@@ -23,7 +23,6 @@ use crate::core::collector::{GRACE, UNMARKED_TTL, mark};
 use crate::core::garbage::PartRemoval;
 use crate::core::{FrontHost, HostTransaction};
 use crate::data::{CollectionContents, CollectionRoot, Registration, part_key};
-use crate::mutants;
 
 /// How long staged parts survive after their writer's last renewal.
 const LEASE: Duration = Duration::from_secs(600);
@@ -151,7 +150,8 @@ impl<H: FrontHost> TableCollections<H> {
             }
         }
         let is_late = self.host.now().since(staged.renewed) > LEASE / 2;
-        if is_late && !mutants::STORE_WITHOUT_LEASE.is_planted() {
+        planted::hook!(STORE_WITHOUT_LEASE => let is_late = false);
+        if is_late {
             return Err(Error::Timeout { maybe_applied: false });
         }
         staged.renewed = began;

@@ -21,7 +21,6 @@ use crate::core::waiting::wait_for_change;
 use crate::core::{CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, User};
 use crate::data::{CHANNELS, DirectoryBucket, LOG_HEAD, LogEnd};
 use crate::limits::{SUBSCRIPTION_LEASE, TIME_SLICE};
-use crate::mutants;
 
 /// How often the leases in the directory are renewed.
 const RENEW_INTERVAL: Duration = SUBSCRIPTION_LEASE.checked_div(3).expect("the divisor is not 0");
@@ -85,7 +84,9 @@ impl<H: FrontHost> LogFollower<'_, H> {
     /// Changes subscriptions, and writes the directory before it answers them.
     async fn apply(&mut self, changes: Vec<SubscriptionChange>) {
         let mut read = Ok(());
-        if !changes.is_empty() && !mutants::SUBSCRIBE_WITHOUT_READ.is_planted() {
+        let must_catch_up = !changes.is_empty();
+        planted::hook!(SUBSCRIBE_WITHOUT_READ => let must_catch_up = false);
+        if must_catch_up {
             read = self.catch_up().await;
         }
         // The failure has cleared the cached table, so the second try opens or creates the new one.

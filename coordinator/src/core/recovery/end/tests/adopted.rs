@@ -3,7 +3,7 @@
 use super::*;
 
 planted::caught! {
-    mutants::PREFIX_BEFORE_ADOPTION => no_prefix_ends_before_an_adoption_whose_segments_are_missing,
+    crate::mutants::PREFIX_BEFORE_ADOPTION => no_prefix_ends_before_an_adoption_whose_segments_are_missing,
 }
 
 const ADOPTED: SegmentId = SegmentId(SegmentId::ADOPTED.0 + 1);
