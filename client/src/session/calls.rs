@@ -66,7 +66,8 @@ impl OpenCalls {
     #[inline]
     pub(super) fn finish(&mut self, id: CallId) {
         let call = &mut self.all[id.0 as usize];
-        debug_assert!(call.open && call.remaining > 0);
+        assert!(call.open, "a closed call has no operation");
+        assert!(call.remaining > 0, "an operation gets one result");
         call.remaining -= 1;
         if call.remaining == 0 {
             self.waiting -= 1;
@@ -96,7 +97,7 @@ impl OpenCalls {
     #[inline]
     pub(super) fn close(&mut self, call: CallId) {
         let closed = &mut self.all[call.0 as usize];
-        debug_assert!(closed.open);
+        assert!(closed.open, "a call is closed once");
         closed.open = false;
         closed.waker = None;
         if closed.remaining > 0 {

@@ -125,10 +125,8 @@ impl Dispatcher {
         };
         let op = self.slots.begin(call, item, hash, deadline, scan);
         self.wake_bound = self.wake_bound.min(deadline);
-        if let AnyOperation::InterruptibleWait(_) = operation
-            && let Some(slot) = self.slots.get_mut(op)
-        {
-            slot.is_interruptible = true;
+        if let AnyOperation::InterruptibleWait(_) = operation {
+            self.slots.get_mut(op).expect("it has just begun").is_interruptible = true;
         }
         match operation.pause() {
             _ if !cluster.allows(item) => self.await_cluster_version(op, cluster),
@@ -149,10 +147,9 @@ impl Dispatcher {
     ) -> OpId {
         let NewStep { of, hash, lease, deadline } = step;
         let op = self.slots.begin(CallId::default(), item, hash, deadline, None);
-        if let Some(slot) = self.slots.get_mut(op) {
-            slot.step = Some(of);
-            slot.lease = lease;
-        }
+        let slot = self.slots.get_mut(op).expect("it has just begun");
+        slot.step = Some(of);
+        slot.lease = lease;
         self.wake_bound = self.wake_bound.min(deadline);
         self.dispatch(now, op, cluster);
         op
@@ -176,7 +173,7 @@ impl Dispatcher {
         has_capacity
     }
 
-    /// Sets the lease of a step that began without one.
+    /// Sets the lease of a step that began without one, unless the step has reached its deadline meanwhile.
     pub(super) fn bind_step(&mut self, op: OpId, lease: ClientLease) {
         if let Some(slot) = self.slots.get_mut(op) {
             slot.lease = lease;

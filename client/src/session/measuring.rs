@@ -86,12 +86,13 @@ impl Measuring {
     pub(super) fn record(&mut self, step: EndedStep) -> bool {
         let keys = Arc::make_mut(&mut self.commit.prepares.keys);
         keys[usize::from(step.of.index)].before = size_of_answer(step.result);
-        self.left -= 1;
+        self.left = self.left.checked_sub(1).expect("a query gets one result");
         self.left > 0
     }
 
     /// The commit to retry, or the refusal if a retry cannot pass.
     pub(super) fn finish(self) -> Result<RetryableCommit, Error> {
+        assert_eq!(self.left, 0, "all sizes are known");
         let may_pass = self.commit.prepares.shrinks().any(|shrinks| match self.refusal {
             Error::OutOfMemory => shrinks.memory,
             _ => shrinks.table,

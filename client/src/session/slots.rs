@@ -176,7 +176,8 @@ impl Slots {
     ) -> OpId {
         let index = self.free.pop().unwrap_or_else(|| self.grow());
         let slot = &mut self.slots[index as usize];
-        debug_assert!(slot.phase == OperationPhase::Free && slot.owed_by.is_none());
+        assert!(slot.phase == OperationPhase::Free, "a slot has one operation");
+        assert!(slot.owed_by.is_none(), "a wire id is not reused while its answer is owed");
         slot.call = call;
         slot.op = item.op;
         slot.table = item.table;

@@ -238,6 +238,7 @@ impl Fetches {
                 false
             }
             FetchPurpose::Scrub => {
+                assert!(self.is_scrubbing, "a request gets one answer");
                 self.is_scrubbing = false;
                 master.handle_scrubbed(read.as_ref())
             }
@@ -252,7 +253,8 @@ impl Fetches {
             let idle: Vec<ServerId> = calls.outbound().keys().copied().collect();
             for server in idle.into_iter().filter(|server| *server != kept) {
                 // Open requests belong to a recovery that has ended.
-                calls.forget(&server);
+                let open = calls.forget(&server);
+                assert!(!open.contains(&FetchPurpose::Scrub), "a scrub request gets its answer");
                 self.silences.remove(&server);
             }
         }

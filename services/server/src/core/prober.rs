@@ -141,6 +141,8 @@ impl Prober {
         else {
             return;
         };
+        assert!(self.open_probe.is_none(), "at most one probe is in flight");
+        assert_ne!(server, self.me, "a server does not probe itself");
         self.last += 1;
         let number = self.last;
         self.open_probe = Some(OpenProbe { number, server, since: now, renewed: false });

@@ -93,7 +93,12 @@ impl Pulls {
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
-        if let Some((_, pull)) = self.calls.handle_received(connection, envelope) {
+        if let Some((from, pull)) = self.calls.handle_received(connection, envelope) {
+            assert_eq!(
+                self.source,
+                Some((from, pull.id)),
+                "the pulls of an earlier move were lost"
+            );
             self.silence.record_response(now);
             master.handle_pulled(now, &pull, Some(envelope.payload));
         }

@@ -141,6 +141,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Starts to enlist, with the addresses at which this process listens. The first is for
     /// clients.
     pub fn start(&mut self, now: Micros, addresses: Vec<String>) {
+        assert!(matches!(self.phase, ServerPhase::NotStarted), "a server starts once");
         let backup = self.backup.as_ref().map(|backup| backup.lock());
         let name = self.identity.name();
         let published = self.mirror.published();
@@ -439,6 +440,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         match joining::enlist(now, &self.config, self.backup.clone(), response, &self.outbox) {
             Err(end) => self.end(end),
             Ok(enlisted) => {
+                assert!(self.me().is_none(), "a server never changes its id");
                 let server = enlisted.me;
                 self.identity.join(enlisted.cluster);
                 self.identity.set_party(Party::server(server));
@@ -452,6 +454,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     }
 
     fn end(&mut self, end: ServerEnd) {
+        assert!(
+            self.master().is_none_or(|master| master.is_fenced()),
+            "a server that ends serves nothing"
+        );
         self.phase = match std::mem::replace(&mut self.phase, ServerPhase::NotStarted) {
             ServerPhase::Enlisted(enlisted) | ServerPhase::Ended(Some(enlisted)) => {
                 ServerPhase::Ended(Some(enlisted))

@@ -70,7 +70,8 @@ impl QuotaSurveys {
                 awaited.insert(*server);
             }
         }
-        self.open = Some(OpenSurvey { claims, awaited, answers: Vec::new() });
+        let earlier = self.open.replace(OpenSurvey { claims, awaited, answers: Vec::new() });
+        assert!(earlier.is_none(), "at most one survey is open");
         self.end_if_answered(store);
     }
 
