@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::moves::MovedDepartures;
-use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
+use ramkeep_wire::order::{
+    Order, OrderCommand, OrderReply, RecoveredTablet, RecoveryOrder, TabletGrant,
+};
 use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
@@ -40,12 +42,7 @@ impl Master {
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
-            OrderCommand::TakeRecovered(recovered) => {
-                let tables = recovered.iter().map(|tablet| tablet.range.table);
-                let subscriptions = tables.map(|table| MovedDepartures { table, keys: Vec::new() });
-                self.store.keep_departures(subscriptions.collect());
-                self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
-            }
+            OrderCommand::TakeRecovered(recovered) => self.take_recovered(&control, &recovered),
             OrderCommand::Recover(order) => {
                 self.recover(&mut control, order, |_| AttemptInputs::default())
             }
@@ -158,6 +155,13 @@ impl Master {
                 reply => reply,
             },
         }
+    }
+
+    fn take_recovered(&self, control: &ControlPlane, recovered: &[RecoveredTablet]) -> OrderReply {
+        let tables = recovered.iter().map(|tablet| tablet.range.table);
+        let subscriptions = tables.map(|table| MovedDepartures { table, keys: Vec::new() });
+        self.store.keep_departures(subscriptions.collect());
+        self.take_tablets(control, recovered, |some| self.store.take_recovered(some))
     }
 
     /// Takes all tablets in one step, or falls back to taking them one by one.

@@ -151,7 +151,8 @@ impl CopyPace {
 /// How many more messages of paced copies may be sent to backups that are not distant.
 pub(super) fn pieces_allowed(now: Micros, map: &ReplicaMap) -> usize {
     let paced = map.copies().filter(|segment| segment.is_paced());
-    let (mut limit, mut in_flight) = (1, 0);
+    let mut limit = 1;
+    let mut in_flight = 0;
     for replica in paced.flat_map(|segment| &segment.replicas) {
         if !is_stalled(now, replica) && !map.paths.is_distant(replica.backup) {
             limit = map.paths.near_pieces(replica.backup).max(limit);

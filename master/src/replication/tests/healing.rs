@@ -60,6 +60,8 @@ fn assert_copies_in_flight(round_trip_us: u64, expected: usize) {
     world.now = Micros(world.now.0 + round_trip_us);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
+    // The first pump retires the copy, and the second begins another in its place.
+    world.pump();
     world.pump();
     assert_eq!(waiting(&world).len(), expected);
     world.settle();
