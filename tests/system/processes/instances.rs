@@ -58,7 +58,6 @@ fn instances_share_the_memory_are_started_again_and_end_with_their_parent() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_signal_or_a_shutdown_stops_all_instances_and_their_parent() {
     let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

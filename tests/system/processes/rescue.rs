@@ -217,7 +217,6 @@ fn a_rescue_keeps_every_kind_of_decision_although_all_servers_have_restarted() {
 }
 
 #[test]
-#[ignore = "long"]
 fn the_last_server_may_be_restarted_after_a_rescue() {
     let mut stale = StaleCluster::start();
     stale.lose_two_coordinators();

@@ -107,7 +107,6 @@ pub(crate) fn objects(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data() {
     let place = Place::on_disk();
     let mut cluster = place.up(&[]);
@@ -335,7 +334,6 @@ fn lose_backups(cluster: &Cluster, lost: &[&Member], signal: Signal) {
 }
 
 #[test]
-#[ignore = "long"]
 fn shutdown_saves_the_log_of_a_server_without_backups() {
     for signal in [Signal::KILL, Signal::TERM] {
         let place = Place::on_disk();
