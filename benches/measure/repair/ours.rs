@@ -137,7 +137,7 @@ async fn start<'a>(
 fn predict(goal: Goal, share: DataAmount, replicas: u8) -> Duration {
     match goal {
         Goal::Restarted | Goal::HasShareLate => share.move_time(replicas),
-        Goal::Replaced => share.move_time(replicas) + 2 * share.copy_time(),
+        Goal::Replaced => share.move_time(replicas).max(2 * share.copy_time()) + share.copy_time(),
         Goal::HasShare => Duration::ZERO,
         Goal::Copied => RESTART_GRACE + share.replay_time(replicas - 1),
         Goal::ReplacedLate | Goal::Snapshot => 3 * share.copy_time(),

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 /// Time to replay one object.
-const REPLAY_SECONDS_PER_OBJECT: f64 = 2e-6;
+const REPLAY_SECONDS_PER_OBJECT: f64 = 1e-6;
 /// The further time of a move for one object: its source finds it, and later forgets it.
-const SEND_SECONDS_PER_OBJECT: f64 = 2.5e-6;
+const SEND_SECONDS_PER_OBJECT: f64 = 0.9e-6;
 /// Time for each copy of a replayed byte: one in the new log, and one on each backup.
-const REPLAY_SECONDS_PER_BYTE: f64 = 3.5e-9;
+const REPLAY_SECONDS_PER_BYTE: f64 = 1.5e-9;
 /// Time for a byte of a whole segment to be verified, and to reach a disk.
-const COPY_SECONDS_PER_BYTE: f64 = 9e-9;
+const COPY_SECONDS_PER_BYTE: f64 = 6e-9;
 
 /// Some objects, and their bytes in a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
