@@ -271,8 +271,9 @@ impl<S: FrameStore> Backup<S> {
         let mut ack = empty_ack(message.segment, ReplicateStatus::Refused);
         let name = (master, message.segment);
         let fenced = self.masters.is_fenced(master);
-        planted::hook!(HEAR_FENCED => let fenced = false);
-        if fenced {
+        let is_refused = fenced;
+        planted::hook!(HEAR_FENCED => let is_refused = false);
+        if is_refused {
             ack.status = ReplicateStatus::Fenced;
         } else if !self.accepts(master) || !self.well_formed(master, message) {
             if let Some(replica) = self.replicas.current().get(&name) {

@@ -255,8 +255,9 @@ impl Syncing {
             return;
         };
         let is_synced = !waits && segment.is_closed_on_disks(&map.backups);
-        planted::hook!(SURVIVOR_UNSYNCED if segment.is_new_survivor => let is_synced = true);
-        if segment.is_new_survivor && is_synced {
+        let is_safe_survivor = segment.is_new_survivor && is_synced;
+        planted::hook!(SURVIVOR_UNSYNCED => let is_safe_survivor = segment.is_new_survivor);
+        if is_safe_survivor {
             segment.is_new_survivor = false;
             segment.was_synced = true;
             log.survivor_closed(id);
