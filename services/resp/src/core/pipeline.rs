@@ -166,8 +166,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             CommandGroup::Operations(operations) => {
                 let window = window.filter(|_| operations.iter().any(NativeOperation::is_read));
                 let is_one_write = matches!(&operations[..], [only] if !only.is_read());
-                if is_one_write && let Some(short) = self.faster_together(&first, waiting, is_slice)
-                {
+                if is_one_write && let Some(short) = self.faster_together(&first, waiting) {
                     return Box::pin(self.transact_short(first, waiting, short)).await;
                 }
                 let timed = is_one_write.then(|| front.latencies.begin_write(front.host.now()));
@@ -241,11 +240,10 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         &self,
         first: &Step,
         waiting: &VecDeque<ParsedRequest>,
-        is_slice: bool,
     ) -> Option<ShortPipeline> {
         let mut short = ShortPipeline::of(first, waiting)?;
-        short.is_free |= is_slice
-            || self.front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master());
+        short.is_free |=
+            self.front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master());
         let latencies = &self.front.latencies;
         let is_faster = short.is_free
             || (!latencies.has_stalled(self.front.host.now())

@@ -1,12 +1,16 @@
 //! Cuts a pipeline on a spread database into *slices*, which run one after the other without locks.
 //!
 //! One transaction across masters takes two phases and waits for disks. A pipeline needs only its order. So a
-//! slice is a run of `GET`s, or of other commands whose keys share a master:
+//! slice is a run of `GET`s, of plain `SET`s on one master, or of commands on one key:
 //!
 //! ```text
-//!  command   GET GET GET │ SET SET │ SET │ GET │ INCR
-//!  master     A   C   B  │  A   A  │  B  │  A  │  C
+//!  command   GET GET GET │ SET SET │ SET │ INCR │ INCR EXPIRE
+//!  key        a   c   b  │  a   d  │  b  │  d   │  a     a
+//!  master     A   C   B  │  A   A  │  B  │  A   │  A     A
 //! ```
+//!
+//! Commands that read and change several keys share no slice. On hot keys, their commits would conflict with the
+//! single operations of other pipelines.
 
 use std::collections::VecDeque;
 use std::iter::once;
@@ -17,6 +21,38 @@ use ramkeep_wire::ServerId;
 use super::grouping::{LONG_PIPELINE, transaction_len, valid_steps};
 use super::jobs::{ParsedRequest, Step};
 use crate::commands::NativeForm;
+
+/// So many commands hardly have the same master by chance, as the rest of a sliced pipeline may.
+const MIN_ON_ONE_MASTER: usize = 8;
+
+/// What decides the neighbours with which a command shares a slice.
+#[derive(Clone, Copy, Debug)]
+struct SlicedCommand<'a> {
+    key: &'a Bytes,
+    master: ServerId,
+    is_get: bool,
+    is_plain_set: bool,
+}
+
+/// The longest slice with which `commands` can begin.
+fn slice_len(commands: &[SlicedCommand<'_>]) -> usize {
+    let run = |joins: &dyn Fn(&SlicedCommand<'_>) -> bool| {
+        commands.iter().take_while(|it| joins(it)).count()
+    };
+    let gets = run(&|it| it.is_get);
+    let sets = run(&|it| it.is_plain_set && it.master == commands[0].master);
+    run(&|it| it.key == commands[0].key).max(gets).max(sets)
+}
+
+/// Whether a command writes a string, whatever its key has.
+fn is_plain_set(step: &Step) -> bool {
+    let is_expiry = |name: &Bytes| [b"EX", b"PX"].iter().any(|it| name.eq_ignore_ascii_case(*it));
+    match (step.command.native, &step.request[1..]) {
+        (Some(NativeForm::WriteExpiring(_)), _) | (Some(NativeForm::Write), [_, _]) => true,
+        (Some(NativeForm::Write), [_, _, option, _]) => is_expiry(option),
+        _ => false,
+    }
+}
 
 /// The slices of a pipeline that would otherwise be one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +75,23 @@ impl Slices {
         }
         let mut commands = Vec::with_capacity(len);
         for step in once(first).chain(valid_steps(waiting)).take(len) {
-            let is_get = step.command.native == Some(NativeForm::Read);
-            commands.push((is_get, master_of(step.only_key()?)?));
+            let key = step.only_key()?;
+            commands.push(SlicedCommand {
+                key,
+                master: master_of(key)?,
+                is_get: step.command.native == Some(NativeForm::Read),
+                is_plain_set: is_plain_set(step),
+            });
         }
-        if commands.iter().all(|(_, master)| *master == commands[0].1) {
+        if len >= MIN_ON_ONE_MASTER && commands.iter().all(|it| it.master == commands[0].master) {
             return None;
         }
-        let mut slices = commands.chunk_by(|last, next| last == next || (last.0 && next.0));
-        let first = slices.next()?.len();
-        (first < len).then(|| Self { first, count: 1 + slices.count() })
+        let mut lengths = Vec::new();
+        let mut rest = &commands[..];
+        while !rest.is_empty() {
+            rest = &rest[*lengths.push_mut(slice_len(rest))..];
+        }
+        (lengths.len() > 1).then(|| Self { first: lengths[0], count: lengths.len() })
     }
 }
 
@@ -66,12 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_is_a_run_of_gets_or_of_commands_on_one_master() {
+    fn a_slice_is_a_run_of_gets_of_sets_on_one_master_or_of_commands_on_one_key() {
         assert_eq!(
             slices("get a; get c; get b; set a1 1; set a2 1; set b 1; get a; incr c"),
             Some((3, 5))
         );
-        assert_eq!(slices("hset a f 1; incr a2; get a; del b"), Some((2, 3)));
+        assert_eq!(slices("set a1 1 ex 9; setex a2 9 1; set a3 1 nx; del b"), Some((2, 3)));
+        assert_eq!(slices("incr a; expire a 9; incr a2; incr a3"), Some((2, 3)));
+        assert_eq!(slices("get b; get a; set a 1; set a2 1"), Some((2, 2)));
     }
 
     #[test]
@@ -79,7 +125,8 @@ mod tests {
         for pipeline in [
             "set a 1; set b 1; set c 1",
             "get a; get b; get c; get d",
-            "set a 1; get a; incr a2; get a3",
+            "set a 1; get a; incr a; get a",
+            "set a 1; get a; incr a2; get a3; incr a4; incr a5; incr a6; incr a7",
             "set a 1; set b 1; set c 1; mset a 1 b 1",
             "set a 1; set b 1; set c 1; eval script 1 a",
         ] {
