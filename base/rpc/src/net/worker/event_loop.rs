@@ -91,6 +91,8 @@ struct LoopEntry {
     is_ready: bool,
     is_polled: bool,
     is_timed: bool,
+    /// Since when each of its turns has ended with [`NextTurn::At`].
+    timed_since: Option<Micros>,
     is_woken: bool,
     /// Epoll has reported the socket, which has no rings, since the last turn.
     has_event: bool,
@@ -300,6 +302,7 @@ impl EventLoop {
             is_ready: false,
             is_polled: false,
             is_timed: false,
+            timed_since: None,
             is_woken: false,
             has_event: false,
             has_ended: false,
@@ -457,7 +460,8 @@ impl EventLoop {
             return;
         }
         self.first_due = Micros::NEVER;
-        // A source that asks for a time again joins at the end, so the longest wait ends first.
+        // The longest wait ends first, also if a newcomer has slipped in while the others tried again.
+        self.timed.sort_by_key(|key| self.entries[*key].timed_since);
         self.timed.retain(|&key| {
             let entry = &mut self.entries[key];
             match entry.next {
@@ -547,6 +551,8 @@ impl EventLoop {
         }
         entry.is_ready = false;
         entry.empty_polls = 0;
+        let waits = matches!(entry.next, NextTurn::At(_));
+        entry.timed_since = waits.then(|| entry.timed_since.unwrap_or(now));
         if entry.has_ended {
             // The end of a stream gives one event, also if bytes lie before it.
             entry.stream().inspect(|stream| stream.mark_closed());
