@@ -455,7 +455,7 @@ fn lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room() {
 
     let needed = |all: &[_]| machine.backup.memory_needed_to_lend(MASTER, all.iter().copied());
     assert_eq!(needed(&[first, second]), None);
-    assert_eq!(needed(&[first, second, third]), Some(13 * u64::from(SIZE)));
+    assert_eq!(needed(&[first, second, third]), Some(16 * u64::from(SIZE)));
     drop((loan, later));
     assert_eq!(resident_after(&mut machine, 5), 0);
 }

@@ -45,6 +45,8 @@ pub(crate) const IMMEDIATELY: Micros = Micros(0);
 /// every [`UNLENT_DIVISOR`] that are lent.
 const MIN_UNLENT_FRAMES: usize = 8;
 const UNLENT_DIVISOR: usize = 8;
+/// The length of a log under heavy overwrites, in percent of that at rest.
+const OVERWRITTEN_PERCENT: usize = 250;
 
 /// Sync and residency state of a backup's disk.
 #[derive(Clone, Debug)]
@@ -408,12 +410,14 @@ impl Disk {
     }
 
     /// The `--replica-memory` that would do for lending `more` frames, if the present one does not. It leaves
-    /// room for the logs to grow by half.
+    /// room for the dead entries of heavy overwrites.
     pub(crate) fn memory_needed_to_lend(&self, more: usize) -> Option<u64> {
         let with_reserve = |lent: usize| lent + MIN_UNLENT_FRAMES.max(lent / UNLENT_DIVISOR);
         let lent = self.residency.lent().len() + more;
         let is_short = with_reserve(lent) > self.residency.max_resident?;
-        is_short.then(|| with_reserve(lent + lent.div_ceil(2)) as u64 * self.segment_size)
+        is_short.then(|| {
+            with_reserve((lent * OVERWRITTEN_PERCENT).div_ceil(100)) as u64 * self.segment_size
+        })
     }
 
     /// The next frame whose contents should leave RAM.
