@@ -286,7 +286,8 @@ impl ModelCluster {
         }
         // One measure may be uneven for the sake of the others, and a table cannot be divided. So a master
         // may have twice its share of each, and two tables more.
-        let measures: [(fn(&ModelTable) -> u64, u64); 3] =
+        type Measure = fn(&ModelTable) -> u64;
+        let measures: [(Measure, u64); 3] =
             [(|it| it.bytes, 8 * MIB), (|it| it.rate, 10_000), (|_| 1, 2)];
         for (measure, (of, least)) in measures.into_iter().enumerate() {
             let kept =
