@@ -210,7 +210,7 @@ impl ServerArgs {
             _ => 1,
         };
         let [bound, frames] = [bound, frames].map(|size| Size(size.0.saturating_mul(count)));
-        tracing::info!("these settings take at most {bound} of RAM");
+        tracing::info!("these settings take at most {}MiB of RAM", bound.0 >> 20);
         machine::check_capacity(bound, frames, ram.frames_place, &self.data);
         if self.no_backup {
             self.disk.warn_of_no_effect("this server has --no-backup");
@@ -278,6 +278,9 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         return run_server(&ServerArgs { data, ..args.clone() }, output);
     }
     args.check()?;
+    if !args.no_master {
+        instances::warn_of_reserves(args.instances, args.master_memory(), args.segment_size);
+    }
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }

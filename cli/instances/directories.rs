@@ -6,7 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use ramkeep_backup::layout::FRAME_FILE;
+use ramkeep_backup::shell::superblock;
 use ramkeep_command_runtime::Failure;
+use ramkeep_wire::ClusterId;
 
 const PREFIX: &str = "instance-";
 
@@ -14,9 +16,12 @@ pub(crate) fn of_instance(data: &Path, number: u16) -> PathBuf {
     data.join(format!("{PREFIX}{number}"))
 }
 
+/// Frames that have never joined a cluster, as after a failed first start, have no replicas.
 fn has_frames(directory: &Path) -> bool {
+    let is_new =
+        || superblock(directory).is_some_and(|found| found.cluster == ClusterId::default());
     // A file that cannot be examined counts too.
-    directory.is_dir() && directory.join(FRAME_FILE).try_exists().unwrap_or(true)
+    directory.is_dir() && directory.join(FRAME_FILE).try_exists().unwrap_or(true) && !is_new()
 }
 
 /// The numbers of the instances that have left frames.
@@ -53,9 +58,8 @@ pub(crate) fn check(data: &Path, count: u16) -> Result<(), Failure> {
         None => Ok(()),
         Some(last) => Err(Failure::usage(format_args!(
             "{shown} has the frames of {last} instances, not {count}: start with --instances {last}, \
-             `ramkeep drain` the servers with the {} highest ports, stop, remove the folders after \
-             {PREFIX}{count}, and start again",
-            last - count
+             `ramkeep drain` each of its servers but the {count} with the lowest ports (`ramkeep status` \
+             has their ids), stop, remove the folders after {PREFIX}{count}, and start again"
         ))),
     }
 }

@@ -9,11 +9,15 @@ pub(crate) mod supervisor;
 use std::fmt;
 use std::str::FromStr;
 
-use ramkeep_command_runtime::Failure;
+use ramkeep_command_runtime::{Failure, Size};
 use ramkeep_monitor::health::CORES_PER_SERVER;
 use ramkeep_rpc::Address;
 
 const MAX_INSTANCES: u16 = 256;
+/// The segments of a master that hold no data (`docs/sizing.md`).
+const RESERVED_SEGMENTS: u64 = 6;
+/// A cluster that can lose a machine has far more than this part of its memory free.
+const NOTABLE_LOSS_DIVISOR: u64 = 16;
 
 /// Parses `--instances`.
 pub(crate) fn count(text: &str) -> Result<u16, String> {
@@ -23,6 +27,18 @@ pub(crate) fn count(text: &str) -> Result<u16, String> {
     }
     let count = text.parse().ok().filter(|count| (1..=MAX_INSTANCES).contains(count));
     count.ok_or_else(|| format!("write auto, or a number from 1 to {MAX_INSTANCES}"))
+}
+
+/// Warns if the reserves of `count` masters take much of the `memory` that they share.
+pub(crate) fn warn_of_reserves(count: u16, memory: u64, segment_size: u32) {
+    let lost = u64::from(count - 1) * RESERVED_SEGMENTS * u64::from(segment_size);
+    if lost > memory / NOTABLE_LOSS_DIVISOR {
+        tracing::warn!(
+            "{count} instances hold {} less data than one server with this --memory, because each has \
+             its own reserve: raise --memory by as much, or data that has fitted may stay down",
+            Size(lost)
+        );
+    }
 }
 
 /// One of the servers of a parent.

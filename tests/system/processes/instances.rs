@@ -1,5 +1,6 @@
 //! `ramkeep server --instances` runs several servers as one.
 
+use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
@@ -55,6 +56,23 @@ fn instances_share_the_memory_are_started_again_and_end_with_their_parent() {
 
     let fewer = CommandOutput(command(&cluster, data.path(), 2).output().unwrap());
     fewer.assert_failed(2, "has the frames of 3 instances, not 2");
+}
+
+#[test]
+fn a_failed_first_start_leaves_the_count_open_and_small_instances_are_warned_of() {
+    let data = tempfile::tempdir().unwrap();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let start = |instances| {
+        let mut command = ramkeep();
+        command.args(["server", "--memory=192MiB", "--instances", instances, "--listen", &address]);
+        command.args(["--coordinators", &address, "--data"]).arg(data.path());
+        CommandOutput(command.output().unwrap())
+    };
+    let failed = start("3");
+    assert!(failed.stderr().contains("3 instances hold 24MiB less data"), "{failed:?}");
+    let lone = start("1");
+    assert_eq!([failed.code(), lone.code()], [5, 5], "{lone:?}");
 }
 
 #[test]

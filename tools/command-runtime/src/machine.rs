@@ -103,8 +103,10 @@ pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: 
         FramesPlace::Disk(None) => "lower --memory",
     };
     if let Some((limit, whose)) = memory_limit().filter(|(limit, _)| *limit < bound) {
+        // Rounded sizes could look equal.
+        let [bound, limit] = [bound.0.div_ceil(1 << 20), limit.0 >> 20];
         tracing::warn!(
-            "these settings can take {bound} of RAM, but {whose} {limit}, so the system may kill a \
+            "these settings can take {bound}MiB of RAM, but {whose} {limit}MiB, so the system may kill a \
              server that is full or has a burst of requests: {remedy}, or give it more"
         );
     }

@@ -10,7 +10,6 @@ use ramkeep_wire::report::MachineReport;
 use super::finding::{Concern, Finding, Severity};
 use super::thresholds::{CORES_PER_SERVER, MAX_CLOCK_OFFSET};
 use crate::Process;
-use crate::figures::size_text;
 
 /// One process's view of its machine.
 pub struct Machine {
@@ -69,9 +68,9 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
             others => format!("{} with {others} more beside it", all[0].process),
         };
         let text = format!(
-            "{who} can take {} of RAM, but the {whose} {}, so the system may kill a server",
-            size_text(needed),
-            size_text(limit)
+            "{who} can take {}MiB of RAM, but the {whose} {}MiB, so the system may kill a server",
+            needed.div_ceil(1 << 20),
+            limit >> 20
         );
         let remedy =
             "lower --memory or --replica-memory, keep --data out of tmpfs, or give it more";
@@ -162,10 +161,10 @@ mod tests {
         };
         assert_eq!(found(&[(1, 1), (1, 2), (2, 1)]), [""; 0]);
         let cgroup =
-            "server 1 with 1 more beside it can take 6GiB of RAM, but the cgroup allows 4GiB";
+            "server 1 with 1 more beside it can take 6144MiB of RAM, but the cgroup allows 4096MiB";
         assert_eq!(found(&[(1, 1), (1, 1)]), [cgroup]);
         let machine =
-            "server 1 with 2 more beside it can take 9GiB of RAM, but the machine has 8GiB";
+            "server 1 with 2 more beside it can take 9216MiB of RAM, but the machine has 8192MiB";
         assert_eq!(found(&[(1, 1), (1, 2), (1, 3)]), [machine]);
     }
 
