@@ -9,6 +9,9 @@ use crate::core::moves::fills::MasterFill;
 use crate::core::moves::fills::tests::master;
 use crate::state::{grant, width};
 
+/// A figure of a table that the masters share out.
+type Measure = fn(&ModelTable) -> u64;
+
 pub(super) const MIB: u64 = 1 << 20;
 pub(super) const ONE_MASTER: Option<Placement> = Some(Placement::OneMaster);
 
@@ -286,7 +289,6 @@ impl ModelCluster {
         }
         // One measure may be uneven for the sake of the others, and a table cannot be divided. So a master
         // may have twice its share of each, and two tables more.
-        type Measure = fn(&ModelTable) -> u64;
         let measures: [(Measure, u64); 3] =
             [(|it| it.bytes, 8 * MIB), (|it| it.rate, 10_000), (|_| 1, 2)];
         for (measure, (of, least)) in measures.into_iter().enumerate() {
