@@ -145,13 +145,6 @@ impl InvalidRequest {
 }
 
 impl Step {
-    /// The key of a command that is no script, and has exactly one in the selected database.
-    pub(super) fn only_key(&self) -> Option<&Bytes> {
-        let mut keys = self.command.keys_of(&self.request);
-        let key = keys.next().filter(|_| keys.next().is_none());
-        key.filter(|_| !self.is_script() && self.command.database.is_none())
-    }
-
     /// Looks up the command of a request.
     pub fn of(request: Request) -> ParsedRequest {
         match commands::find(&request) {
@@ -192,7 +185,10 @@ impl AtomicJob {
     /// Whether it is a single command on one key, and so no transaction in the eyes of its client.
     pub(super) fn has_one_key(&self) -> bool {
         let [step] = &self.steps[..] else { return false };
-        self.watched.is_empty() && step.only_key().is_some()
+        self.watched.is_empty()
+            && !step.is_script()
+            && step.command.database.is_none()
+            && step.command.keys_of(&step.request).take(2).count() == 1
     }
 
     /// Creates a job of a single command.

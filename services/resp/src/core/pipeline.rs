@@ -78,7 +78,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         }
     }
 
-    /// The slices of a long pipeline, if it has keys on several masters.
+    /// The slices of a pipeline, if it has keys on several masters.
     fn slices(&self, first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<Slices> {
         let databases = &self.front.databases;
         // Operations that may take effect in any order are all sent at once.
@@ -101,11 +101,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
     ) {
         let FrontCore { host, latencies, .. } = &**self.front;
         let began = host.now();
-        // Two phases take at least as long as two slices.
-        if slices.count > 2
-            && !latencies.has_stalled(began)
-            && latencies.choose_transaction(slices.count)
-        {
+        if !latencies.has_stalled(began) && latencies.choose_transaction(slices.count) {
             let _open = latencies.begin(began);
             self.run_first(first, waiting, false).await;
             return latencies.together.record(host.now().since(began));

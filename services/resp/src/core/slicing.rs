@@ -20,7 +20,7 @@ use ramkeep_wire::ServerId;
 
 use super::grouping::{LONG_PIPELINE, transaction_len, valid_steps};
 use super::jobs::{ParsedRequest, Step};
-use crate::commands::NativeForm;
+use crate::commands::{KeyEffect, NativeForm};
 
 /// So many commands hardly have the same master by chance, as the rest of a sliced pipeline may.
 const MIN_ON_ONE_MASTER: usize = 8;
@@ -28,8 +28,8 @@ const MIN_ON_ONE_MASTER: usize = 8;
 /// What decides the neighbours with which a command shares a slice.
 #[derive(Clone, Copy, Debug)]
 struct SlicedCommand<'a> {
-    key: &'a Bytes,
-    master: ServerId,
+    key: Option<&'a Bytes>,
+    master: Option<ServerId>,
     is_get: bool,
     is_plain_set: bool,
 }
@@ -41,7 +41,18 @@ fn slice_len(commands: &[SlicedCommand<'_>]) -> usize {
     };
     let gets = run(&|it| it.is_get);
     let sets = run(&|it| it.is_plain_set && it.master == commands[0].master);
-    run(&|it| it.key == commands[0].key).max(gets).max(sets)
+    let on_key = run(&|it| it.key.is_some() && it.key == commands[0].key);
+    on_key.max(gets).max(sets).max(1)
+}
+
+fn writes(step: &Step) -> bool {
+    step.command.effect != KeyEffect::Reads
+}
+
+/// The key of a command that names exactly one.
+fn only_key(step: &Step) -> Option<&Bytes> {
+    let mut keys = step.command.keys_of(&step.request);
+    keys.next().filter(|_| keys.next().is_none())
 }
 
 /// Whether a command writes a string, whatever its key has.
@@ -63,27 +74,32 @@ pub(super) struct Slices {
 }
 
 impl Slices {
-    /// `None` if the pipeline is short, needs no two phases, or has a command that may need them anyway.
+    /// `None` if one transaction needs no two phases, or saves some.
     pub(super) fn of(
         first: &Step,
         waiting: &VecDeque<ParsedRequest>,
         master_of: impl Fn(&Bytes) -> Option<ServerId>,
     ) -> Option<Self> {
         let len = transaction_len(first, valid_steps(waiting));
-        if len < LONG_PIPELINE {
+        let steps = || once(first).chain(valid_steps(waiting)).take(len);
+        // A short pipeline that begins with an operation runs one by one anyway.
+        let is_short = len < LONG_PIPELINE && first.command.native.is_some();
+        if is_short || !steps().any(writes) {
             return None;
         }
-        let mut commands = Vec::with_capacity(len);
-        for step in once(first).chain(valid_steps(waiting)).take(len) {
-            let key = step.only_key()?;
-            commands.push(SlicedCommand {
+        let sliced = |step| {
+            let key = only_key(step);
+            SlicedCommand {
                 key,
-                master: master_of(key)?,
+                master: key.and_then(&master_of),
                 is_get: step.command.native == Some(NativeForm::Read),
                 is_plain_set: is_plain_set(step),
-            });
-        }
-        if len >= MIN_ON_ONE_MASTER && commands.iter().all(|it| it.master == commands[0].master) {
+            }
+        };
+        let commands = Vec::from_iter(steps().map(sliced));
+        let has_one_master = commands.iter().all(|it| it.master == commands[0].master);
+        let commits = steps().filter(|step| writes(step) && only_key(step).is_none()).count();
+        if (len >= MIN_ON_ONE_MASTER && has_one_master) || commits > 1 {
             return None;
         }
         let mut lengths = Vec::new();
@@ -117,6 +133,8 @@ mod tests {
         );
         assert_eq!(slices("set a1 1 ex 9; setex a2 9 1; set a3 1 nx; del b"), Some((2, 3)));
         assert_eq!(slices("incr a; expire a 9; incr a2; incr a3"), Some((2, 3)));
+        assert_eq!(slices("hset a f 1; hset b f 1"), Some((1, 2)));
+        assert_eq!(slices("mset a 1 b 1; eval script 1 a; eval script 1 b"), Some((1, 3)));
         assert_eq!(slices("get b; get a; set a 1; set a2 1"), Some((2, 2)));
     }
 
@@ -127,8 +145,8 @@ mod tests {
             "get a; get b; get c; get d",
             "set a 1; get a; incr a; get a",
             "set a 1; get a; incr a2; get a3; incr a4; incr a5; incr a6; incr a7",
-            "set a 1; set b 1; set c 1; mset a 1 b 1",
-            "set a 1; set b 1; set c 1; eval script 1 a",
+            "hget a f; hget b f; get c; mget a b",
+            "set a 1; set b 1; mset a 1 c 1; eval script 2 a b",
         ] {
             assert_eq!(slices(pipeline), None, "{pipeline}");
         }
