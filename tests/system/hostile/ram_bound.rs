@@ -28,7 +28,10 @@ use crate::support::StopOnDrop;
 const MIB: u64 = 1 << 20;
 const SERVERS: usize = 4;
 /// The flags of `ramkeep bench` for bursts of large values.
-const LARGE: &str = "--table large --keys 8 --value-size 500000 --clients 200 --seconds 2";
+const LARGE: &str = "--table large --keys 8 --value-size 500000 --seconds 2";
+/// The clients of a burst. An unoptimised server cannot answer more of them within their deadline.
+const CLIENTS: u32 = 200;
+const UNOPTIMISED_CLIENTS: u32 = 40;
 const LARGE_READS: &str = "--no-fill --workload read --depth 16";
 const LARGE_WRITES: &str = "--no-fill --workload write --depth 2";
 /// The connections to one server that stay idle, that never finish a request, and that never read.
@@ -43,10 +46,13 @@ struct LimitedCluster {
     cgroups: Vec<Cgroup>,
     data: TempDir,
     binary: Binary,
+    clients: u32,
 }
 
 impl LimitedCluster {
-    fn start(binary: Binary, memory: u64, bound: u64) -> Self {
+    fn start(is_optimised: bool, memory: u64, bound: u64) -> Self {
+        let binary = if is_optimised { release_binary() } else { binary() };
+        let clients = if is_optimised { CLIENTS } else { UNOPTIMISED_CLIENTS };
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let command = |line: &str, name: &str| {
             let mut command = binary.command();
@@ -68,7 +74,7 @@ impl LimitedCluster {
         let servers = cgroups.iter().enumerate();
         let servers =
             servers.map(|(at, it)| start(it.run(&command(&line, &at.to_string())))).collect();
-        Self { servers, coordinator, cgroups, data, binary }
+        Self { servers, coordinator, cgroups, data, binary, clients }
     }
 
     fn spawn(&self, line: &str) -> Child {
@@ -100,8 +106,13 @@ impl LimitedCluster {
         servers.find(|server| listed.unwrap()["servers"][0] == server.id).unwrap()
     }
 
+    fn burst(&self) -> String {
+        format!("{LARGE} --clients {}", self.clients)
+    }
+
     /// Bursts of clients that work, beside thousands of connections that do not.
     fn burst_beside_a_crowd(&self, large: TableId) {
+        let burst = self.burst();
         let server = self.owner_of("large");
         let from = Party::client(ClientId(900));
         let unfinished = enveloped(Kind::DataRequest, server.party(), from, &vec![0; MAX_PAYLOAD]);
@@ -116,17 +127,18 @@ impl LimitedCluster {
             crowd.iter().rev().take(*count).for_each(|mut it| it.write_all(request).unwrap());
         }
         // This program stops reading from its rings.
-        let mut deaf = self.spawn(&format!("bench {LARGE} {LARGE_READS} --warm-up 60s"));
-        self.bench(&format!("{LARGE} {LARGE_READS} --transport unix"));
+        let mut deaf = self.spawn(&format!("bench {burst} {LARGE_READS} --warm-up 60s"));
+        self.bench(&format!("{burst} {LARGE_READS} --transport unix"));
         suspend(deaf.id().cast_signed());
-        self.bench(&format!("{LARGE} {LARGE_WRITES} --transport tcp"));
+        self.bench(&format!("{burst} {LARGE_WRITES} --transport tcp"));
         deaf.kill().unwrap();
         deaf.wait().unwrap();
     }
 
     fn go_through_bursts(&self, overwrites: &str, large: TableId) {
-        self.bench(&format!("{LARGE} {LARGE_READS} --transport tcp"));
-        self.bench(&format!("{LARGE} {LARGE_WRITES} --transport shm"));
+        let burst = self.burst();
+        self.bench(&format!("{burst} {LARGE_READS} --transport tcp"));
+        self.bench(&format!("{burst} {LARGE_WRITES} --transport shm"));
         thread::scope(|scope| {
             scope.spawn(|| self.bench(&format!("{overwrites} --no-fill")));
             self.json(&format!("snapshot create {}", self.data.path().join("snapshot").display()));
@@ -208,8 +220,7 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
     };
     let bound = settings.bound().next_multiple_of(MIB);
     ramkeep_command_runtime::machine::raise_file_limit().unwrap();
-    let cluster =
-        LimitedCluster::start(chosen.map_or_else(binary, |_| release_binary()), memory, bound);
+    let cluster = LimitedCluster::start(chosen.is_some(), memory, bound);
     cluster.json(&format!("status --wait-whole --servers {SERVERS}"));
     let doctor = cluster.spawn("doctor").wait_with_output().unwrap();
     assert!(!CommandOutput(doctor).stdout().contains("the cgroup allows"));
