@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use ramkeep_backup::layout::Geometry;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
 use ramkeep_cluster::Binary;
 use ramkeep_cluster::blocking::Supervised;
@@ -155,6 +156,12 @@ impl LimitedCluster {
     }
 }
 
+/// The bytes of a server's default frames, with their headers.
+fn default_frames(memory: u64, segment_size: u64) -> u64 {
+    let frames = 4 * memory / segment_size;
+    Geometry::new(frames as u32, segment_size as u32).unwrap().file_len() as u64
+}
+
 /// What a standby needs for a log of any length.
 fn replica_memory(memory: u64) -> u64 {
     memory / 8 * 9 + 16 * MIB
@@ -175,7 +182,7 @@ fn fill(table: &BlockingTable, keys: u64) {
 fn the_manual_and_the_manifests_have_the_bound() {
     let bound = |memory: u64, segment_size: u64, frames_place, has_tls| {
         let [memory, segment_size] = [memory * MIB, segment_size * MIB];
-        let frames = 4 * memory;
+        let frames = default_frames(memory, segment_size);
         let settings = ServerRam {
             memory,
             segment_size,
@@ -212,7 +219,7 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
     let settings = ServerRam {
         memory,
         segment_size: 2 * MIB,
-        frames: 4 * memory,
+        frames: default_frames(memory, 2 * MIB),
         frames_place: FramesPlace::Disk(Some(replica_memory(memory))),
         workers: 1,
         listeners: 1,
