@@ -1,6 +1,6 @@
-//! The memory that a listener may leave in the rings and Unix sockets of its clients.
+//! The memory that a listener may leave in the rings and sockets of its clients.
 //!
-//! Replies that a local client has not read lie there, and count as the server's memory. So a stream has a
+//! Replies that a client has not read lie there, and count as the server's memory. So a stream has a
 //! few KiB of its own, and more only while it holds a share of this budget.
 
 use std::sync::Arc;

@@ -27,15 +27,13 @@ use crate::net::platform::stream::PortableStream;
 use crate::net::polling::PollMode;
 use crate::net::polling::poller::Poller;
 use crate::net::transport::budget::BufferBudget;
-use crate::net::transport::send_buffer::SendBuffer;
+use crate::net::transport::send_buffer::{SendBuffer, SocketKind};
 use crate::net::transport::shm::ShmStream;
 use crate::net::transport::watched::WatchedSocket;
 use crate::net::transport::{Transferred, Transport, configure_tcp};
 
 /// The send buffer size of a Unix socket. The system may cap it.
 const SOCKET_BUFFER: usize = 1 << 20;
-/// The unsent bytes at which a client's TCP socket takes no more. The rest stays where it is counted.
-const TCP_UNSENT: u32 = 16 << 10;
 
 /// A TCP connection is closed when its peer acknowledges or reads nothing for this long. After a
 /// cut has healed, a new connection is up within a second. The old one would wait up to two minutes
@@ -70,7 +68,7 @@ pub(crate) struct Stream {
     /// The process at the other end of a Unix socket, as the kernel named it. It is read while tokio
     /// has the socket: rustix cannot represent a peer whose pid is outside this PID namespace.
     peer: Option<UCred>,
-    /// Only for a client's Unix socket.
+    /// Only for a client's socket.
     send_buffer: OnceLock<SendBuffer>,
 }
 
@@ -157,15 +155,13 @@ impl Stream {
 
     /// Limits the bytes that a client which reads nothing can leave in this stream.
     pub(crate) fn confine(&self, budget: &BufferBudget) {
-        match &self.medium {
-            Medium::Shm(rings, _) => rings.confine(budget),
-            // A socket that refuses this is closed already.
-            Medium::Tcp(_) => drop(SockRef::from(&self.fd()).set_tcp_notsent_lowat(TCP_UNSENT)),
-            Medium::Unix(_) => {
-                self.send_buffer.get_or_init(|| SendBuffer::new(self.fd(), budget));
-            }
-            Medium::Portable(_) => {}
-        }
+        let kind = match &self.medium {
+            Medium::Shm(rings, _) => return rings.confine(budget),
+            Medium::Portable(_) => return,
+            Medium::Tcp(_) => SocketKind::Tcp,
+            Medium::Unix(_) => SocketKind::Unix,
+        };
+        self.send_buffer.get_or_init(|| SendBuffer::new(self.fd(), kind, budget));
     }
 
     /// Gives back the stream's shares of that budget, if its peer has read all.
@@ -261,7 +257,7 @@ impl Stream {
             Medium::Portable(stream) => stream.send(bytes),
             _ => nonblocking(|| rustix::net::send(self.fd(), bytes, flags)).inspect(|moved| {
                 if *moved != Transferred::Bytes(bytes.len()) {
-                    self.send_buffer.get().inspect(|buffer| buffer.enlarge(self.fd()));
+                    self.send_buffer.get().inspect(|buffer| buffer.enlarge(self.fd(), bytes.len()));
                 }
             }),
         }
