@@ -5,15 +5,12 @@ use std::path::Path;
 use ramkeep_benches::cluster::{run, run_with};
 use ramkeep_benches::{BenchResult, figure, median, median_run, print_head, range};
 
-use crate::compare::tables::RowRuns;
-
 pub(crate) fn recovery(folder: &Path) -> BenchResult<()> {
     let drill = "drill crash --servers 3 --size 128MiB --value-size 100 --svg";
     let picture = |round| folder.join(format!("crash_{round}.svg"));
     let mut runs = Vec::new();
     for round in 0..3 {
         let run = runs.push_mut(run_with(drill, &[picture(round)])?);
-        run["name"] = "ramkeep".into();
         run["round"] = round.into();
     }
     let shown = figure(median_run(runs.iter(), "/unavailable_ms"), "/round");
@@ -23,7 +20,7 @@ pub(crate) fn recovery(folder: &Path) -> BenchResult<()> {
     let range = range(&outage, 2);
     print_head("outage, s | range, s | until whole, s");
     println!("| {:.2} | {range} | {:.1} |", median(outage), median(whole));
-    RowRuns { name: "crash".to_owned(), runs }.save(folder)
+    Ok(())
 }
 
 pub(crate) fn machines() -> BenchResult<()> {

@@ -33,9 +33,13 @@ pub(super) fn throughput(turn: &mut StoreTurn) -> BenchResult<()> {
     large_writes(turn, "1,000 bytes", 64)?;
     start_with(turn, 2_000, 128 << 10)?;
     large_writes(turn, "128 KiB", 4)?;
-    start_with(turn, 50, 1 << 20)?;
-    turn.measure("read 1 MiB, 1 x 4", "--workload read --depth 4 --seconds 2")?;
+    large_reads(turn)?;
     large_table(turn)
+}
+
+pub(super) fn large_reads(turn: &mut StoreTurn) -> BenchResult<()> {
+    start_with(turn, 50, 1 << 20)?;
+    turn.measure("read 1 MiB, 1 x 4", "--workload read --depth 4 --seconds 2")
 }
 
 /// A table of the size that real data has. By default it spreads.

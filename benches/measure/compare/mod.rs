@@ -42,6 +42,8 @@ pub(crate) struct CompareArgs {
 #[value(rename_all = "snake_case")]
 enum ComparePart {
     Throughput,
+    /// The last row but one of `throughput`
+    LargeReads,
     /// The last row of `throughput`
     LargeTable,
     FrontThroughput,
@@ -58,6 +60,7 @@ pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
     let (all, load): (&[_], fn(&mut StoreTurn) -> _) = match args.part {
         Throughput => (&[Valkey, Ramkeep, Redis, Spread, RedisCluster], loads::throughput),
         FrontThroughput => (&[Valkey, Front, Redis, SpreadFront, Echo], loads::front_throughput),
+        LargeReads => (&[Valkey, Ramkeep, Redis, Spread], loads::large_reads),
         LargeTable => (&[Valkey, Ramkeep, Redis], loads::large_table),
         Pipelines => (&[Front, SpreadFront, UnorderedFront], loads::pipelines),
         Scaling => (&[Redis, Ramkeep, Spread, SpreadOnSix, RedisCluster], loads::scaling),
@@ -80,6 +83,7 @@ pub(crate) fn run(args: &CompareArgs) -> BenchResult<()> {
         Throughput => tables::throughput(&rows),
         FrontThroughput => tables::closed_loops(&rows, &[Front, SpreadFront]),
         Transactions => tables::closed_loops(&rows, &[Ramkeep, Spread, Front]),
+        LargeReads => tables::closed_loops(&rows, &[Ramkeep, Spread]),
         LargeTable => tables::closed_loops(&rows, &[Ramkeep]),
         Pipelines | Scaling => tables::side_by_side(&rows, stores),
         Rates => tables::rates(&rows),

@@ -166,16 +166,16 @@ fn median_sweep(rounds: &[&Value]) -> Value {
 
 /// Prints the opening table from the runs that `benches/figures` has saved in this folder.
 pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
-    let paced = RowRuns::read(folder, "rates/1,000")?;
-    let full = RowRuns::read(folder, "throughput/A, 50 x 16")?;
-    let crash = RowRuns::read(folder, "crash")?;
-    let lines = [Ramkeep, Redis, Valkey].map(|store| {
-        let rate = short(full.median(store, THROUGHPUT));
-        let outage = cell(crash.median(store, "/unavailable_ms") / 1e3, 2);
-        (store.name(), format!("{} | {rate} | {outage}", paced.latencies(store, &["p50", "p99"])))
+    let small = RowRuns::read(folder, "throughput/A, 50 x 16")?;
+    let large = RowRuns::read(folder, "throughput/A, 50 x 16, 4 million keys")?;
+    let tables = [("300,000 keys, on one server", small), ("4 million keys, on all three", large)];
+    let lines = tables.map(|(label, row)| {
+        let rates = each(&[Ramkeep, Redis], |store| short(row.median(store, THROUGHPUT)));
+        let tails = each(&[Ramkeep, Redis], |store| cell(row.median(store, P99[1]) / 1e3, 1));
+        (label, format!("{rates} | {tails}"))
     });
-    let head = "store | read p50, us | read p99, us | write p50, us | write p99, us";
-    print_table(&format!("{head} | throughput, op/s | outage after a crash, s"), lines);
+    let head = "Ramkeep, op/s | Redis, op/s | Ramkeep's write p99, ms | Redis's write p99, ms";
+    print_table(&format!("table | {head}"), lines);
     Ok(())
 }
 
