@@ -21,6 +21,7 @@ impl Master {
             // During a recovery, only a standby that lacks memory gives ranges away.
             target.is_drain = control.list.draining.contains(&current.from)
                 || control.replication.map.awaits_recovery();
+            target.set_shares_cores(control.replication.map.may_share_cores(current.from));
         }
         reply
     }

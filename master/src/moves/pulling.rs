@@ -64,6 +64,8 @@ pub(super) struct Puller {
     has_gap: bool,
     has_all: bool,
     resume_at: Micros,
+    /// Whether the source may run on this machine. If it is near, it then gets one pull at a time.
+    pub(super) shares_cores: bool,
 }
 
 impl Puller {
@@ -79,6 +81,7 @@ impl Puller {
             has_gap: false,
             has_all: false,
             resume_at: Micros(0),
+            shares_cores: false,
         }
     }
 
@@ -94,7 +97,7 @@ impl Puller {
         if !has_windows || self.has_gap || self.received == 0 {
             return self.sent.is_empty() && self.backlog <= reserve;
         } else if self.is_near() {
-            let has_room = self.sent.len() + self.arrived.len() < NEAR_PULLS;
+            let has_room = !self.shares_cores && self.sent.len() + self.arrived.len() < NEAR_PULLS;
             return has_room || (self.sent.is_empty() && self.backlog <= reserve);
         }
         let used = self.in_flight + self.backlog.saturating_sub(reserve);
@@ -203,6 +206,15 @@ mod tests {
             assert_eq!(pulls.len(), expected);
             let requested = pulls[0].window.map(|window| window.bytes as usize);
             assert_eq!(requested, has_windows.then_some(PART_BYTES));
+        }
+    }
+
+    #[test]
+    fn a_source_on_the_same_machine_gets_one_pull_unless_it_is_far() {
+        for (round_trip, expected) in [(NEAR_RTT / 2, 1), (FAR, MAX_PULLS)] {
+            let (mut puller, now) = after(50, round_trip, true);
+            puller.shares_cores = true;
+            assert_eq!(due_pulls(&mut puller, now, true).len(), expected);
         }
     }
 

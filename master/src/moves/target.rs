@@ -160,6 +160,10 @@ impl Target {
         (!self.is_over()).then_some(self.next_check)
     }
 
+    pub(crate) fn set_shares_cores(&mut self, shares_cores: bool) {
+        self.puller.shares_cores = shares_cores;
+    }
+
     pub(crate) fn is_pull_due(&self, now: Micros, has_windows: bool) -> bool {
         matches!(self.step, TargetStep::Waiting | TargetStep::Replaying { .. })
             && self.puller.is_due(now, has_windows, self.pace.reserve())

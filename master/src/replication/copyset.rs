@@ -183,7 +183,7 @@ impl Copyset {
         copies.filter(|other| self.share_a_domain(server, *other)).count()
     }
 
-    fn share_a_domain(&self, left: ServerId, right: ServerId) -> bool {
+    pub(super) fn share_a_domain(&self, left: ServerId, right: ServerId) -> bool {
         let domain = |server| {
             if server == self.me { self.own } else { self.live.get(&server).copied().flatten() }
         };

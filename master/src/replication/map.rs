@@ -52,7 +52,7 @@ pub(crate) struct ReplicaMap {
     pub(super) pumped: Micros,
     /// Since when a crashed master awaits recovery, if one does.
     recovering_since: Option<Micros>,
-    /// The newest backup that has been listed, and whether it has joined during that recovery.
+    /// The newest backup that has been listed, and whether one of another machine has joined during that recovery.
     newest_backup: ServerId,
     has_successor: bool,
 }
@@ -269,14 +269,22 @@ impl ReplicaMap {
         self.has_successor &= any;
     }
 
+    /// Whether a server may run on this machine. Work on both at once then ends hardly sooner, and takes all
+    /// cores from the clients.
+    pub(crate) fn may_share_cores(&self, server: ServerId) -> bool {
+        self.backups.copyset.share_a_domain(self.config.me, server)
+    }
+
     /// Takes the highest id among the backups of a new server list.
     pub(super) fn set_newest_backup(&mut self, newest: ServerId) {
-        self.has_successor |= newest > self.newest_backup && self.awaits_recovery();
+        self.has_successor |=
+            newest > self.newest_backup && self.awaits_recovery() && !self.may_share_cores(newest);
         self.newest_backup = self.newest_backup.max(newest);
     }
 
     /// Whether paced copies wait for a recovery, or for the crashed server to return with its replicas. Once
-    /// a server has come in its place, they do not: the recovery then lasts until that one has its tablets.
+    /// a server of another machine has come in its place, they do not: the recovery then lasts until that one
+    /// has its tablets.
     pub(super) fn does_healing_wait(&self) -> bool {
         self.is_recovering() && !self.has_successor
     }

@@ -13,10 +13,11 @@ impl Replication {
         self.map.target.take_list(self.map.config.me, list);
         self.links.copyset_changed();
         let backups = Vec::from_iter(backups);
-        self.map.set_newest_backup(backups.iter().copied().max().unwrap_or(ServerId(0)));
+        let newest = backups.iter().copied().max().unwrap_or(ServerId(0));
         if self.map.backups.copyset.take_list(backups.into_iter(), &list.domains, &list.draining) {
             self.spreading.examine_all(&self.map);
         }
+        self.map.set_newest_backup(newest);
         self.newcomers.take_members(&mut self.map, list.is_balancing);
     }
 
