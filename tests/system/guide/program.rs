@@ -1,14 +1,10 @@
 //! The program of `README.md`.
 
-use ramkeep_client::{Client, Error, Reject};
-
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Error> {
-    let client = Client::from_env().await?; // finds `ramkeep up`
+async fn main() -> Result<(), ramkeep_client::Error> {
+    let client = ramkeep_client::Client::from_env().await?; // finds that cluster
     let flights = client.create_table("flights").await?;
-    let version = flights.write("LH400", "on time").await?;
-    let swap = Reject::unless_version(version);
-    flights.write_with("LH400", "delayed", swap).await?;
+    flights.write("LH400", "on time").await?;
     println!("{:?}", flights.read("LH400").await?);
 
     let rebook = client.transact(async |tx| {
@@ -19,6 +15,6 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-pub(crate) fn run() -> Result<(), Error> {
+pub(crate) fn run() -> Result<(), ramkeep_client::Error> {
     main()
 }
