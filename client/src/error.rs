@@ -171,7 +171,8 @@ pub enum Error {
     #[error("this client belongs to the parent process; connect again after a fork")]
     Forked,
     /// A value is not JSON of the requested type, or cannot be encoded; nothing was changed. The field
-    /// names the key. `Display` shows only its start, because a key may be a secret such as a session's id.
+    /// has up to 100 bytes of the key. `Display` shows only eight characters, because a key may be a secret
+    /// such as a session's id.
     #[error("the value does not fit its type: {}", with_short_key(.0))]
     Json(String),
     /// The text is not a valid position, or the position belongs to another range.

@@ -63,9 +63,28 @@
 //! On Linux, a call that is alone polls the socket itself, so one read at a time costs little more than a bare
 //! echo over the same socket. That holds on every runtime, and for `blocking`. Polling delays the
 //! thread's other tasks and timers by about 250 microseconds at a time. `Builder` sets the poll mode.
+//! With `PollMode::Always`, calls after a pause poll too, which takes about twice the CPU time.
 //!
 //! Calls that overlap sleep, and a background task sends them in batches. No call depends on another
 //! call's future, so a program may leave futures unpolled, as `buffered` and `select!` do.
+//!
+//! # On macOS and Windows
+//! The client uses tokio's TCP there, and never polls. On Windows it does not check who may read the key's file. On
+//! Linux, it closes a connection whose data stays unacknowledged for 3 s. Elsewhere it waits for the system's own
+//! TCP timeout, or until the cluster replaces that server.
+//!
+//! # Traces
+//! Each call runs in a [tracing](https://docs.rs/tracing) span with level DEBUG and the target `ramkeep_client`, as a
+//! child of the caller's span. The spans are `operation`, `coordinator_request` and `commit`. They contain no keys
+//! or values.
+//!
+//! | field | value |
+//! |---|---|
+//! | `op`, `count` | the kind of an operation, and the number of keys |
+//! | `table`, `table_name` | the table's id and its name; a commit has only the names |
+//! | `outcome` | `Ok`, or the name of the first error; `Retried` for a merged commit that runs again; absent if the call was cancelled |
+//!
+//! A lost lock or membership is logged with level WARN, and a lost connection with INFO.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 

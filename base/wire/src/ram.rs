@@ -31,7 +31,7 @@ pub struct RamLimits {
     pub replies: usize,
     /// Its requests that are incomplete or not handled yet. Above this, large ones wait.
     pub requests: usize,
-    /// The rings and Unix sockets of its local clients. Further clients get small buffers.
+    /// The rings and sockets of its clients. Further clients get small buffers.
     pub local_buffers: usize,
     /// The waits for changes. Each counts with its key and about 200 bytes. Above this, clients poll.
     pub waits: usize,

@@ -26,7 +26,7 @@ use crate::transaction::CommitKind;
 /// work, unless it has no turn for it in two seconds.
 ///
 /// A client belongs to the process that connected it. In a forked child its calls fail with
-/// [`Error::Forked`], and dropping it does nothing.
+/// [`Error::Forked`], and dropping it does nothing. It detects only forks that use the C library's `fork`.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shards: Arc<Shards>,

@@ -94,7 +94,10 @@ impl Transaction {
     /// changes nothing after the next one has begun.
     ///
     /// The lock's key counts as a key that the transaction reads. It causes no conflicts: when many
-    /// transactions require one lock, the client merges their commits.
+    /// transactions require one lock, the client merges their commits. These take turns with the guard's
+    /// `set_value`, in the order of the calls, and `release` waits for none. A master that is down delays the
+    /// commits that have a key on it, and through them the lock's values and renewals. A table that moves during a
+    /// commit of tens of thousands of keys pauses for longer than usual.
     pub fn require_lock(&mut self, guard: &LockGuard) {
         if guard.process.is_inherited() {
             self.runner.attempt.refuse(Error::Forked);
@@ -264,6 +267,9 @@ impl Transaction {
 
     /// Makes all changes durable, if nothing that was read has changed. Without changes it only checks
     /// that.
+    ///
+    /// A transaction that adds no data in total may use 1/256 of a full master's memory, or at least 512 KiB.
+    /// Likewise, a quota admits a transaction that adds no data to that table.
     ///
     /// # Errors
     /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::NeedsUpgrade`], [`Error::LockLost`],

@@ -18,6 +18,9 @@ use crate::{Error, Member};
 ///
 /// Its keys begin with its name and a zero byte. Members need the rights to read and to write, and watchers the
 /// right to read.
+///
+/// A table with an eviction policy can evict a member, which is then [lost](Membership::lost). After a power failure,
+/// a member that had just joined can be missing from the list for its time to live, and at most a minute.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub(super) table: Table,

@@ -25,6 +25,9 @@ pub struct TypedObject<T> {
 ///
 /// Each method has the effect, the errors and the cancel safety of the one of [`Table`] that it names. It also
 /// fails with [`Error::Json`] if a value cannot be encoded or decoded. That error names the table and the key.
+///
+/// JSON has only one `null`, so `Some(None)` reads back as `None`. A NaN, an infinity and more than 127 levels are
+/// refused.
 pub struct TypedTable<T> {
     pub(super) table: Table,
     values: PhantomData<fn(T) -> T>,

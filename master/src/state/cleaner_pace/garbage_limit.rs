@@ -22,7 +22,8 @@
 //! or with `--prefault`.
 //!
 //! Under heavy writes, copying costs more than RAM. The last two limits then rise to 11/8 and 3/2 of
-//! the live bytes, as far as the backups have room.
+//! the live bytes, as far as the backups have room. Half of their minimums would save a sixth of the RAM, and
+//! cost about a twentieth of the throughput.
 //!
 //! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
 //! load falls. Writes count as paused after a second without any, or after a minute below 1/64 of a
