@@ -86,19 +86,6 @@ fn everything_killed_at_once_comes_back_with_nothing_lost() {
 
 #[test]
 #[ignore = "slow"]
-fn a_server_that_was_stopped_beyond_its_lease_serves_nothing_when_it_wakes() {
-    let report = drill(&["pause", "--seconds", "0"]);
-    assert_eq!(report["drill"], "pause");
-    assert_none(&report, &["answers_after_fence"]);
-    assert_none(&report, &["tablets_down"]);
-    assert!(report["detect_ms"].as_f64() > Some(0.0), "{report}");
-    let old = report["server"].as_u64();
-    let new = report["came_back_as"].as_u64();
-    assert!(new > old, "it is a new server: {report}");
-}
-
-#[test]
-#[ignore = "slow"]
 fn without_any_coordinator_reads_and_writes_go_on_and_afterwards_all_else_does() {
     let report = drill(&["outage", "--seconds", "5"]);
     assert_eq!(report["drill"], "outage");
@@ -106,16 +93,6 @@ fn without_any_coordinator_reads_and_writes_go_on_and_afterwards_all_else_does()
     for field in ["leader_ms", "enlist_ms", "create_ms", "epoch_change_ms"] {
         assert!(report[field].as_f64() > Some(0.0), "{field} of {report}");
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_coordinator_that_lost_its_disk_votes_only_after_it_is_a_new_member() {
-    let report = drill(&["rejoin"]);
-    assert_eq!(report["drill"], "rejoin");
-    assert_none(&report, &["leaders_elected_by_it"]);
-    assert_none(&report, &METADATA);
-    assert_some(&report, &["tables"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, await_that, run};
+use crate::harness::{Cluster, await_that};
 
 fn with_table() -> Cluster {
     let cluster = Cluster::start(&[]);
@@ -60,14 +60,4 @@ fn servers_remove_expired_objects_that_nobody_reads() {
     await_that("the object is counted", || objects() == 1);
     cluster.json(&["expire", "t", "k", "10ms"]);
     await_that("the object is removed", || objects() == 0);
-}
-
-#[test]
-#[ignore = "long"]
-fn no_expired_object_is_seen_and_no_living_one_lost_when_a_server_is_killed() {
-    let report = run(&["drill", "expiry", "--for", "1s", "--size", "2MiB", "--json"]).json();
-    assert_eq!(report["passed"], true);
-    for field in ["servers_killed", "living_reads", "objects_expired"] {
-        assert!(report[field].as_u64() > Some(0), "{field} of {report}");
-    }
 }

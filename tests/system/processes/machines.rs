@@ -29,7 +29,6 @@ fn two_of_three_servers_write_and_tell_that_copies_are_missing() {
 }
 
 #[test]
-#[ignore = "long"]
 fn explicit_replicas_are_strict_until_an_operator_lowers_the_minimum() {
     let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1", "--replicas", "2"]);
     assert_eq!(cluster.json(&["min-replicas"]), json!({ "replicas": 2, "min_replicas": 2 }));

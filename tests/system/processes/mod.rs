@@ -44,6 +44,7 @@ mod restoring;
 mod rights;
 mod serving;
 mod settings;
+mod smallest_drills;
 mod standbys;
 mod starting;
 pub(crate) mod stopping;

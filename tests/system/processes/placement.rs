@@ -135,7 +135,6 @@ fn new_tables_lie_on_one_master_each_and_use_all_masters() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_table_is_spread_and_gathered_on_request() {
     let (cluster, client) = start(3, SMALL_MEMORY);
     client.create_spread_table("wide").unwrap();

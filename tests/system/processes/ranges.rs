@@ -45,7 +45,6 @@ fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Re
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     let cluster = Cluster::start(&["--coordinators", "1"]);
     let place = tempfile::tempdir().unwrap();

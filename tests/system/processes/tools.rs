@@ -118,7 +118,6 @@ fn a_sweep_outlasts_a_stall_and_keeps_its_steps_when_it_is_interrupted() {
 }
 
 #[test]
-#[ignore = "long"]
 fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
     let (cluster, front) = cluster_without_failover();
     let directory = tempfile::tempdir().unwrap();

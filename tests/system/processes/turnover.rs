@@ -59,7 +59,6 @@ fn a_further_coordinator_is_told_why_it_has_no_vote() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_restarted_server_finds_coordinators_that_were_all_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&["--servers=1", "--replicas=0"]);

@@ -1,11 +1,20 @@
-//! Commands run once while servers die.
+//! Commands run once while servers and fronts die.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 
-use super::support::{connect, front};
+use super::support::{cluster, connect, front};
 use crate::harness::{Cluster, await_that};
 use crate::support::StopOnDrop;
+
+#[test]
+fn a_killed_front_loses_nothing_that_it_has_acknowledged() {
+    let (cluster, address) = cluster();
+    let other = front(&cluster, &[]);
+    assert_eq!(connect(&address).ask("SET a 1; RPUSH jobs x y"), "+OK; :2");
+    cluster.of_role("resp")[0].kill();
+    assert_eq!(connect(&other.member.address).ask("INCR a; LLEN jobs"), ":2; :2");
+}
 
 #[test]
 #[ignore = "long"]

@@ -99,6 +99,7 @@ fn no_expiry_is_lost_when_its_master_stops_or_was_killed_before() {
         if signal == Signal::KILL {
             suspend(master.pid);
         }
+        // Only time brings the keys to their deadlines. The check holds however many have passed.
         std::thread::sleep(Duration::from_millis(1_700));
         send(master.pid, signal);
         assert_each_expires_once(&mut redis, &mut listener, KEYS);
