@@ -171,10 +171,12 @@ pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
     let tables = [("300,000 keys, on one server", small), ("4 million keys, on all three", large)];
     let lines = tables.map(|(label, row)| {
         let rates = each(&[Ramkeep, Redis], |store| short(row.median(store, THROUGHPUT)));
-        let tails = each(&[Ramkeep, Redis], |store| cell(row.median(store, P99[1]) / 1e3, 1));
+        let tails = each(&[Ramkeep, Redis], |store| {
+            P99.map(|path| cell(row.median(store, path) / 1e3, 1)).join(" / ")
+        });
         (label, format!("{rates} | {tails}"))
     });
-    let head = "Ramkeep, op/s | Redis, op/s | Ramkeep's write p99, ms | Redis's write p99, ms";
+    let head = "Ramkeep, op/s | Redis, op/s | Ramkeep's p99, read / write, ms | Redis's";
     print_table(&format!("table | {head}"), lines);
     Ok(())
 }
