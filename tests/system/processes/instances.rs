@@ -91,8 +91,9 @@ fn a_signal_or_a_shutdown_stops_all_instances_and_their_parent() {
     }
 }
 
+/// The cold start must end within the clients' deadline, so this test needs the cores for itself.
 #[test]
-#[ignore = "long"]
+#[ignore = "slow"]
 fn machines_with_instances_lose_nothing_in_a_kill_a_restart_and_a_cold_start() {
     let report =
         passing_drill(&binary(), &["machine", "--instances=2", "--memory=64MiB", "--fill=0.2"]);
