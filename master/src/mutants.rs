@@ -139,6 +139,8 @@ planted::mutants! {
     MEASURE_ONE_PASS = "measure-one-pass",
     /// Recovery master: a batch that has waited begins again.
     REPLAY_REPEATS_BATCH = "replay-repeats-batch",
+    /// Recovery master: a replay without memory waits for moves, which wait for the recovery.
+    REPLAY_AWAITS_MOVES = "replay-awaits-moves",
     /// Recovery master: entries before the takeover are replayed.
     REPLAY_IGNORES_TAKEOVER = "replay-ignores-takeover",
     /// Recovery master: a dropped table ends the replay of others.

@@ -57,7 +57,10 @@ fn options(seed: u64, switches: &[String]) -> Options {
     let mut options = Options::of(seed);
     for switch in switches {
         match switch.as_str() {
+            "drawn" => options = options.with_drawn_switches(),
             "fronts" => options.fronts = true,
+            "moves" => options.moves = true,
+            "standbys" => options.standbys = true,
             "power" => options.power = true,
             "snapshots" => options.snapshots = true,
             "transactions" => options.transactions = true,

@@ -62,6 +62,15 @@ impl Writer {
         RefusedOp(if is_temporary { Status::RetryLater } else { Status::OutOfMemory })
     }
 
+    /// The same for a replay, which must not wait for a move: none begins while a table is recovered, and a
+    /// master takes part in one at a time. After a failure, the leader chooses another master.
+    #[cold]
+    pub(crate) fn no_memory_for_replay(&mut self) -> RefusedOp {
+        planted::hook!(REPLAY_AWAITS_MOVES => return self.no_memory());
+        let is_temporary = self.sweep.will_free_memory();
+        RefusedOp(if is_temporary { Status::RetryLater } else { Status::OutOfMemory })
+    }
+
     /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
     pub(crate) fn room(&self, next: u64) -> u64 {
         planted::hook!(NO_RESTART_RESERVE => return self.room_for_replays(next));

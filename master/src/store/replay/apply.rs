@@ -266,7 +266,7 @@ fn replay_object(
     let takes = charged_len(key_len, entry.encoded_len());
     let frees = current.map_or(0, |old| charged_len(key_len, old.len));
     if takes > frees + writer.room_for_replays(takes) {
-        return Err(writer.no_memory());
+        return Err(writer.no_memory_for_replay());
     }
     writer.append_object(guard, owned, PendingObject::copy_of(object, entry), current, None)?;
     if is_adopting && current.is_none() {
