@@ -63,7 +63,8 @@ impl Loader {
             tokio::time::sleep(REPORT_DELAY).await;
             let status = self.client.status().await?;
             let missing = ClusterMemory::of(&status).bytes_to(share);
-            if missing == 0 {
+            // Empty masters use some memory too, and a drill without objects would prove nothing.
+            if missing == 0 && !loaded.is_empty() {
                 return Ok(loaded);
             }
             let first = loaded.len() as u64;
