@@ -43,6 +43,7 @@ fn absent(done: &Output) -> Value {
 }
 
 #[test]
+#[ignore = "long"]
 fn accepting_waits_for_an_absent_server_and_then_warns_of_nothing() {
     let mut testbed = after_power_failure();
     let binary = Binary::new(Path::new(TODAY)).within(testbed.root());

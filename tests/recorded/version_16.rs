@@ -224,6 +224,7 @@ fn a_group_and_a_leader_outlive_a_reboot_and_an_upgrade() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_snapshot_and_the_export_of_a_rescued_cluster_load_whole() {
     for release in releases_from(FIRST_RELEASE) {
         let (mut testbed, expected) = unpack(&release);

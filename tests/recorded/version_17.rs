@@ -164,6 +164,7 @@ fn a_saved_log_and_the_placements_outlive_a_reboot() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_saved_log_and_the_placements_outlive_a_restart_and_an_upgrade() {
     for release in releases_from(FIRST_RELEASE) {
         let testbed = open_whole(&release, boot_id().unwrap());

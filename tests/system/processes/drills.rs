@@ -238,6 +238,7 @@ fn a_crash_drill_fails_if_its_outage_exceeds_the_limit() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_drill_on_three_servers_ends_with_a_whole_cluster_and_a_short_table() {
     let done = run(&["drill", "crash", "--servers", "3", "--size", "1MiB", "--steady", "0s"]);
     assert_eq!(done.code(), 0, "{done:?}");

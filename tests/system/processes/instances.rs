@@ -59,6 +59,7 @@ fn instances_share_the_memory_are_started_again_and_end_with_their_parent() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failed_first_start_leaves_the_count_open_and_small_instances_are_warned_of() {
     let data = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

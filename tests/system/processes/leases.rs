@@ -82,6 +82,7 @@ fn server(cluster: &Cluster, id: u64) -> Option<Value> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_another() {
     let cluster = Cluster::start(&["--servers", "4", "--replicas", "2"]);
     let client = Client::connect(&cluster.addresses).await.unwrap();

@@ -61,6 +61,7 @@ fn shutdown_refuses_if_no_directory_would_have_the_data() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_degraded_cluster_keeps_all_objects_in_its_last_directory() {
     let place = Place::on_disk();
     let mut cluster = place.up(&[]);

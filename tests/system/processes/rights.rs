@@ -134,11 +134,16 @@ fn a_blocked_user_can_do_nothing() {
     guarded.may("alice", "table create orders");
     guarded.may("alice", "put orders k v");
     guarded.may("olga", "user block alice");
-    for line in ["get orders k", "put orders k w", "table list", "status", "user"] {
+    let assert_refused = |line| {
         let refused = guarded.run("alice", line);
         assert_ne!(refused.code(), 0, "{line}");
         assert!(refused.stderr().contains("is blocked"), "{refused:?}");
-    }
+    };
+    std::thread::scope(|scope| {
+        for line in ["get orders k", "put orders k w", "table list", "status", "user"] {
+            scope.spawn(move || assert_refused(line));
+        }
+    });
     guarded.may("bob", "get orders k");
     assert_eq!(guarded.run("olga", "user block olga").code(), 5, "she would be locked out");
     let shown = guarded.run("olga", "user --json").json();

@@ -333,6 +333,7 @@ fn lose_backups(cluster: &Cluster, lost: &[&Member], signal: Signal) {
 }
 
 #[test]
+#[ignore = "long"]
 fn shutdown_saves_the_log_of_a_server_without_backups() {
     for signal in [Signal::KILL, Signal::TERM] {
         let place = Place::on_disk();

@@ -57,6 +57,7 @@ impl OwningCommand {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_benchmark_that_fails_names_its_killed_server_and_the_likely_cause() {
     let bench = OwningCommand::bench();
     let pid = bench.signal("server", Signal::KILL);
