@@ -49,6 +49,7 @@ pub(crate) fn read_outflow(
     let mut writer = store.writer();
     let mut outflow = writer.moves_mut().outflow.take()?;
     outflow.parts += 1;
+    let start = part.len();
     let walks = outflow.cursor.is_some()
         && (outflow.behind < HIGH_BACKLOG || outflow.parts.is_multiple_of(WALK_INTERVAL));
     let mut reading = PartBuilder {
@@ -65,9 +66,7 @@ pub(crate) fn read_outflow(
     } else {
         reading.changes(size)
     };
-    if let Some(inflow) = writer.moves_mut().inflow_mut() {
-        inflow.record_sent(part.len());
-    }
+    writer.moves_mut().record_sent(part.len() - start);
     let is_walked = outflow.cursor.is_none();
     let behind = outflow.behind;
     let has_overflowed = outflow.has_overflowed();

@@ -166,7 +166,9 @@ impl Planner {
         let is_calm = layout.tables.iter().all(|table| table.size.growth(view.now) == Growth::None);
         let kept = layout.tables.iter().filter(|table| table.is_kept());
         self.keepers = kept.flat_map(|table| table.tablets).map(|tablet| tablet.owner).collect();
-        let spreads = plan.moves.iter().filter(|it| it.goal == MoveGoal::Spread);
+        // No spread begins while a standby lacks memory, and that may last.
+        let may_spread = view.standbys.overfull().is_none();
+        let spreads = plan.moves.iter().filter(|it| may_spread && it.goal == MoveGoal::Spread);
         self.spreaders = spreads.map(|it| it.from).collect();
         let rests = plan.is_at_rest() && is_calm && self.rounds.is_fresh(view, fills);
         self.rests_at = inputs.filter(|_| rests);

@@ -55,7 +55,7 @@ impl InflowLimit {
         })
     }
 
-    pub(crate) fn record_sent(&mut self, bytes: usize) {
+    pub(super) fn record_sent(&mut self, bytes: usize) {
         self.add_credit(bytes as u64 / SENT_DIVISOR);
     }
 

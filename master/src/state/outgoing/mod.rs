@@ -100,6 +100,9 @@ impl OutgoingMoves {
     pub(crate) fn limit_growth(&mut self, limits: GrowthLimits, memory: u64) {
         self.renew_limits();
         self.memory = memory;
+        if limits.slows_inserts {
+            self.shedding.renew();
+        }
         // A repeated order must not forgive what writers owe.
         if std::mem::replace(&mut self.limits, limits) == limits {
             return;
@@ -107,6 +110,16 @@ impl OutgoingMoves {
         let last = std::mem::replace(&mut self.inflow, InflowLimit::of(limits, memory));
         if last.is_some() != limits.may_spread && !self.is_balanced {
             self.set_balanced(false);
+        }
+    }
+
+    /// Records that the move has sent a part with so many `bytes`.
+    pub(crate) fn record_sent(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.shedding.renew();
+        }
+        if let Some(inflow) = &mut self.inflow {
+            inflow.record_sent(bytes);
         }
     }
 
@@ -189,4 +202,33 @@ pub(crate) struct Handover {
     pub(crate) calls: Vec<Completion>,
     pub(crate) ended: Vec<EndedClients>,
     pub(crate) safe: Version,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds after which a full master refuses writers, if `progress` happens in each of the first 30.
+    fn refuses_after(progress: impl Fn(&mut OutgoingMoves)) -> u64 {
+        let mut moves = OutgoingMoves::new(0);
+        moves.set_balanced(true);
+        let refused = (0..60).find(|second| {
+            if *second < 30 {
+                progress(&mut moves);
+            }
+            let waits = moves.await_room();
+            moves.handle_tick(Micros(second * 1_000_000), Duration::from_secs(1));
+            !waits
+        });
+        refused.unwrap()
+    }
+
+    #[test]
+    fn writers_of_a_full_master_wait_as_long_as_a_move_goes_on_or_is_planned() {
+        let spreading = GrowthLimits { log_room: 0, slows_inserts: true, may_spread: true };
+        assert_eq!(refuses_after(|_| {}), 2);
+        assert_eq!(refuses_after(|moves| moves.record_sent(0)), 2);
+        assert_eq!(refuses_after(|moves| moves.record_sent(1)), 31);
+        assert_eq!(refuses_after(|moves| moves.limit_growth(spreading, 1 << 30)), 32);
+    }
 }

@@ -1,14 +1,15 @@
 //! Lets the writers of a full master wait for the leader to begin a move, before they are refused.
 //!
 //! # Invariants
-//! 1. Writers wait once. Only a move, a dropped table or a change of the server list allows another
-//!    wait, so a cluster that is full everywhere refuses at once.
+//! 1. Writers wait once. Only the progress of a move, a dropped table or a change of the server list
+//!    allows another wait, so a cluster that is full everywhere refuses at once.
+//! 2. No writer is refused because a move is slow, or waits for its turn.
 
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-/// How long writers wait for a move that has begun: half of a client's usual deadline.
+/// How long writers wait for a move that makes no progress: half of a client's usual deadline.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a move may soon give this master room.
@@ -27,7 +28,7 @@ pub(super) enum Shedding {
 }
 
 impl Shedding {
-    /// Allows another wait, because ranges begin to move, have moved, or are dropped.
+    /// Allows another wait, because ranges are about to move, are moving, have moved, or are dropped.
     pub(super) fn renew(&mut self) {
         if *self != Self::Impossible {
             *self = Self::Possible;
