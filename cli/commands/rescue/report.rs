@@ -51,6 +51,13 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
         _ => lines.extend(losses(rescue)),
     }
     lines.push(format!("the group from now on: {}", members.join(", ")));
+    if members.len() < rescue.was.members.len() {
+        lines.push(format!(
+            "the group had {} members, and only a rescue can add any: --with ID=ADDRESS=DIR,... \
+             names further ones",
+            rescue.was.members.len()
+        ));
+    }
     if done {
         lines.push(
             "done: start these coordinators with their directories; those of the others can no longer be \

@@ -154,6 +154,7 @@ impl StaleCluster {
         let asked = self.try_rescue(&[further, &["--json"]].concat());
         assert_eq!(asked.code(), 2, "{asked:?}");
         let report: Value = serde_json::from_str(&asked.stdout()).unwrap();
+        assert!(self.try_rescue(further).stdout().contains("the group had 3 members"));
         let member =
             |(id, seat): (u32, &Seat)| format!("{id}={}={}", seat.address(), seat.directory());
         let members = Vec::from_iter((1..).zip(&self.coordinators[..2]).map(member)).join(",");
