@@ -132,7 +132,8 @@ fn warn_of_memory(targets: &[StopTarget], output: Printer) {
     if !parties.is_empty() {
         let text = format!(
             "the --data of {} is in memory (tmpfs), and does not outlive a reboot. To keep the \
-             data, start the cluster again before a reboot, and run `ramkeep snapshot create`",
+             data, start the cluster again before a reboot, and run `ramkeep snapshot create`. \
+             But `ramkeep up` without --data keeps nothing",
             named(parties)
         );
         output.warn("in_memory", &text);
