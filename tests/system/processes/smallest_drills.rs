@@ -12,7 +12,8 @@ fn drill(line: &str) -> Value {
 
 #[test]
 fn two_servers_that_fail_together_lose_nothing() {
-    let report = drill("crash --servers 5 --kills 2 --at-once --size 256KiB --steady 0s");
+    let report =
+        drill("crash --servers 5 --kills 2 --at-once --scattered --size 256KiB --steady 0s");
     assert_eq!(report["each"][0]["victims"].as_array().unwrap().len(), 2, "{report}");
 }
 

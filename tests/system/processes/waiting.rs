@@ -36,7 +36,6 @@ pub(super) fn await_waiters(table: &BlockingTable, count: usize) {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_watch_sees_writes_removal_expiry_eviction_and_the_end_of_its_table() {
     let (cluster, table) = with_table("3");
     let printing = start(&cluster, &["watch", "t", "k"]);

@@ -30,7 +30,6 @@ fn fields(object: &Value) -> String {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_busy_client_and_its_key_are_found() {
     let cluster = Cluster::start(&SMALL);
     assert_eq!(cluster.json(&["clients"])["connections"], 0);
@@ -73,7 +72,6 @@ fn a_busy_client_and_its_key_are_found() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_write_that_waits_for_a_stopped_backup_is_slow() {
     let cluster = Cluster::start(&SMALL);
     let client = BlockingClient::connect(&cluster.addresses).unwrap();

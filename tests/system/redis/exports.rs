@@ -182,7 +182,6 @@ fn a_load_names_a_torn_collection_and_stores_it_only_when_asked() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let (cluster, address) = cluster();
     fill(&mut connect(&address), "RPUSH list", "#", 160);
