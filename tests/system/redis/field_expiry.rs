@@ -123,17 +123,17 @@ fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
     let mut redis = connect(&address);
     for count in [4, 1_000] {
         fill(&mut redis, count);
-        // The shorter pause usually ends before a front has removed the field.
-        for pause in [520, 1_000] {
+        // Without a pause, a front has usually not removed the field yet.
+        for pause in [0, 500] {
             assert_eq!(redis.ask("HSETEX h PX 500 FIELDS 1 a 1; WATCH h"), ":1; +OK");
             let was_watched = redis.ask("HEXISTS h a") == ":1";
+            await_that("the field expires", || redis.ask("HEXISTS h a") == ":0");
             std::thread::sleep(Duration::from_millis(pause));
             let replies = redis.ask("MULTI; SET x 1; EXEC");
             assert!(!was_watched || replies == "+OK; +QUEUED; nil", "{replies}");
         }
         redis.ask("HSETEX h PX 1 FIELDS 1 a 1");
-        // A front sees its master's clock late, by up to a round trip on a busy machine.
-        std::thread::sleep(Duration::from_millis(50));
+        await_that("the field expires", || redis.ask("HEXISTS h a") == ":0");
         assert_eq!(redis.ask("WATCH h; HGET h a"), "+OK; nil");
         assert_eq!(redis.ask("MULTI; DEL h; EXEC"), "+OK; +QUEUED; [:1]");
     }
