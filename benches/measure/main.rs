@@ -40,8 +40,11 @@ enum Benchmark {
     Collections { data: PathBuf },
     /// The hits of a cache that evicts
     Eviction,
-    /// Jobs a second of BullMQ. Needs what `.ci/run redis` installs
-    Bullmq,
+    /// Jobs a second of BullMQ, with frames in DATA on a disk. Needs what `.ci/run redis` installs
+    Bullmq {
+        #[arg(default_value = "target")]
+        data: PathBuf,
+    },
     /// The round trips of commands. Needs root, iproute2 and /dev/net/tun
     Network,
     /// The time of each repair
@@ -73,7 +76,7 @@ fn main() -> ExitCode {
         Benchmark::Members { process } => members::run(process),
         Benchmark::Collections { data } => collections::run(&data),
         Benchmark::Eviction => eviction::run(),
-        Benchmark::Bullmq => bullmq::run(),
+        Benchmark::Bullmq { data } => bullmq::run(&data),
         Benchmark::Network => network::run(),
         Benchmark::Repair(args) => repair::run(&args),
         Benchmark::ReplicaMemory { data } => repair::replica_memory(&data),
