@@ -22,7 +22,7 @@ const MIN_REPLICA_SEGMENTS: u64 = 8;
 /// How a backup uses the disk under `--data`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct DiskArgs {
-    /// A power failure without warning loses at most the writes of this time. 0: sync each write
+    /// A power failure without warning loses about the writes of this time. 0: sync each write
     /// before it is acknowledged
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = sync_every)]
     pub sync_every: Duration,
