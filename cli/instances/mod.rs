@@ -12,10 +12,9 @@ use std::str::FromStr;
 use ramkeep_command_runtime::{Failure, Size};
 use ramkeep_monitor::health::CORES_PER_SERVER;
 use ramkeep_rpc::Address;
+use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
 
 const MAX_INSTANCES: u16 = 256;
-/// The segments of a master that hold no data (`docs/sizing.md`).
-const RESERVED_SEGMENTS: u64 = 6;
 /// A cluster that can lose a machine has far more than this part of its memory free.
 const NOTABLE_LOSS_DIVISOR: u64 = 16;
 
@@ -31,7 +30,7 @@ pub(crate) fn count(text: &str) -> Result<u16, String> {
 
 /// Warns if the reserves of `count` masters take much of the `memory` that they share.
 pub(crate) fn warn_of_reserves(count: u16, memory: u64, segment_size: u32) {
-    let lost = u64::from(count - 1) * RESERVED_SEGMENTS * u64::from(segment_size);
+    let lost = u64::from(count - 1) * OVERHEAD_SEGMENTS as u64 * u64::from(segment_size);
     if lost > memory / NOTABLE_LOSS_DIVISOR {
         tracing::warn!(
             "{count} instances hold {} less data than one server with this --memory, because each has \
