@@ -168,7 +168,8 @@ fn median_sweep(rounds: &[&Value]) -> Value {
 pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
     let small = RowRuns::read(folder, "throughput/A, 50 x 16")?;
     let large = RowRuns::read(folder, "throughput/A, 50 x 16, 4 million keys")?;
-    let tables = [("300,000 keys, on one master", small), ("4 million keys, spread over three", large)];
+    let tables =
+        [("300,000 keys, on one master", small), ("4 million keys, spread over three", large)];
     let lines = tables.map(|(label, row)| {
         let rates = each(&[Ramkeep, Redis], |store| short(row.median(store, THROUGHPUT)));
         let tails = each(&[Ramkeep, Redis], |store| {
