@@ -55,6 +55,17 @@ fn until_even(cluster: &Cluster) -> u64 {
     status["moves"].as_array().unwrap().last().map_or(0, |last| last["id"].as_u64().unwrap())
 }
 
+/// Tables that are being filled side by side must spread, and a leader takes half a second to see that a fill
+/// has ended. Its successor has seen no table grow.
+fn end_the_fill(cluster: &Cluster) -> Apart {
+    let coordinator = cluster.of_role("coordinator")[0];
+    let arguments = flags(coordinator.pid);
+    coordinator.kill();
+    let restarted = Apart::start(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    until_even(cluster);
+    restarted
+}
+
 /// Kills a server, and starts it again once its standby has copied its data. So nothing is handed back.
 fn restart_late(cluster: &Cluster, server: &Member) -> Apart {
     let arguments = flags(server.pid);
@@ -79,7 +90,7 @@ fn restarts_spread_no_table_and_leave_each_master_its_part() {
     }
     (0..12).for_each(|number| fill(&client.create_table(&format!("t{number}")).unwrap(), 10, 100));
     fill(&client.create_spread_table("wide").unwrap(), 100, 100);
-    let mut restarted = Vec::new();
+    let mut restarted = vec![end_the_fill(&cluster)];
     for server in &cluster.of_role("server")[..2] {
         restarted.push(restart_late(&cluster, server));
         until_even(&cluster);
@@ -113,6 +124,7 @@ fn no_table_spreads_while_a_drained_server_is_away() {
     for name in ["a", "b", "c", "d"] {
         fill(&client.create_table(name).unwrap(), 600, MEMORY as usize / 6 / 600);
     }
+    let _coordinator = end_the_fill(&cluster);
     let server = cluster.of_role("server")[0];
     cluster.json(&["drain", &server.id.to_string()]);
     send(server.pid, Signal::TERM);
