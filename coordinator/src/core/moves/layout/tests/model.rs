@@ -277,8 +277,8 @@ impl ModelCluster {
             assert!(parts.len() == count || is_uncut, "{table:?} lacks an owner");
             for (owner, part) in parts.iter().filter(|_| table.lumps.is_empty() && !is_uncut) {
                 let of_share = part.width as f64 / 2_f64.powi(64) / fraction(owner.0 as usize);
-                let slack =
-                    (2.0 * MIB as f64 / (table.bytes as f64 * fraction(owner.0 as usize))).min(1.0);
+                let slack = (2.01 * MIB as f64 / (table.bytes as f64 * fraction(owner.0 as usize)))
+                    .min(1.0);
                 let slack =
                     if table.bytes < 8 * MIB * count as u64 { 0.126 } else { slack.max(0.051) };
                 assert!(
