@@ -41,7 +41,7 @@ const LARGE_SHARE_SLACKS: u64 = 4;
 /// A master keeps at least this part of its share of a table's hashes.
 const MIN_KEPT_WIDTH: f64 = 0.25;
 /// A move takes at least this part of a share of the hashes.
-const MIN_MOVED_WIDTH: f64 = 1.0 / 64.0;
+pub(super) const MIN_MOVED_WIDTH: f64 = 1.0 / 64.0;
 /// A master with less than `1 / NEARLY_FULL_DIVISOR` free gives that much away in one short move. So all
 /// full masters accept writes again soon.
 const NEARLY_FULL_DIVISOR: u64 = 16;
@@ -49,6 +49,15 @@ const NEARLY_FULL_DIVISOR: u64 = 16;
 const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
 /// A range may be `1 / TOLERANCE_DIVISOR` wider or narrower than planned, if that saves a cut.
 const TOLERANCE_DIVISOR: u128 = 8;
+
+/// What is made even among the parts of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PartMeasure {
+    Bytes,
+    Hashes,
+    /// Hashes, but only masters that have none get some.
+    FirstParts,
+}
 
 /// One master's part of a table, in the unit by which that table is measured.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +126,11 @@ fn spreading(table: &PlannedTable<'_>) -> Option<SpreadCause> {
     }
 }
 
+/// What an operator has moved stays, unless its bytes are uneven.
+fn is_moved(table: &PlannedTable<'_>) -> bool {
+    table.placement == Some(Placement::Spread(SpreadCause::Moved))
+}
+
 impl<'a> PartPlanner<'a> {
     fn is_large(&self, table: &PlannedTable<'_>) -> bool {
         let share = table.bytes() / self.targets.len().max(1) as u64;
@@ -165,18 +179,30 @@ impl<'a> PartPlanner<'a> {
         measured
     }
 
-    /// Pairs the masters with too much of a table with those that have too little.
+    /// Plans the moves that even out a table's parts.
     fn even_out(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
-        // What an operator has moved stays, unless its bytes are uneven.
-        let is_moved = table.placement == Some(Placement::Spread(SpreadCause::Moved));
-        let in_bytes = goal == MoveGoal::Even && (self.is_large(table) || is_moved);
+        let measure = if goal == MoveGoal::Spread {
+            PartMeasure::FirstParts
+        } else if self.is_large(table) || is_moved(table) {
+            PartMeasure::Bytes
+        } else if self.layout.trails.has_hot_range(table.id) {
+            PartMeasure::FirstParts
+        } else {
+            PartMeasure::Hashes
+        };
+        let in_bytes = measure == PartMeasure::Bytes;
         if in_bytes && table.size.parts.values().any(|part| part.bytes.is_none()) {
             self.draft.waits.insert(goal, "the masters have not reported their new sizes yet");
-            return;
+        } else if !self.pair(table, goal, measure) && in_bytes && !is_moved(table) {
+            // If one hash has most of the bytes, only its master has too many, and that has nothing to give.
+            self.pair(table, goal, PartMeasure::FirstParts);
         }
-        let adds_owners_only =
-            goal == MoveGoal::Spread || (!in_bytes && self.layout.trails.has_hot_range(table.id));
-        let parts = self.measure(table, in_bytes);
+    }
+
+    /// Pairs the masters with too much of a table with those that have too little. Returns whether any gives.
+    fn pair(&mut self, table: &PlannedTable<'_>, goal: MoveGoal, measure: PartMeasure) -> bool {
+        let adds_owners_only = measure == PartMeasure::FirstParts;
+        let parts = self.measure(table, measure == PartMeasure::Bytes);
         let mut targets = parts.clone();
         targets.retain(|part| !part.master.drains && (part.width == 0.0 || !adds_owners_only));
         targets.sort_by(|part, other| {
@@ -191,7 +217,8 @@ impl<'a> PartPlanner<'a> {
             let is_first = tablets == table.tablets.len();
             let taken = targets.iter().position(|target| {
                 let is_over = source.excess > source.slack;
-                let is_under = -target.excess > target.slack || (target.width == 0.0 && !is_moved);
+                let is_under =
+                    -target.excess > target.slack || (target.width == 0.0 && !is_moved(table));
                 // The best partner of either master may be taken, so both must need a further move.
                 let is_due = if is_first { is_over || is_under } else { is_over && is_under };
                 is_due && target.excess < 0.0 && self.give(table, goal, source, target, tablets)
@@ -201,6 +228,7 @@ impl<'a> PartPlanner<'a> {
                 tablets += 1;
             }
         }
+        tablets > table.tablets.len()
     }
 
     /// Plans the move that brings two parts of a table with so many `tablets` nearer to their shares.

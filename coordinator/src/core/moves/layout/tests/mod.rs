@@ -254,6 +254,18 @@ fn a_lump_that_can_only_go_to_and_fro_comes_to_rest() {
     assert_eq!(cluster.place_of(table).1, 2);
 }
 
+#[test]
+fn a_table_with_all_its_bytes_under_one_hash_regains_its_owners() {
+    let mut cluster = ModelCluster::new([GIB; 3]);
+    let table = cluster.create(REQUESTED, 0);
+    cluster.tables[table].lumps.push((0, 40 * MIB));
+    cluster.settle();
+    cluster.crash(1, 2);
+    cluster.restart(1);
+    cluster.settle();
+    assert_eq!(cluster.place_of(table).1, 3);
+}
+
 planted::caught! {
     crate::mutants::RANGES_RETURN => a_lump_that_can_only_go_to_and_fro_comes_to_rest,
     crate::mutants::SPREAD_WHILE_AWAY => a_master_that_is_away_spreads_no_table,
@@ -289,7 +301,10 @@ fn check_rules(seed: u64, masters: usize, tables: usize) {
         // The model also checks that no range returns.
         let moves = cluster.settle();
         let tablets: usize = cluster.tables.iter().map(|table| table.tablets.len()).sum();
-        assert!(moves <= 4 * (tablets + masters), "{moves} moves for {tablets} tablets");
+        // The master of a lump may give away a share of nearly empty hashes, in the smallest steps.
+        let lumps: usize = cluster.tables.iter().map(|table| table.lumps.len()).sum();
+        let most = 4 * (tablets + masters) + (lumps as f64 / parts::MIN_MOVED_WIDTH) as usize;
+        assert!(moves <= most, "{moves} moves for {tablets} tablets and {lumps} lumps");
         let plan = cluster.plan();
         assert!(plan.is_at_rest() || !plan.waits.is_empty());
     };
