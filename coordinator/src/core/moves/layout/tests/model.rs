@@ -262,6 +262,34 @@ impl ModelCluster {
         panic!("the moves never end");
     }
 
+    /// Checks that each part of a table is within the planner's slack of the master's `fraction` of it.
+    fn assert_even_parts(&self, table: &ModelTable, fraction: impl Fn(usize) -> f64) {
+        let parts = table.size().parts;
+        let of_share = |owner: ServerId| {
+            parts[&owner].width as f64 / 2_f64.powi(64) / fraction(owner.0 as usize)
+        };
+        // A master that has given a little too much away does not get it back.
+        let is_barred = parts.keys().any(|&lacking| {
+            let mut spare = table.tablets.iter().filter(|it| of_share(it.owner) > 1.001).peekable();
+            of_share(lacking) < 1.0
+                && spare.peek().is_some()
+                && spare.all(|tablet| self.trails.bars(lacking, &grant(tablet)))
+        });
+        for &owner in parts.keys() {
+            let share = table.bytes as f64 * fraction(owner.0 as usize);
+            // Each is a little wider than the planner's, because widths are rounded.
+            let slack = match table.bytes < 8 * MIB * self.masters.len() as u64 {
+                true => 0.126,
+                false => (2.01 * MIB as f64 / share).clamp(0.051, 1.0),
+            };
+            assert!(
+                (of_share(owner) - 1.0).abs() <= if is_barred { 2.0 * slack } else { slack },
+                "{owner} has {} of its share of {table:?}",
+                of_share(owner)
+            );
+        }
+    }
+
     /// Checks that spread tables lie on all masters, and that no master keeps far more than its share.
     pub(super) fn assert_shared_out(&self) {
         let capacity: u64 = self.masters.iter().map(|master| master.capacity).sum();
@@ -275,16 +303,8 @@ impl ModelCluster {
             }
             let is_uncut = table.tablets.len() == ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
             assert!(parts.len() == count || is_uncut, "{table:?} lacks an owner");
-            for (owner, part) in parts.iter().filter(|_| table.lumps.is_empty() && !is_uncut) {
-                let of_share = part.width as f64 / 2_f64.powi(64) / fraction(owner.0 as usize);
-                let slack = (2.01 * MIB as f64 / (table.bytes as f64 * fraction(owner.0 as usize)))
-                    .min(1.0);
-                let slack =
-                    if table.bytes < 8 * MIB * count as u64 { 0.126 } else { slack.max(0.051) };
-                assert!(
-                    (of_share - 1.0).abs() <= slack,
-                    "{owner} has {of_share} of its share of {table:?}"
-                );
+            if table.lumps.is_empty() && !is_uncut {
+                self.assert_even_parts(table, fraction);
             }
         }
         // One measure may be uneven for the sake of the others, and a table cannot be divided. So a master
