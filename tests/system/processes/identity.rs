@@ -38,7 +38,7 @@ pub(super) fn flags(pid: i32) -> Vec<String> {
     flags
 }
 
-fn start(flags: &[String]) -> Apart {
+pub(super) fn start(flags: &[String]) -> Apart {
     Apart::start(&flags.iter().map(String::as_str).collect::<Vec<_>>())
 }
 

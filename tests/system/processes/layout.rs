@@ -10,7 +10,7 @@ use ramkeep_client::{Client, PollMode};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::identity::flags;
+use super::identity::{self, flags};
 use crate::harness::{Apart, Cluster, MEMORY, Member, await_that, send, suspend};
 use crate::support::{StopOnDrop, add_server};
 
@@ -61,7 +61,7 @@ fn end_the_fill(cluster: &Cluster) -> Apart {
     let coordinator = cluster.of_role("coordinator")[0];
     let arguments = flags(coordinator.pid);
     coordinator.kill();
-    let restarted = Apart::start(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    let restarted = identity::start(&arguments);
     until_even(cluster);
     restarted
 }
@@ -75,7 +75,7 @@ fn restart_late(cluster: &Cluster, server: &Member) -> Apart {
         let mut servers = status["servers"].as_array().unwrap().iter();
         servers.any(|it| it["id"] == server.id && it["recovered"] == true)
     });
-    let restarted = Apart::start(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    let restarted = identity::start(&arguments);
     cluster.json(&["status", "--wait-whole", "--deadline=60s"]);
     restarted
 }
