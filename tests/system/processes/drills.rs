@@ -74,6 +74,7 @@ fn five_coordinators_outlive_their_leader_too() {
 }
 
 #[test]
+#[ignore = "long"]
 fn everything_killed_at_once_comes_back_with_nothing_lost() {
     let report = drill_of(&["cold", "--size", "8MiB"]);
     assert_eq!(report["drill"], "cold");

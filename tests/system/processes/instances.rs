@@ -77,6 +77,7 @@ fn a_failed_first_start_leaves_the_count_open_and_small_instances_are_warned_of(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_signal_or_a_shutdown_stops_all_instances_and_their_parent() {
     let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

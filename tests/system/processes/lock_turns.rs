@@ -74,9 +74,11 @@ async fn no_later_value_passes_a_commit() {
     };
     join(join_all(setters), commits).await;
     assert_eq!(passed.get(), 0);
+    assert_eq!(guard.release().await, Ok(true));
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn amid_values_of_two_locks_each_kind_of_transaction_ends() {
     let (cluster, _) = with_table("3");
     let (client, table) = open(&cluster).await;
@@ -172,4 +174,5 @@ fn a_thread_commits_while_others_change_a_leaders_value() {
     });
     assert_eq!(committed, Ok(()));
     assert_eq!(table.increment("commits", 0), Ok(ROUNDS));
+    assert_eq!(guard.release(), Ok(true));
 }

@@ -75,7 +75,7 @@ impl<'a> Guarded<'a> {
 #[test]
 fn a_client_does_only_what_it_was_given_rights_for() {
     let directory = tempfile::tempdir().unwrap();
-    let guarded = Guarded::start(directory.path());
+    let guarded = Guarded::start_logging(directory.path(), &["--coordinators=1"], Stdio::piped());
     // By default every client may do everything.
     guarded.may("alice", "table create orders");
     guarded.may("bob", "put orders k v");
@@ -130,7 +130,7 @@ fn only_an_operator_sees_other_clients_and_their_keys() {
 #[test]
 fn a_blocked_user_can_do_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let guarded = Guarded::start(directory.path());
+    let guarded = Guarded::start_logging(directory.path(), &["--coordinators=1"], Stdio::piped());
     guarded.may("alice", "table create orders");
     guarded.may("alice", "put orders k v");
     guarded.may("olga", "user block alice");

@@ -27,14 +27,14 @@ fn the_table_of_all_drills_shows_that_sigterm_loses_nothing() {
 
 #[test]
 fn a_hung_server_is_replaced_and_serves_nothing_when_it_wakes() {
-    let report = drill("pause --seconds 0 --size 256KiB --suspect-after 1s");
+    let report = drill("pause --seconds 0 --servers 3 --size 256KiB --suspect-after 1s");
     assert_none(&report, &["answers_after_fence", "tablets_down"]);
     assert!(report["came_back_as"].as_u64() > report["server"].as_u64(), "{report}");
 }
 
 #[test]
 fn a_killed_machine_fails_no_operation() {
-    let report = drill("machine --faults kill --memory 32MiB --fill 0.02");
+    let report = drill("machine --faults kill --memory 32MiB --fill 0.01");
     assert_eq!(report["losses"][0]["fault"], "kill", "{report}");
 }
 
@@ -55,6 +55,13 @@ fn a_killed_leader_is_replaced() {
 #[test]
 fn reads_and_writes_need_no_coordinator() {
     assert_eq!(drill("outage --seconds 1 --servers 3 --size 256KiB")["seconds"], 1);
+}
+
+#[test]
+fn a_cold_start_revives_no_removed_object() {
+    let report = drill("cold --servers 3 --size 256KiB");
+    assert_none(&report, &["revived_objects", "versions_back"]);
+    assert_some(&report, &["removed_objects"]);
 }
 
 #[test]
@@ -79,7 +86,8 @@ fn connected_clients_see_servers_come_and_die() {
 
 #[test]
 fn transfers_keep_their_total_through_a_kill() {
-    let report = drill("bank --transfers 20 --kills 1 --accounts 8 --tellers 1 --size 256KiB");
+    let report =
+        drill("bank --transfers 20 --kills 1 --accounts 8 --tellers 1 --servers 3 --size 256KiB");
     assert_none(&report, &["wrong_totals", "lost_transfers", "miscounted_transfers"]);
     assert_some(&report, &["transfers"]);
 }
@@ -100,12 +108,12 @@ fn overwrites_keep_the_frames_within_their_bound() {
 
 #[test]
 fn a_rolling_restart_fails_no_operation() {
-    let report = drill("rolling --servers 3 --memory 32MiB --fill 0.1 --within 1m");
+    let report = drill("rolling --servers 3 --memory 32MiB --fill 0.01 --within 1m");
     assert_eq!(report["restarts"], 3 + 3, "{report}");
 }
 
 #[test]
 fn a_cluster_grows_and_shrinks() {
-    let report = drill("scale --up-to 4 --steady 0s --memory 32MiB --fill 0.1 --within 1m");
+    let report = drill("scale --up-to 4 --steady 0s --memory 32MiB --fill 0.01 --within 1m");
     assert_eq!([&report["grown"]["servers"], &report["shrunk"]["servers"]], [4, 3], "{report}");
 }

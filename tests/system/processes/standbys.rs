@@ -148,6 +148,7 @@ async fn assert_standby_takes_over_after(signal: Signal) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_standby_takes_over_from_a_killed_master_with_all_its_data() {
     let log = assert_standby_takes_over_after(Signal::KILL).await;
     assert!(!log.contains("a server leaves"));

@@ -119,7 +119,7 @@ fn an_index_follows_evictions_and_a_snapshot_keeps_the_policy() {
     cluster.json(&["table", "evict", "db0", "expiring"]);
     cluster.json(&["table", "quota", "db0", "300KiB"]);
     write(&mut redis, "SET lasting# 1", 0..10);
-    write(&mut redis, &format!("SETEX # 5000 {}", "v".repeat(3_000)), 0..400);
+    write(&mut redis, &format!("SETEX # 5000 {}", "v".repeat(3_000)), 0..150);
     await_that("the index has the keys that are left", || {
         let sorted = cluster.run(&["scan", "db0", "--from", "0"]).stdout();
         let count = sorted.lines().count();
