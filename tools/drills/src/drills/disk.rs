@@ -140,14 +140,15 @@ async fn until_warned(
 ) -> Result<Option<String>, Failure> {
     let start = Instant::now();
     let name = format!("server {server}");
+    // The warning about the copies on that server mentions its disk too, but not what is wrong with it.
+    let subjects = [format!("the disk of {name} "), format!("the --data of {name} ")];
     while start.elapsed() < WARNING_TIMEOUT {
         let mut status = command(None)?;
         status.args(["status", "--coordinators", &site.access.addresses.join(",")]);
         let printed = status.output().await?.stdout;
         let printed = String::from_utf8_lossy(&printed);
         let is_about = |line: &&str| {
-            let is_of_disk = line.contains("disk") || line.contains("--data");
-            line.starts_with("warning:") && line.contains(&name) && is_of_disk
+            line.starts_with("warning:") && subjects.iter().any(|subject| line.contains(subject))
         };
         if let Some(line) = printed.lines().find(is_about) {
             return Ok(Some(line.to_owned()));
