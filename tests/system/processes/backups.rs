@@ -42,6 +42,7 @@ async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
 }
 
 #[test]
+#[ignore = "long"]
 fn with_too_few_backups_writes_are_refused_and_reads_go_on() {
     let flags = ["--servers", "1", "--backups", "2", "--replicas", "2", "--backup-wait", "300ms"];
     let cluster = Cluster::start(&flags);

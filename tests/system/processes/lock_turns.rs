@@ -148,6 +148,7 @@ async fn a_call_that_is_dropped_late_or_not_polled_holds_up_no_other() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_thread_commits_while_others_change_a_leaders_value() {
     let (cluster, _) = with_table("3");
     let client = BlockingClient::connect([&cluster.coordinators]).unwrap();

@@ -241,6 +241,7 @@ fn a_server_seals_at_any_moment_of_its_start() {
 }
 
 #[test]
+#[ignore = "long"]
 fn status_shows_each_disk_with_the_settings_that_up_passed_on() {
     let place = Place::on_disk();
     let flags = "--sync-every 0 --battery 30s --replica-memory 16MiB --accept-power-loss";

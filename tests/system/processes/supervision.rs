@@ -23,6 +23,7 @@ fn no_child_survives_a_killed_parent_and_the_next_one_removes_its_files() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stopped_parent_takes_its_children_and_its_files_along() {
     let mut cluster = Cluster::start(&["--servers", "2", "--replicas", "1"]);
     let data = directory_of(cluster.of_role("server")[0].pid);

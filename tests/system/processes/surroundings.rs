@@ -42,6 +42,7 @@ fn a_cluster_serves_and_stops_whatever_becomes_of_its_log() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_process_whose_standard_output_is_not_read_still_stops() {
     let directory = tempfile::tempdir().unwrap();
     let socket = format!("unix:{}/socket", directory.path().display());

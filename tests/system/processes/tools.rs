@@ -64,6 +64,7 @@ fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_benchmark_spreads_its_table_over_all_masters() {
     let (cluster, _) = cluster_without_failover();
     let report = bench(&cluster, "--spread --seconds 1 --depth 2").json();

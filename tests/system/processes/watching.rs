@@ -42,6 +42,8 @@ fn a_busy_client_and_its_key_are_found() {
         scope.spawn(|| {
             while !is_over.load(Relaxed) {
                 table.multi_read(&["hot\x1b[2J"; 100]).unwrap();
+                // At full speed, the load would take a core from the other tests.
+                std::thread::sleep(Duration::from_millis(5));
             }
         });
         let hot = &cluster.json(&["hot"])["hot"][0];

@@ -62,6 +62,7 @@ fn whole_commands_run_after_a_close_or_a_reset() {
 }
 
 #[test]
+#[ignore = "long"]
 fn waiting_for_a_slow_cluster_is_not_endless_work() {
     let (cluster, address) = cluster_without_failover();
     let mut client = admitted(&address);

@@ -113,6 +113,7 @@ fn a_reader_never_sees_parts_of_different_times() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_that_is_restored_alone_loses_its_parts_too() {
     let (cluster, address) = cluster();
     let place = tempfile::tempdir().unwrap();

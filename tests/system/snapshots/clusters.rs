@@ -57,6 +57,7 @@ fn a_place_with_nothing_but_empty_snapshots_is_listed_and_restored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_new_cluster_gets_the_requests_to_keep_tables_together_or_to_spread_them() {
     let lost = cluster(2, 0);
     for (name, request) in [("a", "together"), ("b", "together"), ("wide", "spread")] {

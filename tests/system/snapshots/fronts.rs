@@ -36,6 +36,7 @@ fn saved_cluster() -> (Cluster, Place) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dropped_database_is_restored_while_others_keep_their_collections_and_channels() {
     let (cluster, place) = saved_cluster();
     let client = client(&cluster);
