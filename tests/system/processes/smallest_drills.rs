@@ -40,7 +40,8 @@ fn a_killed_machine_fails_no_operation() {
 
 #[test]
 fn corrupt_replicas_are_passed_over() {
-    let report = drill("corrupt --copies all-but-one --servers 4 --size 256KiB");
+    // With a spare backup, a busy machine can make the only segment change backups. The drill skips such a segment.
+    let report = drill("corrupt --copies all-but-one --servers 3 --size 256KiB");
     assert_some(&report, &["replicas_damaged"]);
     assert_none(&report, &["damage_unnoticed", "accused_wrongly"]);
 }
