@@ -109,12 +109,12 @@ fn overwrites_keep_the_frames_within_their_bound() {
 
 #[test]
 fn a_rolling_restart_fails_no_operation() {
-    let report = drill("rolling --servers 3 --memory 32MiB --fill 0.01 --within 1m");
+    let report = drill("rolling --servers 3 --memory 32MiB --fill 0.1 --within 1m");
     assert_eq!(report["restarts"], 3 + 3, "{report}");
 }
 
 #[test]
 fn a_cluster_grows_and_shrinks() {
-    let report = drill("scale --up-to 4 --steady 0s --memory 32MiB --fill 0.01 --within 1m");
+    let report = drill("scale --up-to 4 --steady 0s --memory 32MiB --fill 0.1 --within 1m");
     assert_eq!([&report["grown"]["servers"], &report["shrunk"]["servers"]], [4, 3], "{report}");
 }
