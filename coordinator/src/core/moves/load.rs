@@ -123,7 +123,7 @@ impl Traffic {
     /// The operations a second that a table has kept up.
     pub(super) fn lasting_rate(&self, table: TableId) -> u64 {
         let at = |count: usize| self.tables.get(count).and_then(|rates| rates.get(&table)).copied();
-        (0..LASTING_COUNTS).map(at).min().flatten().unwrap_or(0)
+        (0..LASTING_COUNTS).try_fold(u64::MAX, |min, count| Some(min.min(at(count)?))).unwrap_or(0)
     }
 
     pub(super) fn is_any_table_busy(&self) -> bool {
