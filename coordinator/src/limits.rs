@@ -185,6 +185,8 @@ pub const COUNT_HEARTBEATS: u32 = 10;
 pub const COPIES_HEARTBEATS: u32 = 20;
 /// Heartbeats between two checks of the balance.
 pub const PLAN_HEARTBEATS: u32 = 2;
+/// The longest pause after a slow check of the balance. A leader that was suspended looks slow too.
+pub const MAX_PLAN_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of open moves.
 pub const MAX_OPEN_MOVES: usize = 8;
 /// Closed moves that are remembered, for operators.

@@ -11,6 +11,7 @@ mod losses;
 mod lost_disks;
 mod newcomers;
 mod orders;
+mod planning;
 mod recovery;
 mod rescue;
 mod room;

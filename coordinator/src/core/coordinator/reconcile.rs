@@ -29,6 +29,7 @@ impl Coordinator {
             self.reply(token, Answer::Noted);
         }
         let Self { now, ref state, ref mut leader, .. } = *self;
+        leader.planner.note_input(now, state.heartbeat_interval());
         let changes = state.recoveries().changes();
         let versions = Some((state.list_version(), state.map_version(), changes));
         // Every heartbeat ends here, so the servers are scanned only when the state has changed.

@@ -11,8 +11,11 @@
 //! 1. A round is planned with reports from after the last one. Only a spread does not wait for those,
 //!    because it races with the table's writers.
 //! 2. The masters are *even* only if the plan has no move, and none waits.
+//! 3. A slow check is followed by a pause. If checks took longer than their interval, each request would
+//!    otherwise begin one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use paxos::Slot;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
@@ -33,7 +36,7 @@ use super::sizes::Growth;
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
-use crate::limits::{COUNT_HEARTBEATS, PLAN_HEARTBEATS};
+use crate::limits::{COUNT_HEARTBEATS, MAX_PLAN_PAUSE, PLAN_HEARTBEATS};
 
 /// The bytes by which tables grow between two checks if they are filled at full speed.
 const FAST_GROWTH: u64 = 8 << 20;
@@ -42,6 +45,8 @@ const FAST_GROWTH: u64 = 8 << 20;
 #[derive(Debug, Default)]
 pub(in crate::core) struct Planner {
     next_check: Micros,
+    /// When the last check began, until a later input tells how long it took.
+    check_began: Option<Micros>,
     /// The last decided slot and the list version at the last check.
     slot: Slot,
     list: ListVersion,
@@ -75,6 +80,18 @@ impl Planner {
         (view.state.cluster_version() >= ProtocolVersion::V13).then_some(self.next_check)
     }
 
+    /// Notes an input. The first one after a check bounds the time that the check took. If that is more than
+    /// half of the interval, the next check waits as long again.
+    pub(in crate::core) fn note_input(&mut self, now: Micros, heartbeat_interval: Duration) {
+        let Some(began) = self.check_began.take_if(|began| *began < now) else {
+            return;
+        };
+        let took = now.since(began);
+        if took > heartbeat_interval * PLAN_HEARTBEATS / 2 {
+            self.next_check = self.next_check.max(now + took.min(MAX_PLAN_PAUSE));
+        }
+    }
+
     /// Checks the layout, and begins the next moves. The sizes must be refreshed.
     pub(in crate::core) fn check(
         &mut self,
@@ -83,6 +100,7 @@ impl Planner {
     ) {
         let state = view.state;
         self.next_check = view.now + state.heartbeat_interval() * PLAN_HEARTBEATS;
+        self.check_began = Some(view.now);
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }

@@ -1,0 +1,43 @@
+//! The pace of the leader's checks of the layout.
+
+use ramkeep_wire::Micros;
+use ramkeep_wire::order::OrderCommand;
+
+use super::world::*;
+
+/// When the checks begin within three seconds, if each takes `check_ms` and a request arrives every millisecond.
+fn begins_of_checks(check_ms: u64) -> Vec<u64> {
+    let mut world = World::alone();
+    let server = world.up(1);
+    // Only a server that reports on its master is asked for sizes.
+    world.servers.insert(server, Fake::default());
+    world.ask(create("t", None));
+    world.obey(ALONE, is_take);
+    world.run(1_000);
+    let is_weigh = |command: &OrderCommand| matches!(command, OrderCommand::Weigh(_));
+    world.orders_of(ALONE, is_weigh);
+
+    let end = Micros(world.now.0 + 3_000_000);
+    let mut begins = Vec::new();
+    while world.now < end {
+        world.beat(server);
+        // The server never answers, so each check asks it for its sizes.
+        if !world.orders_of(ALONE, is_weigh).is_empty() {
+            begins.push(world.now.0 / 1_000);
+            world.now.0 += check_ms * 1_000;
+        }
+        world.run(1);
+    }
+    begins
+}
+
+#[test]
+fn checks_take_at_most_half_of_the_time_however_slow_they_are() {
+    for (check_ms, interval_ms) in [(0, 200), (90, 200), (190, 380), (300, 600)] {
+        let begins = begins_of_checks(check_ms);
+        assert!(begins.len() > 3, "{begins:?}");
+        for pair in begins.windows(2) {
+            assert!((pair[1] - pair[0]).abs_diff(interval_ms) < 5, "{check_ms} ms: {begins:?}");
+        }
+    }
+}
