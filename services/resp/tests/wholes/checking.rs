@@ -167,6 +167,23 @@ fn the_parts_of_a_lost_key_are_named_and_go_also_without_part_0() {
 }
 
 #[test]
+fn a_repair_beside_the_removal_of_a_collection_leaves_nothing_behind() {
+    for round_trips in 1.. {
+        let stage = Stage::with("SADD #", 100);
+        stage.ask("DEL k");
+        let mut check = Box::pin(stage.check(true));
+        if (0..round_trips).any(|_| step(check.as_mut()).is_ready()) {
+            assert!(round_trips > 2, "the scan and the read of part 0 take one each");
+            break;
+        }
+        stage.collect();
+        run(check).unwrap();
+        stage.collect();
+        assert_eq!(stage.objects(), [], "after {round_trips} round trips");
+    }
+}
+
+#[test]
 fn a_value_that_no_front_has_written_is_named_and_stays() {
     let stage = Stage::with("SADD #", 1);
     let cut = Bytes::copy_from_slice(&stage.root().unwrap().value[..20]);

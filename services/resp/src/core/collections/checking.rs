@@ -313,6 +313,10 @@ impl<H: FrontHost> TableCollections<H> {
     /// Lets the collectors find parts that have neither a key nor a part 0. The entry has no mark, because
     /// a load may still bring both.
     async fn hand_to_collector(&self, id: u64, highest: u32) -> Result<(), Error> {
+        // A front may have removed them since the scan. It removes part 0 last, so all others are gone too.
+        if self.table.read(&part_key(id, highest)).await?.is_none() {
+            return Ok(());
+        }
         let Some(entry) = self.entry(id).await? else {
             return Ok(());
         };
