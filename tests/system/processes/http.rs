@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use ramkeep_client::Client;
 use ramkeep_cluster::blocking::Supervised;
@@ -273,6 +274,8 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
     let job = format!("- {{ job_name: ramkeep, static_configs: [{{ targets: {targets:?} }}] }}");
     let prometheus = Prometheus::start(folder.path(), &job);
     let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
+    // An unoptimised coordinator takes seconds for each batch once it has many tables.
+    let client = client.with_deadline(Duration::from_secs(60));
     let fill = async |number| {
         let table = client.create_table(&format!("{number:\"<255}")).await.unwrap();
         table.write("k", "v").await.unwrap();
