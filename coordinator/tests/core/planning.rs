@@ -5,7 +5,7 @@ use ramkeep_wire::order::OrderCommand;
 
 use super::world::*;
 
-/// When the checks begin within three seconds, if each takes `check_ms` and a request arrives every millisecond.
+/// When the checks begin within ten seconds, if each takes `check_ms` and a request arrives every millisecond.
 fn begins_of_checks(check_ms: u64) -> Vec<u64> {
     let mut world = World::alone();
     let server = world.up(1);
@@ -17,7 +17,7 @@ fn begins_of_checks(check_ms: u64) -> Vec<u64> {
     let is_weigh = |command: &OrderCommand| matches!(command, OrderCommand::Weigh(_));
     world.orders_of(ALONE, is_weigh);
 
-    let end = Micros(world.now.0 + 3_000_000);
+    let end = Micros(world.now.0 + 10_000_000);
     let mut begins = Vec::new();
     while world.now < end {
         world.beat(server);
@@ -32,8 +32,8 @@ fn begins_of_checks(check_ms: u64) -> Vec<u64> {
 }
 
 #[test]
-fn checks_take_at_most_half_of_the_time_however_slow_they_are() {
-    for (check_ms, interval_ms) in [(0, 200), (90, 200), (190, 380), (300, 600)] {
+fn a_slow_check_is_followed_by_a_pause_as_long_of_at_most_a_second() {
+    for (check_ms, interval_ms) in [(0, 200), (90, 200), (190, 380), (300, 600), (1_200, 2_200)] {
         let begins = begins_of_checks(check_ms);
         assert!(begins.len() > 3, "{begins:?}");
         for pair in begins.windows(2) {

@@ -12,7 +12,7 @@
 //!    because it races with the table's writers.
 //! 2. The masters are *even* only if the plan has no move, and none waits.
 //! 3. A slow check is followed by a pause. If checks took longer than their interval, each request would
-//!    otherwise begin one.
+//!    otherwise begin one. A closed move, a new placement or fast growth ends the pause, as a spread cannot wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
