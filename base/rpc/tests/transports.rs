@@ -3,9 +3,8 @@
 use std::fs::File;
 use std::io::{IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
-use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::os::unix::net::{UnixListener, UnixStream};
 
 use ramkeep_rpc::{Address, Caller, Identity, Link, PollMode, Transport};
 use ramkeep_wire::Party;
@@ -30,13 +29,9 @@ fn offering(transport: Transport) -> Server {
     Server::start_as(PollMode::Adaptive, &server_identity(None).with_transport(transport))
 }
 
-fn shm_name(server: &Server) -> SocketAddr {
-    SocketAddr::from_abstract_name(format!("ramkeep/shm/{}", server.address)).unwrap()
-}
-
 /// Asks for shared memory as a client does.
 fn ask_for_rings(server: &Server) -> Option<(UnixStream, File)> {
-    let socket = UnixStream::connect_addr(&shm_name(server)).unwrap();
+    let socket = UnixStream::connect_addr(&server.local_name("shm")).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -85,7 +80,7 @@ async fn a_peer_that_lies_in_shared_memory_is_disconnected_and_others_are_served
 #[tokio::test]
 async fn a_server_that_cannot_give_shared_memory_is_reached_by_a_socket() {
     let server = offering(Transport::Unix);
-    let failing = UnixListener::bind_addr(&shm_name(&server)).unwrap();
+    let failing = UnixListener::bind_addr(&server.local_name("shm")).unwrap();
     std::thread::spawn(move || drop(failing.accept()));
     assert_eq!(used(&server.address, &member(None)).await, Transport::Unix);
 }
@@ -93,9 +88,8 @@ async fn a_server_that_cannot_give_shared_memory_is_reached_by_a_socket() {
 #[tokio::test]
 async fn a_transport_that_breaks_or_is_silent_is_passed_over() {
     let server = offering(Transport::Tcp);
-    let _silent = UnixListener::bind_addr(&shm_name(&server)).unwrap();
-    let name = SocketAddr::from_abstract_name(format!("ramkeep/unix/{}", server.address));
-    let breaking = UnixListener::bind_addr(&name.unwrap()).unwrap();
+    let _silent = UnixListener::bind_addr(&server.local_name("shm")).unwrap();
+    let breaking = UnixListener::bind_addr(&server.local_name("unix")).unwrap();
     std::thread::spawn(move || drop(breaking.accept()));
     assert_eq!(used(&server.address, &member(None)).await, Transport::Tcp);
 }
@@ -106,6 +100,6 @@ async fn another_user_neither_gets_nor_gives_shared_memory() {
     let server = offering(Transport::Shm);
     assert!(as_another_user(|| ask_for_rings(&server)).is_none());
     let server = offering(Transport::Tcp);
-    let _squatter = as_another_user(|| UnixListener::bind_addr(&shm_name(&server)).unwrap());
+    let _squatter = as_another_user(|| UnixListener::bind_addr(&server.local_name("shm")).unwrap());
     assert_eq!(used(&server.address, &member(None)).await, Transport::Tcp);
 }

@@ -1,8 +1,12 @@
 //! Replies that clients leave unread: which client is evicted for them, and which is not.
+//!
+//! The clients use Unix sockets. Over TCP, the kernel closes a connection that reads nothing for
+//! three seconds, and these tests would pass without any eviction.
 
 use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Barrier};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ramkeep_rpc::{Batch, Peer, PollMode, Router, Session, Wake};
 use ramkeep_wire::Micros;
@@ -52,13 +56,19 @@ fn bulk_server(barrier: &Arc<Barrier>) -> Server {
     Server::routed(PollMode::Never, router)
 }
 
-fn ask(client: &mut Raw, mebibytes: u8) {
+fn connect(server: &Server) -> Raw<UnixStream> {
+    let stream = UnixStream::connect_addr(&server.local_name("unix")).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    Raw(stream).greet()
+}
+
+fn ask(client: &mut Raw<UnixStream>, mebibytes: u8) {
     let request = enveloped(Kind::StatusRequest, &[mebibytes]);
     client.0.write_all(&request).unwrap();
 }
 
 /// Reads up to `max_bytes` bytes, until the connection ends or is silent for `silence`.
-fn read(client: &mut Raw, max_bytes: u64, silence: Duration) -> u64 {
+fn read(client: &mut Raw<UnixStream>, max_bytes: u64, silence: Duration) -> u64 {
     client.0.set_read_timeout(Some(silence)).unwrap();
     let mut rest = (&client.0).take(max_bytes);
     drop(io::copy(&mut rest, &mut io::sink()));
@@ -71,19 +81,20 @@ fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
     let barrier = Arc::new(Barrier::new(2));
     let server = bulk_server(&barrier);
     let [mut first, mut slow, mut second] = [(); 3].map(|()| {
-        let mut client = Raw::open(&server.address);
+        let mut client = connect(&server);
         ask(&mut client, 1);
         client.receive().unwrap();
         client
     });
+    // Each session holds the barrier until its connection closes.
+    let holders = Arc::strong_count(&barrier);
     let mut left = u64::from(TOO_MANY) * (HEADER_LEN + MIB) as u64;
     ask(&mut first, TOO_MANY);
     left -= read(&mut first, 1, TIMEOUT);
-    // The sockets fill up.
-    std::thread::sleep(STALL);
     ask(&mut slow, 0);
     barrier.wait();
     ask(&mut second, 16);
+    // The round lasts until the first client has read nothing for a whole stall.
     match reads_meanwhile {
         true => left -= read(&mut first, left, STALL),
         false => std::thread::sleep(STALL),
@@ -91,14 +102,11 @@ fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
     barrier.wait();
     // The turn that sends this answer is the one that evicts.
     second.receive().unwrap();
-    if !reads_meanwhile {
-        // The kernel may have enlarged the first client's buffers, which looks like reading. So the
-        // memory is needed once more. The connection then gets time to close, because its last
-        // flush would go on for as long as a fast reader keeps up.
-        std::thread::sleep(STALL);
-        ask(&mut slow, 16);
-        slow.receive().unwrap();
-        std::thread::sleep(STALL);
+    // The last flush of an evicted connection would go on for as long as a fast reader keeps up.
+    let began = Instant::now();
+    while !reads_meanwhile && Arc::strong_count(&barrier) == holders {
+        assert!(began.elapsed() < TIMEOUT, "no client is evicted");
+        std::thread::sleep(Duration::from_millis(1));
     }
     read(&mut first, left, TIMEOUT) == left
 }
@@ -118,8 +126,8 @@ fn a_client_that_reads_nothing_is_evicted_when_another_needs_the_memory() {
 #[test]
 fn requests_that_wait_for_memory_are_answered_when_a_deaf_client_is_evicted() {
     let server = bulk_server(&Arc::new(Barrier::new(2)));
-    let mut deaf = Raw::open(&server.address);
-    let mut others = [(); 8].map(|()| Raw::open(&server.address));
+    let mut deaf = connect(&server);
+    let mut others = [(); 8].map(|()| connect(&server));
     let asked = RamLimits::LARGEST.replies + 32 * MIB;
     ask(&mut deaf, (asked / MIB) as u8);
     assert_eq!(read(&mut deaf, 1, TIMEOUT), 1);

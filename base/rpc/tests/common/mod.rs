@@ -3,6 +3,8 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -148,6 +150,11 @@ impl Server {
         identity.with_transport(way.transport)
     }
 
+    /// The abstract socket at which the transport `unix` or `shm` is offered.
+    pub(crate) fn local_name(&self, transport: &str) -> SocketAddr {
+        SocketAddr::from_abstract_name(format!("ramkeep/{transport}/{}", self.address)).unwrap()
+    }
+
     pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
         let way = way.into();
         let identity = self.peer_identity(way);
@@ -156,7 +163,7 @@ impl Server {
 }
 
 /// A connection on which a test writes raw bytes.
-pub(crate) struct Raw(pub(crate) TcpStream);
+pub(crate) struct Raw<S = TcpStream>(pub(crate) S);
 
 impl Raw {
     /// Connects and sends nothing.
@@ -167,16 +174,22 @@ impl Raw {
         Self(stream)
     }
 
-    /// Connects and completes the handshake, without a key or an id.
+    /// Connects and completes the handshake.
     pub(crate) fn open(address: &Address) -> Self {
-        let mut raw = Self::silent(address);
+        Self::silent(address).greet()
+    }
+}
+
+impl<S: Read + Write> Raw<S> {
+    /// Completes the handshake, without a key or an id.
+    pub(crate) fn greet(mut self) -> Self {
         let hello = hello(Party::NONE);
-        raw.0.write_all(&enveloped(Kind::Hello, &postcards::encode(&hello))).unwrap();
-        let (header, _) = raw.receive().unwrap();
+        self.0.write_all(&enveloped(Kind::Hello, &postcards::encode(&hello))).unwrap();
+        let (header, _) = self.receive().unwrap();
         assert_eq!(header.kind, Kind::Welcome);
         let proof = Proof { mac: [0; 32] };
-        raw.0.write_all(&enveloped(Kind::Proof, &postcards::encode(&proof))).unwrap();
-        raw
+        self.0.write_all(&enveloped(Kind::Proof, &postcards::encode(&proof))).unwrap();
+        self
     }
 
     /// Sends an envelope.
