@@ -118,7 +118,7 @@ fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
 
 #[test]
 #[ignore = "long"]
-fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
+fn watch_sees_a_field_expire_but_not_one_that_has_expired_unread() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);
     for count in [4, 1_000] {
@@ -132,8 +132,10 @@ fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
             let replies = redis.ask("MULTI; SET x 1; EXEC");
             assert!(!was_watched || replies == "+OK; +QUEUED; nil", "{replies}");
         }
-        redis.ask("HSETEX h PX 1 FIELDS 1 a 1");
-        await_that("the field expires", || redis.ask("HEXISTS h a") == ":0");
+        // Another key tells the time. A read of the hash would record the expiry, and leave the field
+        // to the removal in the background, which fails a `WATCH` if it comes before the `EXEC`.
+        assert_eq!(redis.ask("HSETEX h PX 1 FIELDS 1 a 1; SET later 1 PX 5"), ":1; +OK");
+        await_that("the field expires", || redis.ask("EXISTS later") == ":0");
         assert_eq!(redis.ask("WATCH h; HGET h a"), "+OK; nil");
         assert_eq!(redis.ask("MULTI; DEL h; EXEC"), "+OK; +QUEUED; [:1]");
     }

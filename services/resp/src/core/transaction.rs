@@ -292,8 +292,8 @@ impl<H: FrontHost> FrontCore<H> {
         }
     }
 
-    /// Reads the stamps of keys, for `WATCH`. Fields that are overdue already are removed first, because that
-    /// would later count as a change.
+    /// Reads the stamps of keys, for `WATCH`. Overdue fields whose expiry the hash does not record yet are
+    /// removed first, because recording it would later count as a change.
     pub async fn watch(
         &self,
         user: &User,
