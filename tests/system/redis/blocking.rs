@@ -4,7 +4,9 @@ use std::thread;
 
 use rustix::process::Signal;
 
-use super::support::{blocked, cluster, cluster_without_failover, connect, front, info};
+use super::support::{
+    blocked, cluster, cluster_with_front, cluster_without_failover, connect, front, info,
+};
 use crate::harness::{await_that, send, suspend};
 
 #[test]
@@ -50,7 +52,8 @@ fn clients_are_served_in_order_and_those_that_have_left_get_nothing() {
 
 #[test]
 fn an_element_goes_back_if_its_client_leaves_during_the_commit() {
-    let (cluster, address) = cluster_without_failover();
+    // The master's lease must outlast the stop of a backup, or the pop would wait before its commit.
+    let (cluster, address) = cluster_with_front("--servers 3 --suspect-after 30s --lease 10s");
     let mut redis = connect(&address);
     redis.ask("RPUSH k a b c");
     let master = cluster.owners_of("db0")[0];
