@@ -95,6 +95,10 @@ planted::mutants! {
     COMPLETIONS_NOT_REPLAYED = "completions-not-replayed",
     /// Master: a head's new set of backups is used without being recorded at the coordinator.
     SKIP_EPOCH_RECORD = "skip-epoch-record",
+    /// Master: a change of backups ends without a record, although it leaves a replica behind.
+    UNRECORDED_WITHOUT_OLD_SET = "unrecorded-without-old-set",
+    /// Master: a head whose record has failed does not take its replaced backups back.
+    NEVER_REINSTATE = "never-reinstate",
     /// Master: every attempt at a new set of backups uses the same epoch number.
     REUSE_EPOCH = "reuse-epoch",
     /// Master: a digest leaves out the segment before the head.

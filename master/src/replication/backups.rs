@@ -232,6 +232,11 @@ impl Backups {
         self.spares(now, taken).next().is_some()
     }
 
+    /// Whether a backup is usable, and owes no acknowledgements for an abandoned replica.
+    pub(super) fn answers(&self, now: Micros, server: ServerId) -> bool {
+        self.health(server).is_usable(now) && !self.has_late_acks(server)
+    }
+
     /// Whether a backup is usable, has a good disk and has enough free frames.
     pub(super) fn is_healthy(&self, now: Micros, server: ServerId) -> bool {
         self.health(server).is_usable(now)

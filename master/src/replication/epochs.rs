@@ -10,15 +10,19 @@
 //!                                    +---------- another one is lost -----------+       v
 //!                                                start again with e + 2            epoch e + 1
 //! ```
+//!
+//! If the record fails, the change may end without one: `reinstating.rs`.
 
 use std::time::Duration;
 
-use ramkeep_wire::{Micros, SegmentId, ServerId};
+use ramkeep_wire::limits::MAX_REPLICAS;
+use ramkeep_wire::{Micros, SegmentId};
 
 use super::ReplicationOutput;
 use super::backups::Health;
 use super::lease::Leases;
 use super::map::ReplicaMap;
+use super::reinstating::needs_no_record;
 use super::segment::ReplicatedSegment;
 
 /// A head's first set of backups needs no record, unless it has fewer than k (SAFETY 113).
@@ -50,10 +54,16 @@ pub(super) fn record_backups(
     // Reads continue under a lease from the remaining backups. Writes wait.
     let min = if shrinks { 1 } else { wanted };
     let segment = map.segments.get_mut(&id).expect("looked up above");
-    if let Some(epoch) = segment.due_record(min) {
-        planted::hook!(SKIP_EPOCH_RECORD => { segment.recorded(epoch); return });
-        send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups: segment.backups() });
+    let Some(epoch) = segment.due_record(min) else {
+        return;
+    };
+    planted::hook!(SKIP_EPOCH_RECORD => { segment.recorded(epoch); return });
+    if needs_no_record(segment, map.config.replicas) {
+        return map.epoch_recorded(id, epoch);
     }
+    // With reinstated backups, the set may be larger than a record can be.
+    let backups = segment.holders().take(MAX_REPLICAS).collect();
+    send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups });
 }
 
 /// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
@@ -66,12 +76,10 @@ fn must_shrink(
     leases: &Leases,
     segment: &ReplicatedSegment,
 ) -> bool {
-    let missing = |backup: &&ServerId| !segment.is_on(**backup);
-    let mut missing = segment.grantors.iter().filter(missing);
     let soon = now + Duration::from_micros(2 * map.config.renew_us);
-    missing.all(|backup| {
-        let health = map.backups.health(*backup);
+    segment.missing_grantors().all(|backup| {
+        let health = map.backups.health(backup);
         matches!(health, Health::Crashed | Health::DiskFailed { .. })
-            && leases.until(*backup) <= soon
+            && leases.until(backup) <= soon
     }) && !map.has_spare(now, segment)
 }

@@ -233,12 +233,12 @@ impl ReplicaMap {
         self.abandoned.wake();
     }
 
-    /// The coordinator recorded `epoch` for `segment`.
+    /// `epoch` of `segment` is recorded, or needs no record.
     pub(crate) fn epoch_recorded(&mut self, segment: SegmentId, epoch: ReplicationEpoch) {
         if let Some(known) = self.segments.get_mut(&segment)
             && known.recorded(epoch)
         {
-            self.target.set_recorded(segment, known.replicas.len());
+            self.target.set_recorded(segment, known.replicas.len().min(self.config.replicas));
         }
     }
 

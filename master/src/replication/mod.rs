@@ -3,7 +3,7 @@
 //! A write may be acknowledged once every backup of the head has it in memory. Then any one replica
 //! suffices for a recovery. The hard part is that backups come and go: one that was replaced may return
 //! with a short replica, and a recovery must not take that for the end of the log. So each set of backups
-//! has an *epoch*, and the coordinators record each but the first before the master relies on it.
+//! has an *epoch*, and the coordinators record a change before the master relies on it.
 //!
 //! Say that the head has 1,000 bytes, and its backups are B and C:
 //!
@@ -20,9 +20,10 @@
 //!
 //! # Invariants
 //! 1. Nothing is durable in a head until every one of its k backups holds it under the head's
-//!    replication epoch, and that epoch, unless it is the first, is recorded at the coordinator.
-//! 2. From the first message of a change of a head's backups until its record is confirmed,
-//!    nothing more becomes durable in it (SAFETY 3). Each attempt uses a fresh epoch.
+//!    replication epoch. That epoch is recorded at the coordinator, unless it is the first, or
+//!    leaves no replica behind: `reinstating.rs`.
+//! 2. From the first message of a change of a head's backups until its end, nothing more becomes
+//!    durable in it (SAFETY 3). Each attempt uses a fresh epoch.
 //! 3. A head is closed on its backups only after the next one is open on all of its own; nothing
 //!    is durable in the next one before its active mark is, which is appended only once the
 //!    previous head is closed on all its backups (SAFETY 11).
@@ -60,6 +61,7 @@ mod newcomers;
 mod paths;
 mod placement;
 mod reattaching;
+mod reinstating;
 mod replica;
 mod segment;
 mod segment_lists;

@@ -16,11 +16,13 @@ pub(super) struct BackupChange {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplicatedSegment {
-    /// The epoch recorded at the coordinator, or the first, which needs no record.
+    /// The epoch recorded at the coordinator, or one that needs no record, such as the first.
     pub(super) epoch: ReplicationEpoch,
     /// The highest epoch ever tried.
     max_epoch: ReplicationEpoch,
     pub(super) change: Option<BackupChange>,
+    /// Whether a record of the change has failed, and no backup was lost since.
+    pub(super) has_record_failed: bool,
     pub(super) replicas: Vec<Replica>,
     /// The complete replicas that were abandoned, until the segment is closed on k others. A
     /// backup that has stopped in order still has it.
@@ -77,6 +79,11 @@ impl ReplicatedSegment {
 
     pub(super) fn is_on(&self, server: ServerId) -> bool {
         self.replicas.iter().any(|replica| replica.backup == server)
+    }
+
+    /// The backups that have left the set, but could still supply this head to a recovery.
+    pub(super) fn missing_grantors(&self) -> impl Iterator<Item = ServerId> {
+        self.grantors.iter().copied().filter(|backup| !self.is_on(*backup))
     }
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
@@ -150,6 +157,8 @@ impl ReplicatedSegment {
         }
         if !self.closed_everywhere {
             self.new_attempt();
+            // Otherwise a backup that keeps failing would be reinstated before each record ends.
+            self.has_record_failed = false;
         }
         Some(lost)
     }
@@ -209,7 +218,7 @@ impl ReplicatedSegment {
         Some(change.epoch)
     }
 
-    /// The coordinator recorded `epoch`. Returns whether that completes the current change.
+    /// `epoch` is recorded, or needs no record. Returns whether that completes the current change.
     pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) -> bool {
         // The answer may be for an attempt that has lost a backup since.
         let is_current =
@@ -218,6 +227,7 @@ impl ReplicatedSegment {
             debug_assert!(epoch > self.epoch, "each recorded epoch is higher than the last");
             self.epoch = epoch;
             self.change = None;
+            self.has_record_failed = false;
             // Replicas outside the new set are outdated from now on.
             self.grantors = self.backups();
         }
@@ -234,6 +244,7 @@ impl ReplicatedSegment {
             self.new_attempt();
         } else if let Some(change) = &mut self.change {
             change.recording = false;
+            self.has_record_failed = true;
         }
     }
 
@@ -245,7 +256,8 @@ impl ReplicatedSegment {
             assert!(is_head, "{id:?} is closed during {change:?}");
             assert!(change.epoch > self.epoch, "{id:?} reuses an epoch: {self:?}");
         }
-        assert!(self.replicas.len() <= k, "{id:?} has too many backups: {:?}", self.backups());
+        let are_reinstated = self.holders().skip(k).all(|backup| self.grantors.contains(&backup));
+        assert!(are_reinstated, "{id:?} has too many backups: {:?}", self.backups());
         for (at, Replica { backup, sent, acked, .. }) in self.replicas.iter().enumerate() {
             let first = self.replicas.iter().position(|replica| replica.backup == *backup);
             assert_eq!(first, Some(at), "{id:?} is on {backup:?} twice");

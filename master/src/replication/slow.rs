@@ -130,7 +130,8 @@ fn find_slow(now: Micros, map: &ReplicaMap) -> Option<(ServerId, String)> {
         };
         let bytes = replica.bytes_in_flight();
         let reason = || format!("it was silent for {silence:.0?}, with {bytes} bytes in flight");
-        map.has_spare(now, segment).then(|| (replica.backup, reason()))
+        let has_surplus = segment.replicas.len() > map.config.replicas;
+        (has_surplus || map.has_spare(now, segment)).then(|| (replica.backup, reason()))
     })
 }
 

@@ -57,9 +57,13 @@ impl Replication {
     }
 
     /// Whether the newest head should close before it is full. A head that once had fewer than k
-    /// backups counts as such at the coordinators until it closes.
+    /// backups counts as such at the coordinators until it closes. One that has more than k keeps
+    /// waiting for a backup that it meant to replace.
     pub(crate) fn wants_new_head(&self, head: SegmentId) -> bool {
-        self.map.target.has_regained_backups(head) || head_blocks_drain(&self.map, head)
+        let has_surplus = |head: &ReplicatedSegment| head.open_on_all(self.map.config.replicas + 1);
+        self.map.target.has_regained_backups(head)
+            || self.map.segments.get(&head).is_some_and(has_surplus)
+            || head_blocks_drain(&self.map, head)
     }
 
     /// Whether only lease renewals are left to do: nothing lacks a replica or awaits an answer.

@@ -12,6 +12,7 @@ use super::lease::Leases;
 use super::map::ReplicaMap;
 use super::paths::BackupPaths;
 use super::placement::place;
+use super::reinstating::{abandon_surplus, reinstate_backups};
 use super::replica::{NextMessage, ReplicaGoal, SendLimits};
 use super::segment::ReplicatedSegment;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
@@ -72,6 +73,7 @@ impl Replication {
                 continue;
             };
             place(now, &mut self.map, &self.damaged, &mut self.spreading, id);
+            reinstate_backups(now, &mut self.map, id);
             self.send_steps(now, id, &info, log, send);
             moved |= self.progress(now, id, &info, log, send);
         }
@@ -143,7 +145,9 @@ impl Replication {
             segment.closed_everywhere = true;
             // A closed segment cannot be the log's end, so reads need no lease from its backups.
             segment.grantors = Vec::new();
+            abandon_surplus(&mut self.map, id);
             self.map.active.remove(&id);
+            let segment = self.map.segments.get_mut(&id).expect("looked up above");
             // It has closed while servers were missing. It is healed when one returns.
             let is_short = segment.replicas.len() < self.map.config.replicas;
             planted::hook!(SHORT_SEGMENT_IS_WHOLE => let is_short = false);

@@ -70,6 +70,8 @@ macro_rules! with_scenarios {
         replication::safety_02_a_miss_waits_for_the_removal_that_it_saw,
         replication::safety_03_stale_copy_of_a_tried_epoch_is_never_the_end,
         replication::safety_03_nothing_is_acknowledged_before_the_epoch_is_recorded,
+        replication::safety_03_a_backup_that_stalls_as_the_coordinators_fail_is_taken_back,
+        replication::safety_03_a_failed_record_is_no_reason_to_leave_a_backup_behind,
         replication::safety_03_late_bytes_of_an_older_epoch_change_nothing,
         replication::safety_03_a_record_that_comes_late_is_refused,
         leases::safety_03_old_and_new_backups_are_needed_while_a_change_is_under_way,

@@ -1,5 +1,7 @@
 //! SAFETY 2, 3, 9 and 10: replication and changes of backups.
 
+use std::time::Duration;
+
 use ramkeep_wire::ReplicationEpoch;
 
 use super::Played;
@@ -88,6 +90,82 @@ pub(super) fn safety_03_nothing_is_acknowledged_before_the_epoch_is_recorded(
     )?;
     stage.survives_and(&[first[0]], 1)?;
     stage.close()
+}
+
+/// *A backup stalls as the coordinators fail; its replacement cannot be recorded; the master serves
+/// nothing until they return.*
+pub(super) fn safety_03_a_backup_that_stalls_as_the_coordinators_fail_is_taken_back(
+    lines: Lines,
+) -> Played {
+    for is_decided in [false, true] {
+        let (mut stage, _) = replacing_without_answer(is_decided, 250, lines)?;
+        let head = stage.head();
+        let recorded = stage.record()?.epochs.get(&head).copied();
+        ensure(recorded.is_some() == is_decided, "the record is decided only if it has arrived")?;
+        // In every state on the way, a recovery keeps what was acknowledged.
+        for ms in 0..1_200 {
+            ensure(ms > 500 || !stage.answered("k"), "the record was answered")?;
+            stage.pass(1);
+            stage.survives_and(&[], 1)?;
+        }
+        let is_written = matches!(stage.last("k").outcome, Observed::Written { .. });
+        ensure(is_written, "the write waits for a coordinator, although all backups answer")?;
+        stage.until("the head has closed on two backups", |stage| {
+            stage.head() > head && stage.backups_of(head).len() == 2
+        })?;
+        stage.roll()?;
+        stage.reads("k", "during the stall")?;
+        ensure(stage.record()?.epochs.get(&head).copied() == recorded, "nothing is recorded")?;
+        stage.survives_and(&[], 1)?;
+        // The coordinator returns, and reads the requests that have piled up.
+        stage.pass(OUTAGE_MS);
+        stage.write("k", "after the outage")?;
+        stage.survives_and(&[], 1)?;
+        stage.close()?;
+    }
+    Ok(())
+}
+
+/// *The record fails, and M goes on with B and D; M dies with both; C's short replica is the end.*
+pub(super) fn safety_03_a_failed_record_is_no_reason_to_leave_a_backup_behind(
+    lines: Lines,
+) -> Played {
+    let (mut stage, stalled) = replacing_without_answer(false, 2 * OUTAGE_MS, lines)?;
+    stage.pass(OUTAGE_MS / 2);
+    ensure(!stage.backups_of(stage.head()).contains(&stalled), "a silent backup stays out")?;
+    ensure(!stage.answered("k"), "a write was acknowledged that a valid replica lacks")?;
+    stage.until("the write is answered", ScenarioStage::idle)?;
+    stage.reads("k", "during the stall")?;
+    stage.survives_and(&[], 1)?;
+    stage.close()
+}
+
+/// How long [`replacing_without_answer`] stops the coordinator.
+const OUTAGE_MS: u64 = 3_000;
+
+/// A backup stalls during a write, and the coordinator stops before it answers the record of the
+/// replacement. Returns the stalled backup too.
+fn replacing_without_answer(
+    is_decided: bool,
+    stall_ms: u64,
+    lines: Lines,
+) -> Result<(ScenarioStage, usize), String> {
+    let mut stage = ScenarioStage::new(3, lines)?;
+    stage.write("k", "before")?;
+    let head = stage.head();
+    let stalled = stage.backups_of(head)[0];
+    stage.pause(stalled, Duration::from_millis(stall_ms));
+    stage.begin_write(0, "k", "during the stall");
+    stage.until_change_is_requested()?;
+    if is_decided {
+        stage.until("the change is recorded", |stage| {
+            stage.record().is_ok_and(|record| record.epochs.contains_key(&head))
+        })?;
+        // The answer is lost with its connection.
+        stage.sever_late(stage.master, stage.coordinator, 1);
+    }
+    stage.pause(stage.coordinator, Duration::from_millis(OUTAGE_MS));
+    Ok((stage, stalled))
 }
 
 /// Once a backup holds an epoch, what was sent under an older one changes nothing there.
@@ -196,7 +274,7 @@ pub(super) fn safety_10_suspicion_is_bounded(lines: Lines) -> Played {
     let head = stage.head();
     for round in 0..40 {
         for machine in stage.backups.clone() {
-            stage.pause(machine, std::time::Duration::from_millis(250));
+            stage.pause(machine, Duration::from_millis(250));
         }
         stage.begin_write(0, "k", &format!("{round}"));
         stage.pass(300);

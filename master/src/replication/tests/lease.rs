@@ -11,12 +11,7 @@ fn pass(world: &mut World, us: u64) {
 
 fn exchange(world: &mut World, with: &[ServerId]) {
     for id in with {
-        while world.sent.get(id).is_some_and(|queue| !queue.is_empty()) {
-            world.deliver(*id);
-        }
-        while world.acks.get(id).is_some_and(|queue| !queue.is_empty()) {
-            world.acknowledge(*id);
-        }
+        world.exchange(*id);
     }
 }
 

@@ -3,6 +3,7 @@
 mod healing;
 mod lease;
 mod paths;
+mod reinstating;
 mod world;
 
 use std::collections::BTreeSet;

@@ -262,6 +262,16 @@ impl World {
         }
     }
 
+    /// A backup gets all that was sent to it, and the master all its answers.
+    pub(super) fn exchange(&mut self, with: ServerId) {
+        while self.sent.get(&with).is_some_and(|queue| !queue.is_empty()) {
+            self.deliver(with);
+        }
+        while self.acks.get(&with).is_some_and(|queue| !queue.is_empty()) {
+            self.acknowledge(with);
+        }
+    }
+
     pub(super) fn record(&mut self) {
         if let Some((segment, epoch)) = self.records.pop_front() {
             let known = self.recorded.entry(segment).or_default();
@@ -401,12 +411,7 @@ impl World {
             self.pump();
             let ids: Vec<ServerId> = self.backups.keys().copied().collect();
             for id in ids {
-                while self.sent.get(&id).is_some_and(|queue| !queue.is_empty()) {
-                    self.deliver(id);
-                }
-                while self.acks.get(&id).is_some_and(|queue| !queue.is_empty()) {
-                    self.acknowledge(id);
-                }
+                self.exchange(id);
             }
             self.record();
         }

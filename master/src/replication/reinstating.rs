@@ -1,0 +1,58 @@
+//! Ends a change of a head's backups that the coordinators do not record (SAFETY 3).
+//!
+//! A backup may stall just as the coordinators lose their majority. The master has begun to replace it,
+//! and would serve nothing until they return. But a record only outdates the replicas that a change leaves
+//! behind. So once those backups answer again, the head takes them back beside the new ones:
+//!
+//! ```text
+//!  event                                    backups   grantors   epoch   clients
+//!  C stalls, and D replaces it              B D       B C D      2       wait
+//!  the record of epoch 2 fails              B D       B C D      2       wait
+//!  C answers, and is reinstated             B D C     B C D      3       wait
+//!  all three hold the head under epoch 3    B D C     B C D      3       are served
+//!  the head closes early                    B D
+//! ```
+//!
+//! D must stay too: it has a complete replica, and the record may have been decided without an answer.
+//! Epoch 3 counts either way, since a recovery takes the recorded epoch or any later one.
+//!
+//! # Invariants
+//! 1. A change ends without a record only if its set has every grantor, and k or more backups. The
+//!    coordinators must know of each shorter head (SAFETY 113).
+//! 2. Only a head has more than k backups, and each one beyond k is a grantor.
+
+use ramkeep_wire::{Micros, SegmentId};
+
+use super::map::ReplicaMap;
+use super::segment::ReplicatedSegment;
+
+/// Takes back the backups that a head has replaced, if its record has failed and all of them answer.
+pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId) {
+    let Some(head) = map.segments.get_mut(&id).filter(|head| head.has_record_failed) else {
+        return;
+    };
+    planted::hook!(NEVER_REINSTATE => return);
+    let missing = Vec::from_iter(head.missing_grantors());
+    // While one is away, the change needs its record, and the others would only delay that.
+    if !missing.iter().all(|backup| map.backups.answers(now, *backup)) {
+        return;
+    }
+    for backup in missing {
+        tracing::warn!(%backup, reason = "no coordinator records its replacement", "a backup is taken back");
+        head.add(backup, map.backups.frames(backup));
+    }
+}
+
+/// Whether a head's change of backups may end without a record (invariant 1).
+pub(super) fn needs_no_record(head: &ReplicatedSegment, k: usize) -> bool {
+    let leaves_none_behind = head.missing_grantors().next().is_none();
+    planted::hook!(UNRECORDED_WITHOUT_OLD_SET => let leaves_none_behind = true);
+    head.has_record_failed && leaves_none_behind && head.replicas.len() >= k
+}
+
+/// Abandons the replicas beyond k of a head that has just closed. These are the reinstated ones.
+pub(super) fn abandon_surplus(map: &mut ReplicaMap, id: SegmentId) {
+    for backup in map.backups_of(id).into_iter().skip(map.config.replicas) {
+        map.abandon_replica(id, backup);
+    }
+}
