@@ -97,6 +97,8 @@ planted::mutants! {
     SKIP_EPOCH_RECORD = "skip-epoch-record",
     /// Master: a change of backups ends without a record, although it leaves a replica behind.
     UNRECORDED_WITHOUT_OLD_SET = "unrecorded-without-old-set",
+    /// Master: a backup that refuses a head for lack of space is taken to have no replica of it.
+    FULL_BACKUP_HAS_NOTHING = "full-backup-has-nothing",
     /// Master: a head whose record has failed does not take its replaced backups back.
     NEVER_REINSTATE = "never-reinstate",
     /// Master: every attempt at a new set of backups uses the same epoch number.

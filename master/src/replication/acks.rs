@@ -80,12 +80,14 @@ impl Replication {
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
             return self.map.abandon_replica(ack.segment, from);
         }
-        // A full backup refuses to open replicas again and again, which `ramkeep status` shows.
-        if replica.acked.opened {
+        // `NoFrame` also comes from a backup that has the segment, if its file system is full.
+        let may_have_replica = replica.acked.opened || replica.was_grantor;
+        planted::hook!(FULL_BACKUP_HAS_NOTHING => let may_have_replica = replica.acked.opened);
+        if may_have_replica {
             log_refusal(from, ack.status);
-        }
-        if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
-            // This backup holds nothing of the segment that a recovery could use.
+        } else if ack.status == ReplicateStatus::NoFrame {
+            // It holds nothing of the segment that a recovery could use. Nothing is logged, because a
+            // full backup refuses to open replicas again and again, which `ramkeep status` shows.
             segment.grantors.retain(|grantor| *grantor != from);
         }
         let until = now + Duration::from_micros(self.map.config.retry_us);
@@ -109,8 +111,9 @@ impl Replication {
 fn leave_failed_disk(now: Micros, map: &mut ReplicaMap, server: ServerId) {
     let is_failed = |backup| map.backups.disk(backup) == DiskState::Failed;
     let can_move = |segment: &ReplicatedSegment| {
+        let is_unfit = |backup| segment.is_on(backup) || is_failed(backup);
         segment.is_on(server)
-            && map.backups.has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
+            && (segment.has_surplus(map.config.replicas) || map.backups.has_spare(now, is_unfit))
     };
     let held = map.segments.iter().filter(|(_, segment)| can_move(segment));
     let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();

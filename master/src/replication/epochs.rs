@@ -67,9 +67,9 @@ pub(super) fn record_backups(
 }
 
 /// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
-/// missing backups were declared crashed or refuse writes for a failed disk, and their grants
-/// are about to expire. A backup that is only unreachable may hold the last copy of acknowledged
-/// data, which a new epoch would outdate.
+/// missing backups were declared crashed or refuse writes for a failed or full disk, and their
+/// grants are about to expire. A backup that is only unreachable may hold the last copy of
+/// acknowledged data, which a new epoch would outdate.
 fn must_shrink(
     now: Micros,
     map: &ReplicaMap,
@@ -79,7 +79,7 @@ fn must_shrink(
     let soon = now + Duration::from_micros(2 * map.config.renew_us);
     segment.missing_grantors().all(|backup| {
         let health = map.backups.health(backup);
-        matches!(health, Health::Crashed | Health::DiskFailed { .. })
+        matches!(health, Health::Crashed | Health::DiskFailed { .. } | Health::Full { .. })
             && leases.until(backup) <= soon
     }) && !map.has_spare(now, segment)
 }

@@ -88,12 +88,13 @@ impl ReplicatedSegment {
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
         debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
-        // Adding to a set that is recorded, or being recorded, needs a new epoch.
+        // Adding to a set that is or may be recorded needs a new epoch.
         let shrunk = self.change.map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
-        if shrunk && !self.closed_everywhere {
+        if (shrunk || self.has_record_failed) && !self.closed_everywhere {
             self.new_attempt();
         }
         let mut replica = Replica::new(backup);
+        replica.was_grantor = self.grantors.contains(&backup);
         let is_overdue = self.has_unsynced_writes();
         planted::hook!(NEW_BACKUP_IS_IN_TIME => let is_overdue = false);
         if is_overdue {
@@ -137,6 +138,11 @@ impl ReplicatedSegment {
     /// Whether the segment has fewer than `k` open replicas.
     pub(super) fn is_short(&self, k: usize) -> bool {
         self.replicas.len() < k || self.replicas.iter().any(|r| !r.acked.opened)
+    }
+
+    /// Whether it has reinstated backups, so that one can leave without a replacement.
+    pub(super) fn has_surplus(&self, k: usize) -> bool {
+        self.replicas.len() > k
     }
 
     /// Whether an acknowledgement is plausible: its length and epoch do not exceed those sent.

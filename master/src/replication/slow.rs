@@ -130,8 +130,8 @@ fn find_slow(now: Micros, map: &ReplicaMap) -> Option<(ServerId, String)> {
         };
         let bytes = replica.bytes_in_flight();
         let reason = || format!("it was silent for {silence:.0?}, with {bytes} bytes in flight");
-        let has_surplus = segment.replicas.len() > map.config.replicas;
-        (has_surplus || map.has_spare(now, segment)).then(|| (replica.backup, reason()))
+        let can_leave = segment.has_surplus(map.config.replicas) || map.has_spare(now, segment);
+        can_leave.then(|| (replica.backup, reason()))
     })
 }
 
@@ -150,5 +150,7 @@ fn sole_bottleneck(now: Micros, map: &ReplicaMap, head: &ReplicatedSegment) -> O
             || map.backups.has_late_acks(backup)
     };
     let is_long = map.backups.at_budget_for(only) >= AT_BUDGET_TIMEOUT;
-    (is_long && map.backups.has_spare(now, is_unfit)).then_some(only)
+    let can_leave =
+        || head.has_surplus(map.config.replicas) || map.backups.has_spare(now, is_unfit);
+    (is_long && can_leave()).then_some(only)
 }

@@ -135,6 +135,24 @@ fn with_nobody_to_replace_it_the_set_shrinks_and_grows_again_later() {
 }
 
 #[test]
+fn reads_go_on_without_a_backup_whose_file_system_is_full_once_that_is_recorded() {
+    for length in [100, 4 << 20] {
+        let mut world = World::new(2, 2);
+        world.replication.map.config.retry_us = LEASE.into();
+        world.log.head().0 += length;
+        run(&mut world, 2_000, &[], true);
+        world.set_full(ServerId(1), true);
+        world.log.head().0 += 100;
+        run(&mut world, 3 * u64::from(LEASE), &[], true);
+        assert!(world.recorded.contains_key(&FIRST), "its replica is outdated");
+        for _ in 0..100 {
+            run(&mut world, 100, &[], true);
+            assert!(lease_left(&world) > 0, "a read would have waited");
+        }
+    }
+}
+
+#[test]
 fn one_that_may_live_is_not_left_out_for_want_of_another() {
     let mut world = World::new(2, 2);
     run(&mut world, 2_000, &[], true);

@@ -442,6 +442,7 @@ enum Event {
     Restart(u64),
     Wait(u64),
     Damage(u64),
+    SetFull(u64, bool),
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -457,6 +458,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0u64..5).prop_map(Event::Restart),
         3 => (1u64..2_000).prop_map(Event::Wait),
         3 => (0u64..1_000).prop_map(Event::Damage),
+        2 => (0u64..5, any::<bool>()).prop_map(|(n, is_full)| Event::SetFull(n, is_full)),
     ]
 }
 
@@ -487,6 +489,7 @@ fn happen(world: &mut World, event: Event) {
         Event::Restart(n) => world.restart(world.any(n)),
         Event::Kill(_) => {}
         Event::Damage(n) => world.damage(n),
+        Event::SetFull(n, is_full) => world.set_full(world.any(n), is_full),
         Event::Wait(us) => world.now = Micros(world.now.0 + us),
     }
 }
@@ -517,6 +520,7 @@ proptest! {
             world.check(2);
             world.check_lease();
         }
+        world.free_space();
         world.settle();
         world.check(2);
         let head = *world.log.head();

@@ -1,5 +1,7 @@
 //! Changes of a head's backups whose records fail.
 
+use ramkeep_wire::disk::DiskState;
+
 use super::*;
 
 const FIRST: SegmentId = SegmentId(1);
@@ -103,6 +105,44 @@ fn a_backup_that_fails_again_does_not_hold_up_the_next_record() {
 }
 
 #[test]
+fn a_backup_whose_file_system_is_full_still_has_its_replica() {
+    let mut world = World::new(2, 3);
+    world.settle();
+    let full = world.replication.map.backups_of(FIRST)[0];
+    world.set_full(full, true);
+    world.log.head().0 += 100;
+    outage(&mut world, &[], false);
+    assert!(!serves(&mut world));
+    world.free_space();
+    outage(&mut world, &[], false);
+    assert!(serves(&mut world));
+}
+
+planted::caught! {
+    crate::mutants::FULL_BACKUP_HAS_NOTHING => a_backup_whose_file_system_is_full_still_has_its_replica,
+}
+
+#[test]
+fn a_reinstated_backup_whose_disk_lags_or_fails_leaves_without_a_further_spare() {
+    for state in [DiskState::AtBudget, DiskState::Failed] {
+        let (mut world, sick) = replacing(3, false);
+        outage(&mut world, &[], false);
+        for _ in 0..1_000 {
+            world.now = Micros(world.now.0 + 900);
+            world.pump();
+            world.deliver(sick);
+            for ack in world.acks.entry(sick).or_default() {
+                ack.flags |= state.to_flags();
+            }
+            (1..=3).for_each(|id| world.exchange(ServerId(id)));
+            world.record();
+        }
+        assert!(!world.replication.map.backups_of(FIRST).contains(&sick), "{state:?}");
+        assert!(serves(&mut world));
+    }
+}
+
+#[test]
 fn a_short_head_always_needs_its_record() {
     let mut world = World::new(2, 2);
     world.settle();
@@ -134,6 +174,7 @@ proptest! {
             world.check(2);
             world.check_lease();
         }
+        world.free_space();
         outage(&mut world, &[], is_decided);
         prop_assert!(serves(&mut world));
         prop_assert_eq!(world.replication.under_replicated(), 0);

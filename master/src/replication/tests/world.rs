@@ -143,6 +143,8 @@ pub(super) struct FakeBackup {
     pub(super) held: BTreeMap<SegmentId, Held>,
     /// The replicas that the backup found in its frames at its start.
     pub(super) inherited: BTreeSet<SegmentId>,
+    /// Whether its file system is full, so that no replica can grow.
+    pub(super) is_full: bool,
     /// Before this time it would not answer recovery.
     pub(super) silent_until: Micros,
 }
@@ -170,9 +172,14 @@ impl FakeBackup {
         };
         let is_new = !self.held.contains_key(&message.segment);
         let full = self.held.len() + self.inherited.len() >= FRAMES;
+        let before = self.held.get(&message.segment).copied().unwrap_or_default();
         let mut ack = receive(&mut self.held, message);
         if full && is_new && ack.status == ReplicateStatus::Done {
             self.held.remove(&message.segment);
+            ack.status = ReplicateStatus::NoFrame;
+        } else if self.is_full && ack.status == ReplicateStatus::Done && ack.length > before.length
+        {
+            self.held.insert(message.segment, before);
             ack.status = ReplicateStatus::NoFrame;
         } else if self.held.get(&message.segment).is_some_and(|h| h.certified > 0) {
             self.inherited.remove(&message.segment);
@@ -320,9 +327,9 @@ impl World {
         self.next_server += 1;
         let inherited = dead.held.into_keys().chain(dead.inherited).collect();
         let backup = FakeBackup {
-            held: BTreeMap::new(),
             inherited,
             silent_until: self.now + Duration::from_micros(LEASE.into()),
+            ..FakeBackup::default()
         };
         self.backups.insert(new, backup);
         self.replication.inherited(new, server);
@@ -343,6 +350,15 @@ impl World {
         backup.held.get_mut(&id).expect("listed above").bad = true;
         *self.lost.entry(id).or_default() += 1;
         self.replication.replica_damaged(id, server);
+    }
+
+    pub(super) fn set_full(&mut self, server: ServerId, is_full: bool) {
+        self.backups.get_mut(&server).expect("a live backup").is_full = is_full;
+    }
+
+    /// No file system is full any more.
+    pub(super) fn free_space(&mut self) {
+        self.backups.values_mut().for_each(|backup| backup.is_full = false);
     }
 
     /// Some live backup.
