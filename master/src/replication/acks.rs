@@ -80,15 +80,19 @@ impl Replication {
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
             return self.map.abandon_replica(ack.segment, from);
         }
-        // `NoFrame` also comes from a backup that has the segment, if its file system is full.
-        let may_have_replica = replica.acked.opened || replica.was_grantor;
-        planted::hook!(FULL_BACKUP_HAS_NOTHING => let may_have_replica = replica.acked.opened);
-        if may_have_replica {
+        // A full backup refuses to open replicas again and again, which `ramkeep status` shows.
+        if replica.acked.opened || replica.was_grantor {
             log_refusal(from, ack.status);
-        } else if ack.status == ReplicateStatus::NoFrame {
-            // It holds nothing of the segment that a recovery could use. Nothing is logged, because a
-            // full backup refuses to open replicas again and again, which `ramkeep status` shows.
-            segment.grantors.retain(|grantor| *grantor != from);
+        }
+        if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
+            // A backup that has the segment refuses like this, too, if its file system is full.
+            let has_replica = replica.was_grantor;
+            planted::hook!(FULL_BACKUP_HAS_NOTHING => let has_replica = false);
+            if has_replica {
+                segment.full_grantors.push(from);
+            } else {
+                segment.grantors.retain(|grantor| *grantor != from);
+            }
         }
         let until = now + Duration::from_micros(self.map.config.retry_us);
         let has_failed = DiskState::from_flags(ack.flags) == DiskState::Failed;

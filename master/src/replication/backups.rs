@@ -283,6 +283,12 @@ impl Backups {
         self.late_acks.keys().map(|(server, _)| *server)
     }
 
+    /// The backups whose last refusal was for lack of space.
+    pub(super) fn last_seen_full(&self) -> impl Iterator<Item = ServerId> {
+        let full = self.health.iter().filter(|(_, health)| matches!(health, Health::Full { .. }));
+        full.map(|(server, _)| *server)
+    }
+
     fn spares<'a>(
         &'a self,
         now: Micros,

@@ -79,7 +79,8 @@ fn must_shrink(
     let soon = now + Duration::from_micros(2 * map.config.renew_us);
     segment.missing_grantors().all(|backup| {
         let health = map.backups.health(backup);
-        matches!(health, Health::Crashed | Health::DiskFailed { .. } | Health::Full { .. })
-            && leases.until(backup) <= soon
+        let grants_no_more = matches!(health, Health::Crashed | Health::DiskFailed { .. })
+            || segment.full_grantors.contains(&backup);
+        grants_no_more && leases.until(backup) <= soon
     }) && !map.has_spare(now, segment)
 }

@@ -30,10 +30,14 @@ pub(super) fn place(
     // A backup that owes answers may be paused, and would stall this replica too.
     let copies = map.copies().flat_map(|segment| &segment.replicas);
     let stalled = copies.filter(|copy| is_stalled(now, copy)).map(|copy| copy.backup);
-    let silent = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
+    let mut unfit = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
     let segment = map.segments.get_mut(&id).expect("a segment that lacks replicas is in the map");
+    // Each try voids the record in flight, so tries of a full backup could keep a slow one from ending.
+    if segment.change.is_some_and(|change| change.recording) {
+        unfit.extend(map.backups.last_seen_full());
+    }
     while segment.replicas.len() < map.config.replicas {
-        let taken = |backup| segment.is_on(backup) || silent.contains(&backup);
+        let taken = |backup| segment.is_on(backup) || unfit.contains(&backup);
         // A backup that has damaged this segment before is the last choice, unless it is the
         // standby.
         let standby = map.backups.standby;

@@ -44,6 +44,9 @@ pub(super) struct ReplicatedSegment {
     /// The backups from which a recovery could get this head: each was sent a complete replica
     /// under the recorded epoch or a later one. Reads need a lease from all of them.
     pub(super) grantors: Vec<ServerId>,
+    /// The grantors that were chosen again, and lacked the space for the first message. They grant
+    /// no lease, so reads need a record without them.
+    pub(super) full_grantors: Vec<ServerId>,
 }
 
 /// The epoch of a segment's first set of backups.
@@ -95,6 +98,7 @@ impl ReplicatedSegment {
         }
         let mut replica = Replica::new(backup);
         replica.was_grantor = self.grantors.contains(&backup);
+        self.full_grantors.retain(|full| *full != backup);
         let is_overdue = self.has_unsynced_writes();
         planted::hook!(NEW_BACKUP_IS_IN_TIME => let is_overdue = false);
         if is_overdue {

@@ -134,22 +134,37 @@ fn with_nobody_to_replace_it_the_set_shrinks_and_grows_again_later() {
     assert_eq!(head.3, head.0, "writes go on");
 }
 
+/// A world without a spare, in which a write meets a full file system. The head has `length` bytes.
+fn with_full_file_system(length: u32) -> World {
+    let mut world = World::new(2, 2);
+    world.replication.map.config.retry_us = LEASE.into();
+    world.log.head().0 += length;
+    run(&mut world, 2_000, &[], true);
+    world.set_full(ServerId(1), true);
+    world.log.head().0 += 100;
+    world
+}
+
 #[test]
-fn reads_go_on_without_a_backup_whose_file_system_is_full_once_that_is_recorded() {
-    for length in [100, 4 << 20] {
-        let mut world = World::new(2, 2);
-        world.replication.map.config.retry_us = LEASE.into();
-        world.log.head().0 += length;
-        run(&mut world, 2_000, &[], true);
-        world.set_full(ServerId(1), true);
-        world.log.head().0 += 100;
-        run(&mut world, 3 * u64::from(LEASE), &[], true);
-        assert!(world.recorded.contains_key(&FIRST), "its replica is outdated");
-        for _ in 0..100 {
-            run(&mut world, 100, &[], true);
-            assert!(lease_left(&world) > 0, "a read would have waited");
-        }
+fn reads_go_on_without_a_full_backup_that_grants_nothing_once_a_slow_record_has_ended() {
+    let mut world = with_full_file_system(100);
+    run(&mut world, 5 * u64::from(LEASE), &[], false);
+    assert_eq!(lease_left(&world), 0, "its replica still counts");
+    assert_eq!(world.records.len(), 1, "no new attempt voids the record");
+    world.record();
+    for _ in 0..100 {
+        run(&mut world, 100, &[], true);
+        assert!(lease_left(&world) > 0, "a read would have waited");
     }
+}
+
+#[test]
+fn a_full_backup_that_still_grants_leases_keeps_its_replica_valid() {
+    // It acknowledges the pieces that it has already.
+    let mut world = with_full_file_system(4 << 20);
+    run(&mut world, 5 * u64::from(LEASE) + 1_000, &[], true);
+    assert!(!world.recorded.contains_key(&FIRST));
+    assert!(lease_left(&world) > 0);
 }
 
 #[test]
