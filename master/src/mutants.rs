@@ -252,6 +252,10 @@ planted::mutants! {
     IGNORE_DOMAINS = "ignore-domains",
     /// Master: leaves copies in one domain when another domain has come.
     NEVER_SPREAD = "never-spread",
+    /// Master: a backup that has damaged a segment never gets it again, not even for its domain.
+    DAMAGE_COSTS_A_DOMAIN = "damage-costs-a-domain",
+    /// Master: a relocated replica goes to the target of the segment's previous relocation.
+    RELOCATE_TO_OLD_TARGET = "relocate-to-old-target",
     /// Source: does not send the removal of an object that it has sent.
     MOVE_MISSES_REMOVALS = "move-misses-removals",
     /// Source: goes on serving after its last part.

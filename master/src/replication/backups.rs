@@ -195,20 +195,22 @@ impl Backups {
     }
 
     /// A backup for one more replica of a segment, other than those that are `taken`. `holders` have
-    /// the segment already.
+    /// the segment already. One that `has_damaged` it is the last choice among equal domains.
     pub(super) fn choose(
         &mut self,
         now: Micros,
         holders: &[ServerId],
         taken: impl Fn(ServerId) -> bool + Copy,
+        has_damaged: impl Fn(ServerId) -> bool,
     ) -> Option<ServerId> {
         let rank = |id| {
             let disk = self.disk(id);
-            let holders = holders.iter().copied();
+            let copies = self.copyset.copies_in_domain(id, holders.iter().copied());
+            planted::hook!(DAMAGE_COSTS_A_DOMAIN => let copies = if has_damaged(id) { usize::MAX } else { copies });
             let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
             // The first place treats good and late disks alike, so a better domain outweighs a disk
             // that is only late.
-            (disk.max(DiskState::Late), self.copyset.copies_in_domain(id, holders), disk, is_other)
+            (disk.max(DiskState::Late), copies, has_damaged(id), disk, is_other)
         };
         let Some(best) = self.spares(now, taken).map(rank).min() else {
             return self.draining_spare(now, taken);
@@ -370,14 +372,14 @@ mod tests {
         let mut seen = [0; 5];
         for _ in 0..1000 {
             let chosen = backups
-                .choose(Micros(0), &[], |id| id == ServerId(2))
+                .choose(Micros(0), &[], |id| id == ServerId(2), |_| false)
                 .map_or(0, |id| id.0 as usize);
             seen[chosen] += 1;
         }
         assert_eq!(seen, [0, 1000, 0, 0, 0]);
         (0..1000).for_each(|_| {
             seen[backups
-                .choose(Micros(100), &[], |id| id == ServerId(2))
+                .choose(Micros(100), &[], |id| id == ServerId(2), |_| false)
                 .map_or(0, |id| id.0 as usize)] += 1;
         });
         assert!(seen[4] > 300 && seen[1] > 1300, "{seen:?}");

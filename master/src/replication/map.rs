@@ -215,6 +215,12 @@ impl ReplicaMap {
 
     /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
     pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
+        // The target of an earlier relocation may be `from`, and would get the replica back for ever.
+        let has_old_target = self.relocation.is_some_and(|(earlier, _)| earlier == id);
+        planted::hook!(RELOCATE_TO_OLD_TARGET => let has_old_target = false);
+        if has_old_target {
+            self.relocation = None;
+        }
         // Once the replica has left the set, its progress is forgotten.
         let is_complete = self.is_closed_on(id, from);
         self.abandon_replica(id, from);

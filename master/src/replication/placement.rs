@@ -1,8 +1,13 @@
 //! Placement: which backups get a segment's replicas.
 //!
 //! The choice is random among the best members of the copyset that lack the segment. The criteria
-//! are, in order: a disk below its budget, a failure domain with few copies, and a disk that syncs
-//! on time. The shell supplies the seed, so that a simulation is deterministic.
+//! are, in order: a disk below its budget, a failure domain with few copies, no earlier damage to
+//! this segment, and a disk that syncs on time. The shell supplies the seed, so that a simulation is
+//! deterministic.
+//!
+//! # Invariants
+//! 1. Among healthy backups nothing outweighs the domain. Otherwise `spreading.rs` would relocate the
+//!    same replica for ever.
 
 use std::collections::BTreeSet;
 
@@ -38,18 +43,14 @@ pub(super) fn place(
     }
     while segment.replicas.len() < map.config.replicas {
         let taken = |backup| segment.is_on(backup) || unfit.contains(&backup);
-        // A backup that has damaged this segment before is the last choice, unless it is the
-        // standby.
         let standby = map.backups.standby;
-        let avoided =
-            |backup| taken(backup) || (damaged.was_on(backup, id) && standby != Some(backup));
+        let has_damaged = |backup| damaged.was_on(backup, id) && standby != Some(backup);
         let holders = segment.backups();
         let intended = map.relocation.filter(|(copied, _)| *copied == id);
-        let intended = intended
-            .map(|(_, to)| to)
-            .filter(|to| !avoided(*to) && map.backups.is_healthy(now, *to));
-        let chosen = intended.or_else(|| map.backups.choose(now, &holders, avoided));
-        let Some(backup) = chosen.or_else(|| map.backups.choose(now, &holders, taken)) else {
+        let intended =
+            intended.map(|(_, to)| to).filter(|to| !taken(*to) && map.backups.is_healthy(now, *to));
+        let chosen = intended.or_else(|| map.backups.choose(now, &holders, taken, has_damaged));
+        let Some(backup) = chosen else {
             break;
         };
         segment.add(backup, map.backups.frames(backup));

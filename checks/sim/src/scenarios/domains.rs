@@ -1,10 +1,12 @@
 //! Scenarios of failure domains, copysets, and clusters with many servers.
 
 use ramkeep_master::replication::COPYSET_SIZE;
-use ramkeep_wire::coordinator::Roles;
+use ramkeep_wire::coordinator::{Request, Roles};
 
 use super::stage::ensure;
 use super::{Played, ScenarioStage};
+use crate::faults::flip;
+use crate::network::Direction;
 use crate::trace::Lines;
 use crate::world::{Death, MachineRole};
 
@@ -29,6 +31,13 @@ impl ScenarioStage {
     fn add_backup(&mut self) {
         let backup = self.world.add_server(BACKUP, FRAMES, MEMORY);
         self.backups.push(backup);
+    }
+
+    /// Adds a backup in a second domain, and waits until the master would use it.
+    fn add_late_domain(&mut self) -> Played {
+        self.world.domains = vec!["late".to_owned()];
+        self.add_backup();
+        self.until("the master sees the domain", |stage| stage.lacking() > 0)
     }
 
     fn lacking(&self) -> u32 {
@@ -76,9 +85,7 @@ pub(super) fn safety_56_copies_spread_to_a_domain_that_comes_late(lines: Lines) 
     let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
     stage.fill_segments(8)?;
     ensure(stage.lacking() == 0, "one domain is all that there is")?;
-    stage.world.domains = vec!["late".to_owned()];
-    stage.add_backup();
-    stage.until("the master sees the domain", |stage| stage.lacking() > 0)?;
+    stage.add_late_domain()?;
     // No move leaves fewer than k copies, or keeps a write waiting.
     for round in 0.. {
         stage.survives_and(&[], 1)?;
@@ -88,6 +95,46 @@ pub(super) fn safety_56_copies_spread_to_a_domain_that_comes_late(lines: Lines) 
             break;
         }
     }
+    stage.survives(&stage.rack_of(stage.master))?;
+    stage.close()
+}
+
+/// *A better domain comes while a replica is on its way to a newcomer. The master takes the replica
+/// from the newcomer and gives it back, for ever.*
+pub(super) fn safety_56_a_replica_that_went_to_a_newcomer_spreads_too(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
+    stage.ask(Request::SetBalancing(true))?;
+    stage.fill_segments(12)?;
+    stage.add_backup();
+    let newcomer = stage.backups[3];
+    stage.until("the newcomer gets a replica", |stage| {
+        stage.world.backup(newcomer).is_some_and(|backup| backup.stats().used > 0)
+    })?;
+    stage.cut(stage.master, newcomer, Direction::Both, 50);
+    stage.add_late_domain()?;
+    stage.until("the copies spread", |stage| stage.lacking() == 0)?;
+    stage.pass(100);
+    stage.survives(&stage.rack_of(stage.master))?;
+    stage.close()
+}
+
+/// *A bit flips on the only backup of a domain. The master avoids that backup and yet wants its
+/// domain, so it copies the segment for ever.*
+pub(super) fn safety_56_a_damaged_replica_is_replaced_in_its_domain(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
+    let first = stage.head();
+    stage.fill_segments(2)?;
+    stage.add_late_domain()?;
+    stage.until("the copies spread", |stage| stage.lacking() == 0)?;
+    stage.pass(100);
+    let master = stage.master_id();
+    flip(&mut stage.world, stage.backups[3], master, first, &[(100, 3)]);
+    stage.until("the damage is found", |stage| {
+        let report = stage.world.server(stage.master).and_then(|node| node.master());
+        report.is_some_and(|master| !master.heartbeat().damaged.is_empty())
+    })?;
+    stage.pass(100);
+    ensure(stage.lacking() == 0, "the copies have spread again")?;
     stage.survives(&stage.rack_of(stage.master))?;
     stage.close()
 }

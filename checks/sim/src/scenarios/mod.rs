@@ -183,6 +183,8 @@ macro_rules! with_scenarios {
         domains::safety_55_a_change_costs_bytes_in_proportion_to_the_servers,
         domains::safety_56_any_two_of_three_domains_may_be_lost,
         domains::safety_56_copies_spread_to_a_domain_that_comes_late,
+        domains::safety_56_a_replica_that_went_to_a_newcomer_spreads_too,
+        domains::safety_56_a_damaged_replica_is_replaced_in_its_domain,
         domains::copyset_replicas_leave_the_backups_that_drop_out,
         domains::copyset_grows_when_its_frames_run_short,
         moves::safety_57_changes_follow_the_walk,
