@@ -192,6 +192,12 @@ impl ReplicaMap {
             return;
         };
         self.backups.expect_late_acks(server, id, replica.in_flight.len());
+        // The target of an earlier relocation may be `server`, and would get the replica back for ever.
+        let has_old_target = self.relocation.is_some_and(|(earlier, _)| earlier == id);
+        planted::hook!(RELOCATE_TO_OLD_TARGET => let has_old_target = false);
+        if has_old_target {
+            self.relocation = None;
+        }
         // An active segment needs no turn: the next pump fills up its set.
         if segment.closed_everywhere && !self.active.contains(&id) {
             self.lacking.put(id, segment.is_urgent());
@@ -215,12 +221,6 @@ impl ReplicaMap {
 
     /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
     pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
-        // The target of an earlier relocation may be `from`, and would get the replica back for ever.
-        let has_old_target = self.relocation.is_some_and(|(earlier, _)| earlier == id);
-        planted::hook!(RELOCATE_TO_OLD_TARGET => let has_old_target = false);
-        if has_old_target {
-            self.relocation = None;
-        }
         // Once the replica has left the set, its progress is forgotten.
         let is_complete = self.is_closed_on(id, from);
         self.abandon_replica(id, from);
