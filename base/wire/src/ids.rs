@@ -26,37 +26,59 @@ macro_rules! id {
 
 id!(
     /// A server process's identity, issued at enlistment and never reused. 0 means none.
-    ServerId(u64), "server-");
+    ServerId(u64),
+    "server-"
+);
 id!(
     /// A table, issued by the coordinator and never reused. 0 means none.
-    TableId(u32), "table-");
+    TableId(u32),
+    "table-"
+);
 id!(
     /// A segment of one master. Ids of all kinds grow in creation order; 0 means none.
-    SegmentId(u64), "segment-");
+    SegmentId(u64),
+    "segment-"
+);
 id!(
     /// A client that holds a client lease. 0 means none: its rpcs are not remembered.
-    ClientId(u64), "client-");
+    ClientId(u64),
+    "client-"
+);
 id!(
     /// A client's call. 0 means an operation that need not be remembered.
-    RpcId(u64), "rpc-");
+    RpcId(u64),
+    "rpc-"
+);
 id!(
     /// A coordinator process. 0 means none.
-    PeerId(u32), "peer-");
+    PeerId(u32),
+    "peer-"
+);
 id!(
     /// A version of one key's object. Grows, is never used twice; 0 means no object.
-    Version(u64), "v");
+    Version(u64),
+    "v"
+);
 id!(
     /// Outdates replicas of an open segment after its set of backups changed.
-    ReplicationEpoch(u32), "epoch-");
+    ReplicationEpoch(u32),
+    "epoch-"
+);
 id!(
     /// Version of the server list.
-    ListVersion(u64), "list-");
+    ListVersion(u64),
+    "list-"
+);
 id!(
     /// Version of the tables and tablets.
-    MapVersion(u64), "map-");
+    MapVersion(u64),
+    "map-"
+);
 id!(
     /// A move of tablets, issued by the coordinator and never reused.
-    MoveId(u64), "move-");
+    MoveId(u64),
+    "move-"
+);
 
 impl TableId {
     /// The exclusive upper bound of table ids. The ids from here on belong to shadows.
@@ -114,10 +136,12 @@ macro_rules! opaque16 {
 
 opaque16!(
     /// The cluster, chosen at random when its first coordinator starts. All zero: not known yet.
-    ClusterId);
+    ClusterId
+);
 opaque16!(
     /// The boot of the machine that a process runs on.
-    BootId);
+    BootId
+);
 
 /// An ordered proposal number with its peer; also the fencing epoch of everything that the
 /// coordinator says. Ordered by round, then by peer.

@@ -112,7 +112,7 @@ impl Participant {
     pub fn peers(self, peers: &[u8]) -> impl Iterator<Item = Self> {
         // Indexes are not stored: the primary's peers count from 1, and any other key's peer is 0.
         let indexed =
-            (u16::from(self.index == 0)..=u16::MAX).zip(peers.chunks_exact(PARTICIPANT_LEN));
+            (u16::from(self.index == 0)..=u16::MAX).zip(peers.as_chunks::<PARTICIPANT_LEN>().0);
         indexed.filter_map(move |(index, peer)| {
             let mut reader = Reader(peer);
             let table = TableId(reader.u32().ok()?);

@@ -315,8 +315,7 @@ impl GroupWorld {
 
     /// Why the group has not converged yet; `None` if it has.
     fn unrest(&self) -> Option<String> {
-        let leaders = self.peers.values().filter(|peer| peer.holds_lease(self.now));
-        let Some(leader) = leaders.last() else {
+        let Some(leader) = self.peers.values().rfind(|peer| peer.holds_lease(self.now)) else {
             return Some("no leader".to_owned());
         };
         if let Some(client) = self.clients.iter().position(|client| !client.rests()) {

@@ -183,7 +183,7 @@ impl<'a> Digest<'a> {
 
     /// The segments, in the order written.
     pub fn iter(&self) -> impl Iterator<Item = DigestItem> + 'a {
-        self.items.chunks_exact(DIGEST_ITEM).filter_map(|item| {
+        self.items.as_chunks::<DIGEST_ITEM>().0.iter().filter_map(|item| {
             let mut reader = Reader(item);
             Some(DigestItem {
                 segment: SegmentId(reader.u64().ok()?),

@@ -106,7 +106,7 @@ pub(super) fn field_deadlines(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<Fie
     };
     let now = now_ms();
     let mut deadlines = FieldTimes::new();
-    for (pair, ttl) in std::mem::take(pairs).chunks_exact(2).zip(ttls) {
+    for (pair, ttl) in std::mem::take(pairs).as_chunks::<2>().0.iter().zip(ttls) {
         match ttl {
             Reply::Integer(NO_TTL) => pairs.extend_from_slice(pair),
             Reply::Integer(ABSENT) => {}

@@ -63,7 +63,7 @@ async fn refuse_a_sentinel(link: &mut RedisLink, info: &str) -> Result<(), Strin
     for master in masters {
         let fields = words(master)?;
         let field = |name: &str| {
-            let pair = fields.chunks_exact(2).find(|pair| pair[0] == name);
+            let pair = fields.as_chunks::<2>().0.iter().find(|pair| pair[0] == name);
             String::from_utf8_lossy(pair.map_or(&b"?"[..], |pair| &pair[1]))
         };
         why += &format!("; {} is at {}:{}", field("name"), field("ip"), field("port"));
