@@ -19,7 +19,7 @@ pub struct Malformed(pub String);
 
 #[must_use]
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("control messages have no type that postcard refuses")
+    postcard::to_vec(message).expect("control messages have no type that postcard refuses")
 }
 
 /// Decodes the message at the front of `bytes`, and also returns the remaining bytes.

@@ -107,7 +107,7 @@ impl ToyMachine {
     }
 
     pub(crate) fn save(&self, padding: usize) -> Bytes {
-        let mut bytes = postcard::to_stdvec(self).unwrap_or_default();
+        let mut bytes = postcard::to_vec(self).unwrap_or_default();
         bytes.resize(bytes.len() + padding, 0);
         bytes.into()
     }

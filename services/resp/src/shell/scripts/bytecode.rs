@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut};
 use crate::data::write_number;
 
 /// The versions of the bytecode and of its type information that this module knows.
-const VERSIONS: [u8; 2] = [9, 3];
+const VERSIONS: [u8; 2] = [14, 3];
 /// A function begins with its stack size, its numbers of parameters and upvalues, and two flags.
 const FUNCTION_HEADER: usize = 5;
 
@@ -21,7 +21,6 @@ const CONSTANT_TABLE: u8 = 5;
 const CONSTANT_CLOSURE: u8 = 6;
 const CONSTANT_VECTOR: u8 = 7;
 const CONSTANT_FILLED_TABLE: u8 = 8;
-const CONSTANT_INTEGER: u8 = 9;
 
 /// A compiled script. The parts that name no position in the code are kept as bytes.
 pub(super) struct CompiledScript<'b> {
@@ -37,6 +36,9 @@ pub(super) struct CompiledFunction<'b> {
     constants: &'b [u8],
     /// The line of each word of the code.
     pub(super) lines: Vec<i32>,
+    /// The positions of its calls, and its cost. Only Luau's JIT reads them, and the front has none,
+    /// so they need not follow the code when that moves.
+    inlining_hints: &'b [u8],
 }
 
 impl<'b> CompiledScript<'b> {
@@ -48,7 +50,7 @@ impl<'b> CompiledScript<'b> {
             // No types of userdata are declared.
             input.exactly(0)
         })?;
-        let functions = input.list(CompiledFunction::read)?;
+        let functions = input.list(|input| CompiledFunction::read(input.sized()?))?;
         Some(Self { strings, functions, main: input.0 })
     }
 
@@ -56,7 +58,9 @@ impl<'b> CompiledScript<'b> {
         let mut out = [&VERSIONS, self.strings].concat();
         write_number(&mut out, self.functions.len() as u64);
         for function in &self.functions {
-            function.write(&mut out);
+            let bytes = function.write();
+            write_number(&mut out, bytes.len() as u64);
+            out.put_slice(&bytes);
         }
         out.put_slice(self.main);
         out
@@ -64,7 +68,8 @@ impl<'b> CompiledScript<'b> {
 }
 
 impl<'b> CompiledFunction<'b> {
-    fn read(input: &mut BytecodeReader<'b>) -> Option<Self> {
+    fn read(bytes: &'b [u8]) -> Option<Self> {
+        let mut input = BytecodeReader(bytes);
         let header = input.span(|input| {
             input.bytes(FUNCTION_HEADER)?;
             input.sized()
@@ -81,12 +86,12 @@ impl<'b> CompiledFunction<'b> {
         input.exactly(1)?;
         let lines = input.lines(code.len())?;
         input.exactly(0)?;
-        Some(Self { header, code, constants, lines })
+        Some(Self { header, code, constants, lines, inlining_hints: input.0 })
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
-        out.put_slice(self.header);
-        write_number(out, self.code.len() as u64);
+    fn write(&self) -> Vec<u8> {
+        let mut out = self.header.to_vec();
+        write_number(&mut out, self.code.len() as u64);
         for &word in &self.code {
             out.put_u32_le(word);
         }
@@ -100,6 +105,8 @@ impl<'b> CompiledFunction<'b> {
             previous = line;
         }
         out.put_u8(0);
+        out.put_slice(self.inlining_hints);
+        out
     }
 }
 
@@ -153,7 +160,6 @@ impl<'b> BytecodeReader<'b> {
             CONSTANT_FILLED_TABLE => {
                 self.list(|input| input.varint().and(input.bytes(size_of::<i32>()))).map(drop)
             }
-            CONSTANT_INTEGER => self.byte().and(self.varint()).map(drop),
             _ => None,
         }
     }

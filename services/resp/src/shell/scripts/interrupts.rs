@@ -47,6 +47,8 @@ impl Instruction {
         let (words, cost, offset_bit) = match word & 0xff {
             // CALL, RETURN
             21 | 22 => (1, Interrupts, None),
+            // CALLFB
+            87 => (2, Interrupts, None),
             // JUMPBACK, FORNLOOP
             24 | 57 => (1, Interrupts, Some(16)),
             // FORGLOOP
@@ -169,6 +171,7 @@ mod tests {
         "t = {x = 1, y = true, z = nil}",
         "t = {x = a + 1, y = b}",
         "b = #s:rep(a % 2 + 1)",
+        "c, b = pcall(math.abs, a - 1)",
         "c = a == 3 or u == 'x' or c == nil or a > b and a - 1 <= b",
         "if a % 17 == 0 then a = a + t end",
     ];
@@ -236,6 +239,15 @@ mod tests {
             let (result, interrupts) = run(&insert(&plain).unwrap());
             assert!(result.is_ok() && interrupts >= 100, "{statement}: {result:?}, {interrupts}");
         }
+    }
+
+    /// The second word of such a call counts the calls, so each opcode occurs in it.
+    #[test]
+    fn the_calls_of_an_inner_function_stay_whole() {
+        let calls = "b = #s:rep(a % 2 + 1) a = a + b\n".repeat(300);
+        let plain = compiled(&format!("local function f() {calls} end f()"));
+        let wanted = run(&plain).0.unwrap();
+        assert_eq!(run(&insert(&plain).unwrap()).0, Ok(wanted));
     }
 
     #[test]
