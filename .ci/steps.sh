@@ -22,6 +22,18 @@ need_build_tools() {
     need git git
 }
 
+# Debian's Node.js is too old.
+need_node() {
+    local major=26
+    PATH=$PWD/target/node/bin:$PATH
+    node -e "process.exit(parseInt(process.versions.node) >= $major ? 0 : 1)" 2>/dev/null && return
+    if ! command -v micromamba >/dev/null; then
+        echo "Node.js $major is missing: please install it, or micromamba so that this step can" >&2
+        exit 1
+    fi
+    micromamba create --yes --quiet --prefix "$PWD/target/node" --channel conda-forge "nodejs=$major" >/dev/null
+}
+
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }

@@ -32,6 +32,9 @@ jobs:
           fetch-depth: 0
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Install micromamba, with which the soak installs its S3 server
         if: matrix.script == 'soak --part 1/6'
         uses: mamba-org/setup-micromamba@v2
