@@ -83,7 +83,7 @@ fn mapped(smaps: &str, data: Option<&str>) -> u64 {
 
 /// The size in a line such as `Pss: 12 kB`, if the line has this name.
 fn bytes(line: &str, name: &str) -> Option<u64> {
-    let kib = line.strip_prefix(name)?.strip_suffix("kB")?;
+    let kib = line.strip_circumfix(name, "kB")?;
     Some(kib.trim().parse::<u64>().ok()? << 10)
 }
 

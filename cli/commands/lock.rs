@@ -20,7 +20,6 @@
 //!   `--deadline` to release it. With `--timeout` or after a signal, it waits 2 s. Whenever the
 //!   lock may stay taken, it warns with `lock_not_released`.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::process::Command;
 use std::time::Duration;
@@ -114,7 +113,7 @@ async fn describe_holder(at: &OpenedKey<'_>) -> String {
 }
 
 /// Shows a spinner on a terminal, until it is dropped.
-async fn show_waiting(at: &OpenedKey<'_>, output: Printer) -> Infallible {
+async fn show_waiting(at: &OpenedKey<'_>, output: Printer) -> ! {
     let spinner = if output.is_json() { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
     let spinner = spinner.with_finish(ProgressFinish::AndClear);
     let waiting = format!("waiting for the lock {}", escaped(at.key));

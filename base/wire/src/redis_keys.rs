@@ -34,7 +34,7 @@ pub fn is_part(key: &[u8]) -> bool {
 #[must_use]
 pub fn id_of_parts(value: &[u8]) -> Option<u64> {
     let (kind, rest) = value.strip_prefix(MARK)?.split_first()?;
-    let rest = rest.strip_prefix(STREAM_GUARD).unwrap_or(rest);
+    let rest = rest.trim_prefix(STREAM_GUARD);
     // The varints of postcard are LEB128.
     let ((_added, id), _) = postcards::decode_front::<(u64, u64)>(rest).ok()?;
     (*kind != ESCAPED && id != 0).then_some(id)

@@ -274,7 +274,7 @@ pub(crate) async fn require_transactions(
     }
     refresh_map(shard, time).await?;
     let has = shard.lock().session.has_transactions();
-    has.then_some(()).ok_or(Error::NeedsUpgrade { feature })
+    has.ok_or(Error::NeedsUpgrade { feature })
 }
 
 /// Runs one request to the coordinators.

@@ -491,7 +491,7 @@ impl Attempt {
             seen.version == now.version
                 && (seen.version != Version(0) || seen.value == now.value || is_alone)
         });
-        is_same.then_some(()).ok_or(Error::Conflict)
+        is_same.ok_or(Error::Conflict)
     }
 
     /// Evaluates how an attempt has `ended`. `commits` is false if its changes were discarded.

@@ -71,7 +71,7 @@ fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
 }
 
 pub(crate) fn keys_of(reply: &Reply) -> Result<(String, bool), Status> {
-    (reply.status == Status::Ok).then_some(()).ok_or(reply.status)?;
+    (reply.status == Status::Ok).ok_or(reply.status)?;
     let (RangeHeader { until, .. }, objects) = postcards::decode_front(&reply.value).unwrap();
     let mut reader = Reader(objects);
     let mut keys = String::new();

@@ -14,7 +14,6 @@ mod admission;
 mod dashboard;
 mod page;
 
-use std::convert::Infallible;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -136,9 +135,8 @@ impl<S: Site> Host<S> {
         stream: impl AsyncRead + AsyncWrite + Unpin,
         peer: HttpPeer,
     ) -> io::Result<()> {
-        let answer = |request| async move {
-            Ok::<_, Infallible>(self.answer(&request, peer).await.response())
-        };
+        let answer =
+            |request| async move { Ok::<_, !>(self.answer(&request, peer).await.response()) };
         let mut http = http1::Builder::new();
         http.keep_alive(false).max_buf_size(MAX_HEAD);
         let served = http.serve_connection(TokioIo::new(stream), service_fn(answer));

@@ -35,7 +35,7 @@ impl FromStr for Size {
         if text.contains('.') && !text.contains(|character| "kKmMgGtTpPeE".contains(character)) {
             return Err(ADVICE.to_owned());
         }
-        match parse_size::parse_size(text.strip_prefix('+').unwrap_or(&text)) {
+        match parse_size::parse_size(text.trim_prefix('+')) {
             Ok(bytes) => Ok(Self(bytes)),
             Err(parse_size::Error::PosOverflow) => Err("size is too large".to_owned()),
             Err(_) => Err(ADVICE.to_owned()),

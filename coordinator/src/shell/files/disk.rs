@@ -31,10 +31,8 @@ fn private() -> OpenOptions {
 
 /// Creates a directory and its missing parents durably.
 pub(super) fn make_directory(directory: &Path) -> Result<(), FilesError> {
-    let missing: Vec<&Path> = directory
-        .ancestors()
-        .take_while(|path| !path.as_os_str().is_empty() && !path.is_dir())
-        .collect();
+    let missing: Vec<&Path> =
+        directory.ancestors().take_while(|path| !path.is_empty() && !path.is_dir()).collect();
     io_at(directory, take_directory(directory))?;
     // A new directory survives a power failure only once its parent is synced.
     for made in missing {

@@ -32,7 +32,7 @@ impl OperationBatch<'_> {
         };
         let is_taken = self.answer_wait(&open, false)
             || self.writer.as_mut().expect("it is locked").waits.park(open, self.waits);
-        is_taken.then_some(()).ok_or(RefusedOp(Status::RetryLater))
+        is_taken.ok_or(RefusedOp(Status::RetryLater))
     }
 
     /// Answers some of the waits that have ended.

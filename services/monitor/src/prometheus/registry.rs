@@ -207,7 +207,7 @@ impl Metrics {
 /// Turns OpenMetrics into the text format 0.0.4, which all tools read. There the comments of a counter
 /// have its `_total` too.
 fn as_prometheus_text(open_metrics: &str) -> String {
-    let counter = |line| str::strip_prefix(line, "# TYPE ")?.strip_suffix(" counter");
+    let counter = |line| str::strip_circumfix(line, "# TYPE ", " counter");
     let counters = Vec::from_iter(open_metrics.lines().filter_map(counter));
     let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
         ["#", "UNIT" | "EOF", ..] => String::new(),

@@ -21,7 +21,6 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -204,7 +203,7 @@ impl<H: FrontHost> FrontCore<H> {
         group: &mut [WaitingJobs],
         counts: &[usize],
         jobs: &[SubmittedJob],
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let now = self.host.now();
             // A job that comes later has a later deadline.

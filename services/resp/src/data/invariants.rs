@@ -70,7 +70,7 @@ pub fn check_invariants(
 }
 
 fn require(holds: bool, fault: TreeFault) -> Result<(), TreeFault> {
-    holds.then_some(()).ok_or(fault)
+    holds.ok_or(fault)
 }
 
 impl InvariantWalk<'_> {

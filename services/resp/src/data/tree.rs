@@ -234,7 +234,7 @@ impl Tree {
                 self.nodes.entry(child.number).or_insert(node)
             }
         };
-        node.is(child).then_some(()).ok_or_else(damaged)
+        node.is(child).ok_or_else(damaged)
     }
 
     /// A loaded node; `None` is the root.

@@ -1,6 +1,7 @@
 //! Replies, and their bytes in RESP2 and RESP3.
 
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 use bytes::Bytes;
 
@@ -88,17 +89,8 @@ impl<T: Into<Reply>> From<Option<T>> for Reply {
 /// Appends a line with a type byte and a number: an integer, or the length of what follows.
 #[inline]
 pub fn write_header(kind: u8, number: i64, out: &mut Vec<u8>) {
-    let mut digits = [0; 20];
-    let mut at = 20;
-    let mut rest = number.unsigned_abs();
-    while at == 20 || rest > 0 {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-    }
     out.push(kind);
-    out.extend((number < 0).then_some(b'-'));
-    out.extend_from_slice(&digits[at..]);
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 

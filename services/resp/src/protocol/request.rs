@@ -36,7 +36,7 @@ pub fn write_request(request: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
 /// The first line without its end, and its whole length. `None` until it is complete.
 fn line(input: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
     match input.iter().take(MAX_LINE).position(|byte| *byte == b'\n') {
-        Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
+        Some(end) => Ok(Some((input[..end].trim_suffix(b"\r"), end + 1))),
         None if input.len() < MAX_LINE => Ok(None),
         None => Err(match input[0] {
             b'*' => "too big mbulk count string",

@@ -84,7 +84,6 @@ impl RespSession<'_> {
         let Some(passwords) = passwords else {
             // As Redis does when no password is set.
             return (self.user.is_some() && name == DEFAULT_USER)
-                .then_some(())
                 .ok_or_else(|| self.wrong_password());
         };
         if !logins.verify(passwords, &text, password).await

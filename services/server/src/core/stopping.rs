@@ -261,7 +261,7 @@ impl<S: FrameStore> LastHoldings<S> {
                 sync().map_err(SaveError::Disk)?;
             }
             let is_saved = backup.lock().save_own(clock(), master.me(), &message);
-            is_saved.then_some(()).ok_or(SaveError::NoRoom { needed, free: done })
+            is_saved.ok_or(SaveError::NoRoom { needed, free: done })
         });
         saved.inspect_err(|_| backup.lock().free_master(master.me()))
     }

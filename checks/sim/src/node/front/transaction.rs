@@ -78,7 +78,7 @@ impl SimTransaction {
             self.host.refresh_map(self.attempt.deadline()).await?;
         }
         let feature = "a transaction";
-        has_them().then_some(()).ok_or(Error::NeedsUpgrade { feature })
+        has_them().ok_or(Error::NeedsUpgrade { feature })
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn decode(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
 
 /// Rules out a plus sign, leading zeros, hexadecimal numbers, NaN and the infinities.
 fn begins_as_json_number(word: &[u8]) -> bool {
-    match word.strip_prefix(b"-").unwrap_or(word) {
+    match word.trim_prefix(b"-") {
         [b'0', b'0'..=b'9' | b'x' | b'X', ..] => false,
         unsigned => unsigned.first().is_some_and(u8::is_ascii_digit),
     }
@@ -56,7 +56,7 @@ impl<'a> JsonParser<'a> {
     }
 
     fn require(&mut self, sign: u8, what: &str) -> Result<()> {
-        self.takes(sign).then_some(()).ok_or_else(|| self.expected(what))
+        self.takes(sign).ok_or_else(|| self.expected(what))
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {

@@ -99,7 +99,7 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 fn parent(path: &Path) -> &Path {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path.parent().filter(|parent| !parent.is_empty());
     parent.unwrap_or(Path::new("."))
 }
 

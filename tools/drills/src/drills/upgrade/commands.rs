@@ -158,7 +158,7 @@ impl OldCommands {
             OldCommand::Get => return self.verify_object(printed),
             OldCommand::Scan => return self.verify_table(lines),
         };
-        is_right.then_some(()).ok_or(Finding::Wrong)
+        is_right.ok_or(Finding::Wrong)
     }
 
     fn verify_object(&self, printed: &Value) -> Result<(), Finding> {
