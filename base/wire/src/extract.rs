@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::AttemptId;
 use crate::ids::SegmentId;
-use crate::postcards::Malformed;
+use crate::postcards::{self, Malformed};
 
 /// Bytes before each entry.
 pub(crate) const ORIGIN_LEN: usize = 4;
@@ -47,7 +47,7 @@ pub struct ExtractPart {
 impl ExtractPart {
     /// The description in a payload, and the bytes that follow it.
     pub fn read(payload: &[u8]) -> Result<(Self, &[u8]), Malformed> {
-        postcard::take_from_bytes(payload).map_err(|error| Malformed(error.to_string()))
+        postcards::decode_front(payload)
     }
 }
 

@@ -9,6 +9,9 @@
 //!  bytes after its end    Pull::window, which serde skips and Pull::read decodes
 //! ```
 
+use std::convert::Infallible;
+
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,7 +27,21 @@ pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
 
 /// Decodes the message at the front of `bytes`, and also returns the remaining bytes.
 pub fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Malformed> {
-    postcard::take_from_bytes(bytes).map_err(|error| Malformed(error.to_string()))
+    postcard::take_from_bytes(bytes).map_err(|error| Malformed(cause(&error)))
+}
+
+/// Postcard prints only the name of an error's variant, such as `Pop`.
+fn cause(error: &DeserializerError<UnexpectedEnd, Infallible>) -> String {
+    use DeserializerError::{Custom, Decode};
+    let text = match error {
+        Decode(DecodeError::Pop(_)) => "it ends early",
+        Decode(DecodeError::BadVarint) => "a number is too large for its field",
+        Decode(DecodeError::BadBool | DecodeError::BadOption) => "a flag is neither 0 nor 1",
+        Decode(DecodeError::BadUtf8 | DecodeError::BadChar) => "a text is not valid UTF-8",
+        Custom(_) => "it has a variant or a value that this release does not know",
+        other => return other.to_string(),
+    };
+    text.to_owned()
 }
 
 /// Decodes a message that must fill all of `bytes`.
@@ -34,5 +51,25 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
         Ok(message)
     } else {
         Err(Malformed(format!("{} bytes left over", rest.len())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal<T: DeserializeOwned + std::fmt::Debug>(bytes: &[u8]) -> String {
+        decode::<T>(bytes).unwrap_err().0
+    }
+
+    #[test]
+    fn a_refusal_names_its_cause() {
+        assert_eq!(refusal::<String>(&[3, b'a']), "it ends early");
+        assert_eq!(refusal::<u16>(&[0xff, 0xff, 0x7f]), "a number is too large for its field");
+        assert_eq!(refusal::<bool>(&[2]), "a flag is neither 0 nor 1");
+        assert_eq!(refusal::<Option<u8>>(&[2, 0]), "a flag is neither 0 nor 1");
+        assert_eq!(refusal::<String>(&[1, 0xff]), "a text is not valid UTF-8");
+        assert!(refusal::<Result<u8, u8>>(&[2, 0]).ends_with("this release does not know"));
+        assert_eq!(refusal::<u8>(&[1, 2, 3]), "2 bytes left over");
     }
 }
