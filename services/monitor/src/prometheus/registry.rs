@@ -83,7 +83,6 @@ struct Histograms(Vec<(Labels, Latencies)>);
 impl EncodeMetric for Histograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (labels, Latencies { buckets, sum_us }) in &self.0 {
-            // The encoder writes the largest number as infinity.
             let bounds =
                 LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / MICROS).chain([f64::INFINITY]);
             let sum = *sum_us as f64 / MICROS;
