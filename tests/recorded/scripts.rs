@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Loss, Once, Settings};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::Balancing;
-use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
+use ramkeep_wire::order::{Estimate, LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::placement::{Placement, SpreadCause};
 use ramkeep_wire::{
     CertificateKey, ClientId, ClientLease, ClusterId, KeyHash, LogPosition, MoveId,
@@ -32,6 +32,7 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("degraded writes and tables together", degraded_writes_and_tables_together),
     ("probation and retired servers", probation_and_retired_servers),
     ("tables on one master", tables_on_one_master),
+    ("sizes of masters", sizes_of_masters),
 ];
 
 #[derive(Default)]
@@ -499,4 +500,13 @@ fn tables_on_one_master(script: &mut Script) {
     (13..=14).for_each(|number| script.must(on_one_master(number)));
     let tablets = |table| script.state.table(TableId(table)).unwrap().table.tablets.len();
     assert_eq!([13, 14].map(tablets), [1, 5]);
+}
+
+/// The sizes of masters are recorded and replaced. That of an unknown server is ignored.
+fn sizes_of_masters(script: &mut Script) {
+    (1..=4).for_each(|id| script.server(id));
+    script.raise_to(ProtocolVersion::V18);
+    let size = |id: u64, bytes: u64| (ServerId(id), Estimate { bytes, objects: bytes / 100 });
+    script.must(Command::RecordSizes(vec![size(1, 3 << 20), size(2, 5 << 30), size(99, 1)]));
+    script.must(Command::RecordSizes(vec![size(1, 9 << 20), size(3, 0)]));
 }
