@@ -29,11 +29,13 @@ impl ProtocolVersion {
     pub const V17: Self = Self(17);
     /// Adds the forecast of a stop, the stop that discards data, and the leader's knowledge of lost directories.
     pub const V18: Self = Self(18);
+    /// Adds the masters' accounts of their memory.
+    pub const V19: Self = Self(19);
 
     /// The oldest version that this build speaks.
     pub const OLDEST: Self = Self::V12;
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V18;
+    pub const NEWEST: Self = Self::V19;
 
     /// The version that the header of a hello or welcome names in its correlation.
     #[must_use]

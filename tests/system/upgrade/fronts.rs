@@ -65,6 +65,12 @@ fn a_front_of_0_1_5_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_clust
     share_all_types("4d98b8e7");
 }
 
+#[test]
+#[ignore = "builds 0.1.6 from the git history"]
+fn a_front_of_0_1_6_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_cluster() {
+    share_all_types("58ddfbfe");
+}
+
 fn share_all_types(commit: &str) {
     for binary in [of_commit(commit), harness::binary()] {
         let cluster = up(&binary, &[]);

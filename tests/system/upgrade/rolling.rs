@@ -158,10 +158,20 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_4() {
 #[test]
 #[ignore = "builds 0.1.5 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_5() {
+    upgrade_with_placements("4d98b8e7", 25_000);
+}
+
+#[test]
+#[ignore = "builds 0.1.6 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_6() {
+    upgrade_with_placements("58ddfbfe", 28_000);
+}
+
+fn upgrade_with_placements(commit: &str, first_port: u32) {
     let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15, AT_VERSION_17].concat();
     let after =
         [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15, FROM_VERSION_16, FROM_VERSION_17];
-    upgrade("4d98b8e7", 25_000, &before, &after.concat());
+    upgrade(commit, first_port, &before, &after.concat());
 }
 
 /// Each test takes its ports among the 3,000 from `first_port` on, so they run side by side.

@@ -51,11 +51,12 @@ impl Releases {
         if seed >= FIRST_SEED_OF_LATER_RELEASES {
             self.old = match seed % 10 {
                 0 => ProtocolVersion::V12,
-                1 | 6 => ProtocolVersion::V13,
+                1 => ProtocolVersion::V13,
                 2 | 7 => ProtocolVersion::V14,
                 3 | 8 => ProtocolVersion::V15,
-                4 | 9 => ProtocolVersion::V16,
-                _ => ProtocolVersion::V17,
+                4 => ProtocolVersion::V16,
+                5 => ProtocolVersion::V17,
+                _ => ProtocolVersion::V18,
             };
         }
         self.usual = self.old;
