@@ -206,6 +206,12 @@ async fn follow_passwords(file: PathBuf, front: Rc<Front>) {
 }
 
 impl FrontArgs {
+    /// The identity with which the front serves its ports.
+    fn identity(&self, connect: &ConnectArgs) -> Result<Identity, Failure> {
+        let identity = connect.credentials.watched_identity()?;
+        Ok(if self.passwords.is_some() { identity.with_passwords() } else { identity })
+    }
+
     fn bind(&self, identity: &Identity) -> Result<tokio::net::TcpListener, Failure> {
         let (host, port) = &self.listen;
         let failed =
@@ -271,7 +277,7 @@ impl FrontArgs {
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
-        let identity = connect.credentials.watched_identity()?;
+        let identity = self.identity(connect)?;
         let mut signals = StopSignals::listen()?;
         self.check_logins(&identity)?;
         let passwords = self.passwords.as_deref().map(password::read).transpose()?;

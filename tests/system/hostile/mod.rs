@@ -3,6 +3,7 @@
 //! serve the next peer.
 
 mod cgroup;
+mod forwarders;
 mod lying_coordinator;
 mod ram_bound;
 

@@ -16,7 +16,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{Party, postcards};
 
-use crate::net::auth::tls::{self, Credentials};
+use crate::net::auth::tls;
 use crate::net::clock;
 use crate::net::throttle::LogThrottle;
 use crate::net::transport::socket::{Socket, Transferred};
@@ -135,13 +135,8 @@ async fn authenticate_client(
             }
         }
         (tls::FIRST_BYTE, None) => Refusal::Key,
-        _ => {
-            let encrypts = credentials.is_some_and(Credentials::are_used_everywhere);
-            if !encrypts && may_skip_tls(socket, identity)? {
-                return Ok(PeerPrincipal::Trusted);
-            }
-            Refusal::Stranger
-        }
+        _ if may_skip_tls(socket, identity)? => return Ok(PeerPrincipal::Trusted),
+        _ => Refusal::Stranger,
     };
     // Best effort: a new socket takes these few bytes, or the peer sees it closed.
     let _ = socket.send(&refusal_envelope(&refusal, identity.party(), Party::NONE));
@@ -150,11 +145,7 @@ async fn authenticate_client(
 
 /// Whether this peer may use plaintext.
 fn may_skip_tls(socket: &Socket, identity: &Identity) -> io::Result<bool> {
-    if identity.is_insecure() {
-        return Ok(true);
-    }
-    let or_root = identity.credentials().is_none();
-    socket.stream().is_of_same_user(or_root)
+    identity.trusts_plaintext_peer(|or_root| socket.stream().is_of_same_user(or_root))
 }
 
 fn without_role() -> Refusal {

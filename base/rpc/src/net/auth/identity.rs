@@ -1,5 +1,6 @@
 //! The part of an [`Identity`] that only sockets need: its TLS credentials and its transport.
 
+use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,8 @@ pub(crate) struct SocketSettings {
     credentials: OnceLock<Option<Credentials>>,
     transport: Mutex<Transport>,
     is_portable: AtomicBool,
+    /// Whether clients of this process log in with passwords.
+    has_passwords: AtomicBool,
 }
 
 impl Identity {
@@ -66,6 +69,37 @@ impl Identity {
         let set = self.0.sockets.credentials.set(Some(credentials));
         assert!(set.is_ok(), "credentials come before connections");
         self
+    }
+
+    /// Notes that clients of this process log in with passwords. Like a certificate, they end the
+    /// trust in root.
+    #[must_use]
+    pub fn with_passwords(self) -> Self {
+        self.0.sockets.has_passwords.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// Whether a peer is trusted without TLS or a password. This is the rule of every port.
+    ///
+    /// | this process | trusts |
+    /// |---|---|
+    /// | is insecure | everybody |
+    /// | has no credentials | its own user and root, on this machine |
+    /// | has a key, a certificate or passwords | its own user on this machine |
+    /// | encrypts everywhere | nobody |
+    ///
+    /// Credentials exclude root, because port forwarders run as root and would lend its trust to every
+    /// remote peer. `is_of_same_user` asks the kernel about the peer. Its argument says whether root counts.
+    pub(super) fn trusts_plaintext_peer(
+        &self,
+        is_of_same_user: impl FnOnce(bool) -> io::Result<bool>,
+    ) -> io::Result<bool> {
+        let has_passwords = self.0.sockets.has_passwords.load(Ordering::Relaxed);
+        match self.credentials() {
+            _ if self.is_insecure() => Ok(true),
+            Some(credentials) if credentials.are_used_everywhere() => Ok(false),
+            credentials => is_of_same_user(credentials.is_none() && !has_passwords),
+        }
     }
 
     /// Sets the fastest transport that this process uses and offers.

@@ -13,15 +13,16 @@ use crate::protocol::identity::Identity;
 use crate::protocol::principal::PeerPrincipal;
 
 impl Identity {
-    /// Whether a TCP connection needs no certificate: this process is insecure, or the other end is
-    /// of its user or of root, on this machine. A process that encrypts everywhere has no such peers.
+    /// Whether the peer of a TCP connection needs no certificate or password, by the same rule as on
+    /// the cluster's own ports.
     #[must_use]
     pub fn allows_plaintext(&self, theirs: SocketAddr, ours: SocketAddr) -> bool {
-        let owner =
-            || same_user::owner(theirs, ours).unwrap_or_else(|_| closed_peers::owner(theirs, ours));
-        let is_strict = self.credentials().is_some_and(Credentials::are_used_everywhere);
-        self.is_insecure()
-            || (!is_strict && owner().is_some_and(|user| same_user::is_mine(user, true)))
+        let trusted = self.trusts_plaintext_peer(|or_root| {
+            let owner = same_user::owner(theirs, ours);
+            let owner = owner.unwrap_or_else(|_| closed_peers::owner(theirs, ours));
+            Ok(owner.is_some_and(|user| same_user::is_mine(user, or_root)))
+        });
+        matches!(trusted, Ok(true))
     }
 
     /// The TLS configuration that requires a certificate of the cluster. `None` without

@@ -179,8 +179,7 @@ impl Stream {
         }
     }
 
-    /// Whether the peer runs on this machine as the same user, or as root if `or_root`. Root often
-    /// forwards remote connections, so a process with credentials does not set `or_root`.
+    /// Whether the peer runs on this machine as the same user, or as root if `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
         let owner = match &self.medium {
             Medium::Tcp(_) | Medium::Portable(_) => {
