@@ -200,7 +200,12 @@ impl RunArgs {
         process::reserve_files_for_listeners(1);
         ramkeep_memory::release_large_buffers_on_free();
         let identity = credentials.watched_identity()?;
-        process::report_machine(1, Size(coordinator_bound(identity.has_tls())));
+        let bound = Size(coordinator_bound(identity.has_tls()));
+        process::report_machine(1, bound);
+        // A parent warns for all its children.
+        if self.parent.is_none() {
+            machine::check_memory(bound, "give it more");
+        }
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(FailureKind::Credentials.with_message(
                 "--certificate is not a coordinator's certificate: `ramkeep cert coordinator` makes one",

@@ -77,7 +77,7 @@ pub(crate) fn report_machine(listeners: u64, memory: Size) {
             files_needed: files_needed(listeners),
             memory_needed: memory.0,
             memory_installed: machine::installed().map(|size| size.0),
-            cgroups: cgroups.map(|(inode, limit)| (inode, limit.0)).collect(),
+            cgroups: cgroups.map(|limit| (limit.inode, limit.size.0)).collect(),
             cores: usable_cores(),
             now_us: clock::wall().0,
         })

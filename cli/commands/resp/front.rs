@@ -36,6 +36,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that the kernel holds until the front accepts them.
 const BACKLOG: i32 = 4_096;
+/// The part of a front's bound of RAM that does not depend on `--work-memory`: the program and its caches.
+const FIXED_RAM: u64 = 256 << 20;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct FrontArgs {
@@ -256,6 +258,14 @@ impl FrontArgs {
         }
     }
 
+    /// Warns if the front's bound of RAM (`docs/sizing.md`) would not fit even before its first connection.
+    fn check_memory(&self) {
+        let bound = self.work_memory.0.saturating_mul(2).saturating_add(FIXED_RAM);
+        let remedy = "run `ramkeep resp` with a lower --work-memory, or give it more, and allow 200KiB \
+                      more for each connection";
+        machine::check_memory(Size(bound), remedy);
+    }
+
     fn settings(&self, replicas: u8, deadline: Duration, site: &FrontSite) -> FrontSettings {
         let scripts =
             ScriptLimits { time: self.script_time, memory: self.script_memory.0 as usize };
@@ -282,6 +292,7 @@ impl FrontArgs {
         self.check_logins(&identity)?;
         let passwords = self.passwords.as_deref().map(password::read).transpose()?;
         process::reserve_files_for_listeners(3);
+        self.check_memory();
         let unready_reason = Arc::new(Mutex::new(Some("the front starts".to_owned())));
         let site = FrontSite {
             identity: identity.clone(),

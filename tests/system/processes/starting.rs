@@ -256,3 +256,31 @@ fn a_server_says_at_its_start_what_is_wrong_with_its_container() {
     shop.await_log("these settings can take ");
     shop.await_log("the cgroup allows 100MiB");
 }
+
+#[test]
+#[ignore = "needs the right to make namespaces"]
+fn every_kind_of_process_warns_of_a_limit_below_its_bound_and_so_does_the_doctor() {
+    for (max, high, words) in [
+        ("104857600", "max", "but the cgroup allows 100MiB"),
+        ("max", "104857600", "but the cgroup's memory.high allows 100MiB"),
+    ] {
+        let shop = Workshop::new();
+        let start = |line: &str| {
+            shop.start(&format!(
+                "unshare --map-root-user --mount sh -ec 'mount -t tmpfs none /sys/fs/cgroup
+                 echo {max} >/sys/fs/cgroup/memory.max; echo {high} >/sys/fs/cgroup/memory.high
+                 exec $R {line} --listen 127.0.0.1:0'"
+            ))
+        };
+        let coordinator = start(COORDINATOR);
+        shop.await_log(&format!("228MiB of RAM, {words}"));
+        let cluster = format!("--coordinators {}", address(&coordinator));
+        let told = shop.run(&format!("$R doctor {cluster}")).stdout();
+        let finding = "coordinator 1 can take 228MiB of RAM, but the cgroup allows 100MiB";
+        assert!(told.contains(finding) && !told.contains("--memory"), "{told}");
+        let _front = start(&format!("resp --work-memory 64MiB {cluster}"));
+        shop.await_log(&format!("384MiB of RAM, {words}"));
+        let _server = start(&format!("{SERVER} --data s {cluster}"));
+        shop.await_log(words);
+    }
+}

@@ -102,23 +102,25 @@ pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: 
         FramesPlace::Disk(Some(_)) => "lower --memory or --replica-memory",
         FramesPlace::Disk(None) => "lower --memory",
     };
+    check_memory(bound, &format!("{remedy}, or give it more"));
+}
+
+/// Warns if this process's cgroups or its machine have less memory than `bound`.
+pub fn check_memory(bound: Size, remedy: &str) {
     if let Some((limit, whose)) = memory_limit().filter(|(limit, _)| *limit < bound) {
         // Rounded sizes could look equal.
         let [bound, limit] = [bound.0.div_ceil(1 << 20), limit.0 >> 20];
         tracing::warn!(
-            "these settings can take {bound}MiB of RAM, but {whose} {limit}MiB, so the system may kill a \
-             server that is full or has a burst of requests: {remedy}, or give it more"
+            "these settings can take {bound}MiB of RAM, but {whose} {limit}MiB, so the system may stall \
+             or kill a process that is full or has a burst of requests: {remedy}"
         );
     }
 }
 
 /// The lowest limit on this process's memory, with the words that go before it in a message.
 pub(crate) fn memory_limit() -> Option<(Size, &'static str)> {
-    let limits = [
-        (cgroup_limits().into_iter().map(|(_, limit)| limit).min(), "the cgroup allows"),
-        (installed(), "the machine has"),
-    ];
-    limits.into_iter().filter_map(|(limit, whose)| Some((limit?, whose))).min()
+    let cgroups = cgroup_limits().into_iter().map(|limit| (limit.size, limit.whose));
+    cgroups.chain(installed().map(|size| (size, "the machine has"))).min()
 }
 
 /// Where the frames in `directory` are.
@@ -136,7 +138,7 @@ pub fn installed() -> Option<Size> {
 
 /// The most memory that new processes can get, including swap.
 pub fn available_memory() -> Option<Size> {
-    let limits = cgroup_limits().into_iter().map(|(_, limit)| limit);
+    let limits = cgroup_limits().into_iter().map(|limit| limit.size);
     let memory = limits.chain(meminfo("MemAvailable:")).min()?;
     Some(Size(memory.0.saturating_add(meminfo("SwapFree:").map_or(0, |swap| swap.0))))
 }
@@ -147,24 +149,46 @@ fn meminfo(field: &str) -> Option<Size> {
     size.replace("kB", "KiB").parse().ok()
 }
 
-/// The memory limits of this process's cgroup and of those above it, in version 2 or 1. Each comes
-/// with the inode of its cgroup, which is the same in every namespace.
-pub fn cgroup_limits() -> Vec<(u64, Size)> {
+/// The lowest limit that one cgroup puts on memory.
+#[derive(Clone, Copy, Debug)]
+pub struct CgroupLimit {
+    /// The inode of the cgroup, which is the same in every namespace.
+    pub inode: u64,
+    /// The memory that the cgroup's processes may take together.
+    pub size: Size,
+    /// The words that go before the size in a message.
+    whose: &'static str,
+}
+
+/// The files with the limits of a cgroup of version 2, each with its words. Above `memory.high` the kernel
+/// kills nothing, but it stalls a process for longer than leases and heartbeats allow.
+const LIMITS_OF_VERSION_2: &[(&str, &str)] =
+    &[("memory.max", "the cgroup allows"), ("memory.high", "the cgroup's memory.high allows")];
+const LIMITS_OF_VERSION_1: &[(&str, &str)] = &[("memory.limit_in_bytes", "the cgroup allows")];
+
+/// The memory limits of this process's cgroup and of those above it, in version 2 or 1.
+pub fn cgroup_limits() -> Vec<CgroupLimit> {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = groups.lines().filter_map(|line| {
         let (controller, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controller {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
+        let files = match controller {
+            "" => LIMITS_OF_VERSION_2,
+            "memory" => LIMITS_OF_VERSION_1,
             _ => return None,
         };
         let root = Path::new("/sys/fs/cgroup").join(controller);
-        let limit = |group| {
-            let group = root.join(group);
-            let limit = read_to_string(group.join(file)).ok()?.parse().ok()?;
-            Some((group.metadata().ok()?.ino(), limit))
-        };
+        let limit = |group| lowest_limit(&root.join(group), files);
         Some(Vec::from_iter(Path::new(group).ancestors().filter_map(limit)))
     });
     limits.flatten().collect()
+}
+
+fn lowest_limit(group: &Path, files: &[(&str, &'static str)]) -> Option<CgroupLimit> {
+    let inode = group.metadata().ok()?.ino();
+    let limits = files.iter().filter_map(|&(file, whose)| {
+        // A file without a limit has the word `max`.
+        let size = read_to_string(group.join(file)).ok()?.parse().ok()?;
+        Some(CgroupLimit { inode, size, whose })
+    });
+    limits.min_by_key(|limit| limit.size)
 }

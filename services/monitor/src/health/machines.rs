@@ -14,6 +14,7 @@ use crate::Process;
 /// One process's view of its machine.
 pub struct Machine {
     process: String,
+    is_server: bool,
     report: MachineReport,
     /// Lower and upper bound of its clock's lead over the local clock, in microseconds.
     ahead: [i64; 2],
@@ -26,6 +27,7 @@ impl Machine {
         let report = process.report.as_ref()?.machine.clone()?;
         Some(Self {
             process: process.to_string(),
+            is_server: process.role == "server",
             // The clock was read between the two local times, so the later gives the lower bound.
             ahead: [asked[1], asked[0]]
                 .map(|here| report.now_us.wrapping_sub(here.0).cast_signed()),
@@ -68,12 +70,17 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
             others => format!("{} with {others} more beside it", all[0].process),
         };
         let text = format!(
-            "{who} can take {}MiB of RAM, but the {whose} {}MiB, so the system may kill a server",
+            "{who} can take {}MiB of RAM, but the {whose} {}MiB, so the system may stall or kill \
+             a process",
             needed.div_ceil(1 << 20),
             limit >> 20
         );
-        let remedy =
-            "lower --memory or --replica-memory, keep --data out of tmpfs, or give it more";
+        // No setting lowers the bound of a coordinator.
+        let remedy = if all.iter().any(|machine| machine.is_server) {
+            "lower --memory or --replica-memory, keep --data out of tmpfs, or give it more"
+        } else {
+            "give it more"
+        };
         (needed > limit)
             .then(|| Finding::new(Concern::Overcommitted, Severity::Problem, text).remedy(remedy))
     });
@@ -144,7 +151,7 @@ mod tests {
             cores: 4 * u32::from(boot),
         };
         let process = "server 1".to_owned();
-        Machine { process, report, ahead }
+        Machine { process, is_server: true, report, ahead }
     }
 
     fn texts(findings: Vec<Finding>) -> Vec<String> {
