@@ -10,7 +10,7 @@
 //! 5. A server that cannot save its log fails, however it has ended, unless an operator discards the data.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,9 +104,7 @@ impl ServerArgs {
         let count = self.instances;
         let last = Instance { number: count, count, parent: 0 };
         let own = if count > 1 { &self.of_instance(last)? } else { self };
-        let found = geometry(&own.data);
-        let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        let checked = if self.no_backup { Ok(()) } else { own.disk.check(segment_size) };
+        let checked = if self.no_backup { Ok(()) } else { own.disk.check(own.own_segment_size()) };
         checked.map_err(|it| {
             if count > 1 { it.within(format_args!("each of {count} instances")) } else { it }
         })
@@ -141,9 +139,8 @@ impl ServerArgs {
     /// Computes the geometry of the frames. An existing directory keeps its segment size and all
     /// its frames, because any may hold a replica.
     fn geometry(&self) -> Result<Geometry, LayoutError> {
-        let found = geometry(&self.data);
-        let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        let stored = found.map_or(0, |found| found.frames());
+        let segment_size = self.own_segment_size();
+        let stored = geometry(&self.data).map_or(0, |found| found.frames());
         if let Some(requested) = self.frames.filter(|requested| *requested < stored) {
             let data = self.data.display();
             tracing::warn!(
@@ -186,36 +183,55 @@ impl ServerArgs {
         connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
 
-    /// Reports what this server needs. Warns if it would not fit when it is full, or has no disk.
-    fn check_machine(&self, identity: &Identity) {
-        let found = geometry(&self.data).filter(|_| !self.no_backup);
-        let size = found.map(|found| found.segment_size());
-        let wanted = size.and_then(|size| Geometry::new(self.wanted_frames(size), size).ok());
-        let frames = Size(wanted.map_or(0, |wanted| wanted.file_len() as u64));
+    /// The size of this server's segments: that of its directory, or else that of the flag.
+    fn own_segment_size(&self) -> u32 {
+        geometry(&self.data).map_or(self.segment_size, |found| found.segment_size())
+    }
+
+    /// The size of a file with the wanted frames.
+    fn wanted_frame_bytes(&self) -> u64 {
+        let size = self.own_segment_size();
+        let wanted = Geometry::new(self.wanted_frames(size), size).ok().filter(|_| !self.no_backup);
+        wanted.map_or(0, |wanted| wanted.file_len() as u64)
+    }
+
+    /// The most RAM that this server takes, in whole MiB.
+    fn ram_bound(&self, has_tls: bool) -> Size {
+        // The backup uses all frames of its directory, also those that an earlier start has asked for.
+        let stored = geometry(&self.data).filter(|_| !self.no_backup);
+        let stored = stored.map_or(0, |stored| stored.file_len() as u64);
         let ram = ServerRam {
             memory: self.master_memory(),
-            segment_size: size.unwrap_or(self.segment_size).into(),
-            frames: frames.0,
-            frames_place: machine::frames_place(&self.data, self.disk.replica_memory),
+            segment_size: self.own_segment_size().into(),
+            frames: self.wanted_frame_bytes().max(stored),
+            frames_place: machine::frames_place(&self.place_of_data(), self.disk.replica_memory),
             workers: self.resources.workers.into(),
             listeners: self.listen.len() as u64,
-            has_tls: identity.has_tls(),
+            has_tls,
         };
-        let bound = Size(ram.bound().div_ceil(1 << 20).saturating_mul(1 << 20));
-        process::report_machine(ram.listeners, bound);
-        // `up` checks the machine once for all its children, and so does the first instance for the others.
-        let count = match self.instance {
-            Some(Instance { number: 1, count, .. }) => count.into(),
-            _ if self.parent.is_some() => return,
-            _ => 1,
-        };
-        let [bound, frames] = [bound, frames].map(|size| Size(size.0.saturating_mul(count)));
+        Size(ram.bound().div_ceil(1 << 20).saturating_mul(1 << 20))
+    }
+
+    /// `--data`, or the nearest directory above it while it does not exist. Both share a file system.
+    fn place_of_data(&self) -> PathBuf {
+        let existing = self.data.ancestors().find(|directory| directory.exists());
+        existing.unwrap_or(Path::new(".")).to_owned()
+    }
+
+    /// Warns if the `servers` of these flags would not fit when they are full, or have no disk.
+    fn check_machine(&self, servers: &[Self], has_tls: bool) {
+        let bounds = servers.iter().map(|server| server.ram_bound(has_tls).0);
+        let bound = Size(bounds.fold(0, u64::saturating_add));
+        let frames = Size(servers.iter().map(Self::wanted_frame_bytes).sum());
+        // The folder of an instance may be a mount point.
+        let directory = servers.first().unwrap_or(self).place_of_data();
+        let place = machine::frames_place(&directory, self.disk.replica_memory);
         tracing::info!("these settings take at most {}MiB of RAM", bound.0 >> 20);
-        machine::check_capacity(bound, frames, ram.frames_place, &self.data);
+        machine::check_capacity(bound, frames, place, &directory);
         if self.no_backup {
             self.disk.warn_of_no_effect("this server has --no-backup");
         } else {
-            self.disk.warn_if_in_memory(&self.data);
+            self.disk.warn_if_in_memory(&directory);
         }
     }
 
@@ -281,6 +297,9 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if !args.no_master {
         instances::warn_of_reserves(args.instances, args.master_memory(), args.segment_size);
     }
+    let all = Instance::all(args.instances).map(|instance| args.of_instance(instance));
+    let all = all.collect::<Result<Vec<_>, _>>()?;
+    args.check_machine(&all, args.credentials.identity()?.has_tls());
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
@@ -456,7 +475,11 @@ async fn serve(
     progress.listening = listen(args, pool, identity, &shell.router())?;
     let addresses = args.advertised(&progress.listening)?;
     let http = serve_http(args, &shell, identity)?;
-    args.check_machine(identity);
+    process::report_machine(args.listen.len() as u64, args.ram_bound(identity.has_tls()));
+    // A parent checks the machine once for all its children.
+    if args.parent.is_none() {
+        args.check_machine(std::slice::from_ref(args), identity.has_tls());
+    }
     // Ready before it joins, so that the start does not time out while no coordinator leads.
     process::systemd::ready("waiting for the coordinators");
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));

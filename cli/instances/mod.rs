@@ -51,6 +51,12 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
+    /// The `count` children of this process.
+    pub(crate) fn all(count: u16) -> impl Iterator<Item = Self> {
+        let parent = std::process::id().cast_signed();
+        (1..=count).map(move |number| Self { number, count, parent })
+    }
+
     /// Its port, if the `first` is that of instance 1. Port 0 stays any free port.
     pub(crate) fn port(self, first: u16) -> Result<u16, Failure> {
         let port = if first == 0 { Some(0) } else { first.checked_add(self.number - 1) };

@@ -44,8 +44,7 @@ struct Supervisor {
 pub(crate) async fn run(count: u16, signals: &mut StopSignals) -> Result<(), Failure> {
     let statuses = (0..count).map(|_| RefCell::default()).collect();
     let supervisor = Supervisor { ending: watch::Sender::new(None), statuses };
-    let parent = std::process::id().cast_signed();
-    let children = (1..=count).map(|number| supervisor.keep(Instance { number, count, parent }));
+    let children = Instance::all(count).map(|instance| supervisor.keep(instance));
     let forward = async {
         loop {
             let signal = if signals.next().await == StopSignal::Power {

@@ -4,11 +4,13 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
+use ramkeep_backup::shell::superblock;
+use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 
 use super::drills::passing_drill;
 use crate::harness::{Cluster, CommandOutput, Member, await_that, binary, is_gone, ramkeep, send};
+use crate::ports::reserved_address;
 use crate::support::exit_status;
 
 fn command(cluster: &Cluster, data: &Path, instances: u32) -> std::process::Command {
@@ -100,4 +102,29 @@ fn machines_with_instances_lose_nothing_in_a_kill_a_restart_and_a_cold_start() {
     let report =
         passing_drill(&binary(), &["machine", "--instances=2", "--memory=64MiB", "--fill=0.2"]);
     assert_eq!(report["losses"][2]["fault"], "cold");
+}
+
+#[test]
+fn the_bound_of_ram_counts_the_frames_in_tmpfs_that_fewer_instances_have_left() {
+    let bound = |data: &Path, instances: &str| {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let mut command = ramkeep();
+        command.args(["server", "--trace=info", "--memory=192MiB", "--listen=127.0.0.1:0"]);
+        command.args(["--coordinators", &reserved_address().to_string()]);
+        command.args(["--instances", instances, "--data"]).arg(data);
+        let _parent = Supervised::start_logging(&mut command, log.reopen().unwrap().into());
+        let logged = || {
+            let log = std::fs::read_to_string(log.path()).unwrap();
+            log.split_once("take at most ")?.1.split_once("MiB")?.0.parse::<u64>().ok()
+        };
+        let has_frames = |number| superblock(&data.join(format!("instance-{number}"))).is_some();
+        await_that("the frames exist", || has_frames(1) && has_frames(2));
+        eventually("the bound is logged", logged).unwrap()
+    };
+    let [fresh, used] = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
+    bound(used.path(), "2");
+    // Each of two instances keeps the frames of 96 MiB of memory, where one of three wants those of 64.
+    let further_frames = 2 * 4 * (96 - 64);
+    let more = bound(used.path(), "3") - bound(fresh.path(), "3");
+    assert!((further_frames..further_frames + 8).contains(&more), "{more}");
 }
