@@ -27,6 +27,7 @@ impl Site for FrontSite {
     async fn page(&self, path: &str) -> Option<Page> {
         let process = own_process("resp", 0, &self.identity);
         let report = self.report.lock().clone();
-        (path == "/metrics").then(|| metrics_page(scrape::front(&process, &report)))
+        let is_ready = self.unready_reason.lock().is_none();
+        (path == "/metrics").then(|| metrics_page(scrape::front(&process, &report, is_ready)))
     }
 }

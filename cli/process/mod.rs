@@ -1,6 +1,7 @@
 //! Controls the current process: its parent, resource limits, addresses, log and restart.
 
 pub(crate) mod addresses;
+pub(crate) mod contact;
 pub(crate) mod data_watch;
 pub(crate) mod growth;
 pub(crate) mod known_coordinators;

@@ -71,6 +71,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The link from {{ $labels.from }} to server {{ $labels.to }} fails. `ramkeep status` has the addresses."
+      - alert: RamkeepFrontNotReady
+        expr: ramkeep_resp_ready == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The front at {{ $labels.instance }} cannot serve its clients. Its log and /readyz say why."
       - alert: RamkeepServerKeepsFailing
         expr: max_over_time(ramkeep_servers_backed_off[5m]) > 0
         labels: { severity: warning }

@@ -27,6 +27,7 @@ tests:
       - { series: 'ramkeep_operations_total{kind="write",result="out_of_memory"}', values: 0x4 10+10x44 }
       - { series: 'ramkeep_process_dropped_lines_total{role="server",id="1"}', values: 0x4 10+10x44 }
       - { series: 'ramkeep_link_failing_seconds{from="leader",to="4"}', values: _x5 10+60x44 }
+      - { series: 'ramkeep_resp_ready{instance="f1:7170"}', values: 1x4 0x44 }
       - { series: 'ramkeep_servers_backed_off', values: 0x4 1x44 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 4m, exp_samples: [] }
@@ -44,6 +45,7 @@ tests:
           - { labels: '{alertname="RamkeepCopiesMissing"}', value: 1 }
           - { labels: '{alertname="RamkeepWritesRefused"}', value: 1 }
           - { labels: '{alertname="RamkeepLinkFails"}', value: 1 }
+          - { labels: '{alertname="RamkeepFrontNotReady"}', value: 1 }
           - { labels: '{alertname="RamkeepServerKeepsFailing"}', value: 1 }
           - { labels: '{alertname="RamkeepNextCrashNotRecoverable"}', value: 1 }
           - { labels: '{alertname="RamkeepCoordinatorSilent"}', value: 1 }
@@ -57,11 +59,12 @@ tests:
           - { labels: '{alertname="RamkeepDirectoryLost"}', value: 1 }
           - { labels: '{alertname="RamkeepLogLinesDropped"}', value: 1 }
           - { labels: '{alertname="RamkeepCertificateEnds"}', value: 1 }
-  - name: a recovery and an election of half a minute wake nobody
+  - name: a recovery, an election and the start of a front of half a minute wake nobody
     interval: 15s
     input_series:
       - { series: 'ramkeep_paxos_leads{coordinator="1"}', values: 1x3 0 0 1x20 }
       - { series: 'ramkeep_tablets{state="down"}', values: 0x3 2 2 0x20 }
       - { series: 'ramkeep_segments_under_replicated{server="1"}', values: 0x3 9x8 0x14 }
+      - { series: 'ramkeep_resp_ready{instance="f1:7170"}', values: 0 0 1x22 }
     promql_expr_test:
       - { expr: 'max_over_time(ALERTS{alertstate="firing"}[6m])', eval_time: 6m, exp_samples: [] }

@@ -20,7 +20,7 @@ use ramkeep_resp::limits::MIN_WORK_MEMORY;
 use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits, StorageOptions};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
-use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::coordinator::{Answer, Request, ServerList};
 use ramkeep_wire::{ListVersion, ProtocolVersion};
 use rustix::process::Signal;
 use tokio::task::{spawn_blocking, spawn_local};
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use super::password;
 use crate::http::{FrontSite, HttpArgs, tcp};
+use crate::process::contact::{CONTACT_TIMEOUT, ClusterContact};
 use crate::process::{self, systemd};
 
 /// Interval at which a front fetches the rights and rereads its passwords.
@@ -96,7 +97,7 @@ fn work_memory(text: &str) -> Result<Size, String> {
 /// Keeps a front's rights in sync with the cluster, and reports the front's readiness.
 struct RightsWatcher {
     coordinators: Rc<CoordinatorClient>,
-    known: ListVersion,
+    contact: ClusterContact,
     unready_reason: Arc<Mutex<Option<String>>>,
 }
 
@@ -114,14 +115,10 @@ impl RightsWatcher {
         }
     }
 
-    /// The rights, if they may have changed.
-    async fn rights(&mut self) -> Result<Option<Access>, Failure> {
-        let known = self.known;
+    /// The server list, which has the rights. `None` if it still has the version `known`.
+    async fn changed_list(&self, known: ListVersion) -> Result<Option<ServerList>, Failure> {
         match self.coordinators.ask(&Request::Servers { known }).await?.answer {
-            Answer::Servers(list) => Ok(list.map(|list| {
-                self.known = list.version;
-                list.access
-            })),
+            Answer::Servers(list) => Ok(list),
             other => Err(Failure::unexpected(&other)),
         }
     }
@@ -129,13 +126,16 @@ impl RightsWatcher {
     /// Waits for the cluster, whose machines may boot much later. Returns a client, the rights and
     /// the number of replicas.
     async fn wait_for_cluster(
-        &mut self,
+        &self,
         connect: &ConnectArgs,
     ) -> Result<(Client, Access, u8), Failure> {
         loop {
             let reached = async {
                 let client = connect.client().await?;
                 let status = self.coordinators.status().await?;
+                self.contact.join(status.cluster);
+                self.contact.set_servers(status.servers.iter().map(|server| &server.entry));
+                self.contact.record_answer();
                 Ok((client, access(&self.coordinators).await?, status.settings.replicas))
             };
             match reached.await {
@@ -149,19 +149,40 @@ impl RightsWatcher {
         }
     }
 
-    async fn follow(mut self, front: Rc<Front>) {
+    async fn follow(self, front: Rc<Front>) {
+        // A request to silent coordinators takes a whole deadline, which must not delay the others.
+        tokio::join!(
+            self.follow_rights(&front),
+            self.contact.probe_servers(),
+            self.follow_readiness()
+        );
+    }
+
+    async fn follow_rights(&self, front: &Front) {
+        let mut known = ListVersion(0);
         loop {
-            let rights =
-                self.rights().await.map(|access| access.map(|access| front.set_rights(access)));
-            let is_old = self.coordinators.cluster_version() < ProtocolVersion::V13;
-            match rights {
-                Ok(_) if is_old => self.report_readiness(Some(
-                    "the cluster has no transactions until `ramkeep upgrade finish`".to_owned(),
-                )),
-                Ok(_) => self.report_readiness(None),
-                // Commands go on without the coordinators, so the front stays ready.
+            match self.changed_list(known).await.inspect(|_| self.contact.record_answer()) {
+                Ok(Some(list)) => {
+                    known = list.version;
+                    self.contact.set_servers(list.servers.iter());
+                    front.set_rights(list.access);
+                }
+                Ok(None) => {}
                 Err(why) => tracing::warn!(%why, "the front cannot learn of changed rights"),
             }
+            sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    async fn follow_readiness(&self) {
+        loop {
+            self.report_readiness(if self.contact.is_lost() {
+                Some(format!("no server and no leader has answered for {CONTACT_TIMEOUT:?}"))
+            } else if self.coordinators.cluster_version() < ProtocolVersion::V13 {
+                Some("the cluster has no transactions until `ramkeep upgrade finish`".to_owned())
+            } else {
+                None
+            });
             sleep(REFRESH_INTERVAL).await;
         }
     }
@@ -305,9 +326,9 @@ impl FrontArgs {
         let served = site.clone();
         let http = port.map(|port| port.serve(|| served)).transpose()?;
         systemd::ready("waiting for the cluster");
-        let mut watcher = RightsWatcher {
+        let watcher = RightsWatcher {
             coordinators: Rc::new(CoordinatorClient::of(connect)?),
-            known: ListVersion(0),
+            contact: ClusterContact::new(connect.credentials.identity()?),
             unready_reason: unready_reason.clone(),
         };
         let (client, rights, replicas) = tokio::select! {

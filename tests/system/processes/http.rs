@@ -5,14 +5,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ramkeep_client::Client;
 use ramkeep_cluster::blocking::Supervised;
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{CommandOutput, await_that, ramkeep, run, spawn};
+use crate::harness::{CommandOutput, await_that, ramkeep, run, send, spawn, suspend};
 use crate::ports::reserved_address;
 
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
@@ -31,7 +32,7 @@ impl Shown {
     fn start(line: &str) -> Self {
         let mut command = ramkeep();
         let data = tempfile::tempdir().unwrap();
-        command.args(line.split(' ')).arg("--data").arg(data.path().join("d"));
+        command.args(line.split(' ')).env("RAMKEEP_DATA", data.path().join("d"));
         command.args(["--json", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
         let process = Supervised::start(&mut command).unwrap();
         let event: Value = process.line().unwrap().parse().unwrap();
@@ -179,10 +180,11 @@ fn assert_names_agree(text: &str) {
     for name in only_here.split("\n\n").next().unwrap().split('`').skip(1).step_by(2) {
         assert!(text.contains(&format!("# TYPE ramkeep_{name} ")), "{name} is promised");
     }
-    // A metric without a value at present is not exported.
+    // A metric without a value at present is not exported, and no front runs.
     let mut exported = names_in(text);
     exported.extend([
         "resource_shortage",
+        "resp_ready",
         "link_failing_seconds",
         "coordinator_silent_seconds",
         "certificate_expiry_timestamp_seconds",
@@ -208,6 +210,36 @@ fn readiness_waits_until_the_cluster_is_whole_again() {
     drop(coordinator);
     await_that("no leader answers", || three.get("/readyz").0 == 503);
     assert!(three.metrics().contains("ramkeep_memory_live_bytes{"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_front_is_ready_unless_nothing_of_its_cluster_has_answered_for_half_a_minute() {
+    let [healthy, leaderless, cut_off] = [(); 3].map(|()| {
+        let coordinator = Shown::start("coordinator --new-cluster --replicas=0 --suspect-after=5m");
+        let server = coordinator.server();
+        let front = Shown::start(&format!("resp --coordinators={}", coordinator.address));
+        front.await_ready();
+        [coordinator, server, front]
+    });
+    let answers = |[.., front]: &[Shown; 3]| {
+        let [own, whole] = ["/readyz/self", "/readyz"].map(|path| front.get(path).0);
+        (own, whole, sum(&front.metrics(), &["ramkeep_resp_ready "]))
+    };
+    let pid = |shown: &Shown| shown.process.pid().cast_signed();
+    send(pid(&leaderless[0]), Signal::KILL);
+    send(pid(&cut_off[0]), Signal::KILL);
+    suspend(pid(&cut_off[1]));
+    assert_eq!(answers(&cut_off), (200, 200, 1.0));
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(32) {
+        assert_eq!([&healthy, &leaderless].map(answers), [(200, 200, 1.0); 2]);
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    assert_eq!(answers(&cut_off), (503, 503, 0.0));
+    assert!(cut_off[2].get("/readyz").1.contains("no server and no leader has answered for 30s"));
+    send(pid(&cut_off[1]), Signal::CONT);
+    cut_off[2].await_ready();
 }
 
 #[test]

@@ -75,7 +75,11 @@ pub fn coordinator(
 }
 
 /// The metrics of a front for Redis clients.
-pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Error> {
+pub fn front(
+    process: &Process,
+    report: &FrontReport,
+    is_ready: bool,
+) -> Result<String, fmt::Error> {
     let mut metrics = Metrics::of_process();
     metrics.own(process);
     let commands = BTreeMap::from_iter(&report.commands).into_iter();
@@ -89,6 +93,7 @@ pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Err
     let sum_us = report.duration_us;
     let all = vec![(label("role", &process.role), Latencies { buckets, sum_us })];
     metrics.histograms("resp_command_duration", "From a command's turn to its reply", all);
+    metrics.single("resp_ready", "1 if the front answers /readyz with 200", is_ready.into());
     metrics.single("resp_connections", "Open connections of Redis clients", report.connections);
     for (name, help, count) in [
         (
