@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use ramkeep_backup::DiskOptions;
 use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
+use ramkeep_backup::{DiskOptions, FramesError};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
@@ -30,7 +30,7 @@ use ramkeep_rpc::{
 };
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
-use ramkeep_wire::coordinator::{Domain, Roles};
+use ramkeep_wire::coordinator::{Domain, Refused, Roles};
 use ramkeep_wire::ram::{RamLimits, ServerRam};
 use ramkeep_wire::stop::{StopTerms, Storage};
 use rustix::process::Signal;
@@ -40,6 +40,7 @@ use crate::http::{HttpArgs, Leader, ServerSite};
 use crate::instances::{self, Instance, directories, supervisor};
 use crate::process::sealing::Sealer;
 use crate::process::stopping::{self, StopCause};
+use crate::process::systemd::{self, ChildNews};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
 
 /// The default number of frames for each segment of `--memory`. That is enough for two unevenly
@@ -279,10 +280,10 @@ fn domain(name: &str) -> Result<String, String> {
 /// Runs a server, one of several, or their parent.
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(instance) = args.instance {
-        process::systemd::report_to_parent();
+        systemd::report_to_parent();
         let ended = run_server(&args.of_instance(instance)?, output);
         if stopping::is_requested() {
-            process::systemd::tell_parent(&process::systemd::ChildNews::Shutdown);
+            systemd::tell_parent(&ChildNews::Shutdown);
         }
         return ended;
     }
@@ -425,7 +426,7 @@ async fn stop(
     ended: Result<(), Failure>,
 ) -> Result<(), Failure> {
     let StartProgress { mut listening, shell, .. } = progress;
-    process::systemd::status("sealing its replicas");
+    systemd::status("sealing its replicas");
     // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
     let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
     // A sealed backup holds up the writes of other masters until its server has left.
@@ -481,17 +482,18 @@ async fn serve(
         args.check_machine(std::slice::from_ref(args), identity.has_tls());
     }
     // Ready before it joins, so that the start does not time out while no coordinator leads.
-    process::systemd::ready("waiting for the coordinators");
+    systemd::ready("waiting for the coordinators");
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
     let server = tokio::select! {
         server = shell.joined() => server,
         ended = end_of(args, &mut running) => return ended,
     };
     progress.has_joined = true;
+    systemd::tell_parent(&ChildNews::Joined);
     if !args.no_backup {
         known_coordinators::keep(&args.data, args.given_coordinators()?, Arc::downgrade(&shell));
     }
-    process::systemd::status(&format!("serving as server {}", server.0));
+    systemd::status(&format!("serving as server {}", server.0));
     let announcement = Announcement {
         role: args.role(),
         id: server.0,
@@ -539,8 +541,27 @@ async fn end_of(
             let memory = args.resources.memory;
             Err(Failure::usage(format_args!("--memory {memory}: {error}")))
         }
-        Ok(end) => Err(Failure::new(end)),
+        Ok(end) => {
+            if is_about_directory(&end) {
+                systemd::tell_parent(&ChildNews::UnusableDirectory);
+            }
+            Err(Failure::new(end))
+        }
         Err(_) => Err(Failure::new("the server's workers have ended")),
+    }
+}
+
+/// Whether a server with the same settings and another directory could have joined.
+fn is_about_directory(end: &ServerEnd) -> bool {
+    match end {
+        // A new directory has the size of --segment-size.
+        ServerEnd::Frames(FramesError::SegmentSize { .. }) => false,
+        ServerEnd::Frames(_)
+        | ServerEnd::Diverged
+        | ServerEnd::Refused(
+            Refused::Claimed { .. } | Refused::Named { .. } | Refused::Invalid(_),
+        ) => true,
+        _ => false,
     }
 }
 
@@ -585,7 +606,10 @@ async fn open_backup(
     let open =
         || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::retry_until_released(open, |error| matches!(error, OpenError::InUse(_)))
-        .map_err(|error| open_failure(args, &error))?;
+        .map_err(|error| {
+            systemd::tell_parent(&ChildNews::UnusableDirectory);
+            open_failure(args, &error)
+        })?;
     backup.want_frames(args.wanted_frames(geometry.segment_size()));
     data_watch::of_server(&args.data);
     Ok((Some(backup), early))

@@ -2,10 +2,14 @@
 //!
 //! # Invariants
 //! 1. A child that ends is started again, unless a signal or `ramkeep shutdown` is stopping them.
-//! 2. If a child fails in its first start, all stop. Its flags or its port are wrong, which no retry mends.
-//! 3. The parent ends after its last child, and fails if one has not stopped well.
+//! 2. If a child's first start fails, all stop: a setting is wrong, which no retry mends. A start lasts until
+//!    the child has joined its cluster, because only the cluster can refuse some settings.
+//! 3. A child that cannot use its directory is an exception, because the other directories may be sound and
+//!    have last copies. The others serve, and the child tries again.
+//! 4. If no child can start, for whatever reasons, all stop.
+//! 5. The parent ends after its last child, and fails if one has not stopped well.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
@@ -24,6 +28,8 @@ use crate::process;
 use crate::process::systemd::{self, ChildNews};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The delay after a failed start. It is longer, because each try logs the same error until an operator acts.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Why no child is started again.
 #[derive(Clone, Copy, Debug)]
@@ -34,16 +40,34 @@ enum Ending {
     Shutdown,
 }
 
+/// How far a child's present process has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum StartStage {
+    #[default]
+    Starting,
+    UnusableDirectory,
+    Joined,
+}
+
+/// What the parent knows of one instance.
+#[derive(Default)]
+struct InstanceState {
+    stage: Cell<StartStage>,
+    /// Whether a start has failed, and none has succeeded since.
+    cannot_start: Cell<bool>,
+    /// Its part of the status for systemd. `None` until it has listened or ended.
+    status: RefCell<Option<String>>,
+}
+
 struct Supervisor {
     ending: watch::Sender<Option<Ending>>,
-    /// The status of each child that has been ready.
-    statuses: Vec<RefCell<Option<String>>>,
+    instances: Vec<InstanceState>,
 }
 
 /// Runs `count` instances. Call this on the main thread: children die with the thread that starts them.
 pub(crate) async fn run(count: u16, signals: &mut StopSignals) -> Result<(), Failure> {
-    let statuses = (0..count).map(|_| RefCell::default()).collect();
-    let supervisor = Supervisor { ending: watch::Sender::new(None), statuses };
+    let instances = (0..count).map(|_| InstanceState::default()).collect();
+    let supervisor = Supervisor { ending: watch::Sender::new(None), instances };
     let children = Instance::all(count).map(|instance| supervisor.keep(instance));
     let forward = async {
         loop {
@@ -62,28 +86,47 @@ pub(crate) async fn run(count: u16, signals: &mut StopSignals) -> Result<(), Fai
 }
 
 impl Supervisor {
+    fn state(&self, instance: Instance) -> &InstanceState {
+        &self.instances[usize::from(instance.number - 1)]
+    }
+
     /// Keeps one instance running until the end.
     async fn keep(&self, instance: Instance) -> Result<(), Failure> {
         let mut ending = self.ending.subscribe();
         let number = instance.number;
+        let state = self.state(instance);
+        let mut is_first_start = true;
         loop {
             let ended = self.run_once(instance, &mut ending).await;
             let ended = ended
                 .map_err(|error| Failure::new(error).within(format_args!("instance {number}")));
-            let has_started = self.statuses[usize::from(number - 1)].borrow().is_some();
-            if !has_started && ending.borrow().is_none() {
-                self.ending.send_replace(Some(Ending::Signal(Signal::TERM)));
-            }
+            let stage = state.stage.take();
             if ending.borrow().is_some() {
-                return outcome(number, ended?);
+                // An instance that was down has nothing to stop. If it failed the parent, a service manager
+                // would undo a shutdown.
+                let was_down = state.cannot_start.get() || stage == StartStage::UnusableDirectory;
+                return if was_down { Ok(()) } else { outcome(number, ended?) };
             }
+            // A signal, as for lack of memory, says nothing about the settings.
+            let has_failed = !matches!(ended.as_ref().map(ExitStatus::code), Ok(None | Some(0)));
+            if has_failed && stage != StartStage::Joined {
+                state.cannot_start.set(true);
+                let has_wrong_setting = is_first_start && stage == StartStage::Starting;
+                if has_wrong_setting || self.instances.iter().all(|it| it.cannot_start.get()) {
+                    self.ending.send_replace(Some(Ending::Signal(Signal::TERM)));
+                    return outcome(number, ended?);
+                }
+            }
+            is_first_start = false;
+            self.set_status(instance, format!("instance {number} is down"));
             match ended {
                 Ok(status) => {
                     tracing::warn!("instance {number} has ended ({status}), and starts again");
                 }
                 Err(failure) => tracing::warn!("{failure}; trying again"),
             }
-            if tokio::time::timeout(RESTART_DELAY, ending.changed()).await.is_ok() {
+            let delay = if state.cannot_start.get() { RETRY_DELAY } else { RESTART_DELAY };
+            if tokio::time::timeout(delay, ending.changed()).await.is_ok() {
                 return Ok(());
             }
         }
@@ -108,19 +151,22 @@ impl Supervisor {
                     Ok(Some(line)) => self.hear(instance, &line),
                     Ok(None) | Err(_) => return child.wait().await,
                 },
-                _ = ending.changed() => pass_on(*ending.borrow(), &child),
+                _ = ending.changed() => {
+                    pass_on(*ending.borrow(), self.state(instance).stage.get(), &child);
+                }
             }
         }
     }
 
     fn hear(&self, instance: Instance, line: &str) {
+        let state = self.state(instance);
         match serde_json::from_str(line) {
-            Ok(ChildNews::Status(status)) => {
-                self.statuses[usize::from(instance.number - 1)].replace(Some(status));
-                let all: Option<Vec<_>> =
-                    self.statuses.iter().map(|it| it.borrow().clone()).collect();
-                all.inspect(|all| systemd::ready(&all.join("; ")));
+            Ok(ChildNews::Status(status)) => self.set_status(instance, status),
+            Ok(ChildNews::Joined) => {
+                state.stage.set(StartStage::Joined);
+                state.cannot_start.set(false);
             }
+            Ok(ChildNews::UnusableDirectory) => state.stage.set(StartStage::UnusableDirectory),
             Ok(ChildNews::ExtendStop) => systemd::extend_stop(),
             Ok(ChildNews::Shutdown) => {
                 self.ending.send_if_modified(|ending| {
@@ -130,11 +176,24 @@ impl Supervisor {
             Err(error) => tracing::debug!(%error, "an instance has said something unknown"),
         }
     }
+
+    /// Tells systemd of all instances, once each of them has listened or ended.
+    fn set_status(&self, instance: Instance, status: String) {
+        self.state(instance).status.replace(Some(status));
+        let all: Option<Vec<_>> =
+            self.instances.iter().map(|it| it.status.borrow().clone()).collect();
+        all.inspect(|all| systemd::ready(&all.join("; ")));
+    }
 }
 
-fn pass_on(ending: Option<Ending>, child: &Child) {
-    let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-    if let (Some(Ending::Signal(signal)), Some(pid)) = (ending, pid) {
+fn pass_on(ending: Option<Ending>, stage: StartStage, child: &Child) {
+    let signal = match ending {
+        Some(Ending::Signal(signal)) => signal,
+        // `ramkeep shutdown` knows only the servers that have joined.
+        Some(Ending::Shutdown) if stage != StartStage::Joined => Signal::TERM,
+        Some(Ending::Shutdown) | None => return,
+    };
+    if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
         // It may just have ended.
         let _ = kill_process(pid, signal);
     }

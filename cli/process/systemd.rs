@@ -14,6 +14,10 @@ static IS_INSTANCE: AtomicBool = AtomicBool::new(false);
 pub(crate) enum ChildNews {
     /// It has listened, or is stopping.
     Status(String),
+    /// It has joined its cluster, so its settings are right.
+    Joined,
+    /// It is about to fail because of its own directory, and not because of a setting.
+    UnusableDirectory,
     ExtendStop,
     /// `ramkeep shutdown` has stopped it.
     Shutdown,

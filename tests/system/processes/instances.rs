@@ -9,7 +9,9 @@ use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 
 use super::drills::passing_drill;
-use crate::harness::{Cluster, CommandOutput, Member, await_that, binary, is_gone, ramkeep, send};
+use crate::harness::{
+    Cluster, CommandOutput, Member, arguments_of, await_that, binary, is_gone, ramkeep, send,
+};
 use crate::ports::reserved_address;
 use crate::support::exit_status;
 
@@ -127,4 +129,65 @@ fn the_bound_of_ram_counts_the_frames_in_tmpfs_that_fewer_instances_have_left() 
     let further_frames = 2 * 4 * (96 - 64);
     let more = bound(used.path(), "3") - bound(fresh.path(), "3");
     assert!((further_frames..further_frames + 8).contains(&more), "{more}");
+}
+
+fn damage(data: &Path, instance: u32) {
+    std::fs::write(data.join(format!("instance-{instance}/frames")), "cut off").unwrap();
+}
+
+#[test]
+#[ignore = "long"]
+fn sound_instances_serve_beside_damaged_ones_and_the_doctor_names_each_dead_one() {
+    let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
+    let data = tempfile::tempdir().unwrap();
+    let (mut parent, first) = start(command(&cluster, data.path(), 3), 3);
+    cluster.json(&["status", "--wait-whole", "--servers=6", "--deadline=60s"]);
+    let of_instance = |number: u32| {
+        let flag = format!("--instance={number},");
+        let is_it =
+            |child: &&Member| arguments_of(child.pid).iter().any(|it| it.starts_with(&flag));
+        first.iter().find(is_it).unwrap()
+    };
+    let [one, two, three] = [1, 2, 3].map(of_instance);
+    parent.end(Signal::TERM).unwrap();
+    damage(data.path(), 1);
+    damage(data.path(), 3);
+
+    let (mut parent, _) = start(command(&cluster, data.path(), 3), 1);
+    let named_as_down = || {
+        let told = cluster.run(&["doctor"]).stdout();
+        [one, two, three].map(|child| told.contains(&format!("({}) is down", child.address)))
+    };
+    await_that("both dead instances are named", || named_as_down() == [true, false, true]);
+
+    // A mended instance returns without a restart of the others.
+    std::fs::remove_dir_all(data.path().join("instance-1")).unwrap();
+    announced(&parent);
+    cluster.json(&["status", "--wait-whole", "--servers=5", "--deadline=60s"]);
+    cluster.json(&["shutdown", "--discard-data"]);
+    assert_eq!(exit_status(&mut parent).code(), Some(0));
+
+    damage(data.path(), 1);
+    damage(data.path(), 2);
+    let mut parent = Supervised::start(&mut command(&cluster, data.path(), 3)).unwrap();
+    assert_eq!(exit_status(&mut parent).code(), Some(5), "no instance can start");
+}
+
+#[test]
+fn a_setting_that_the_cluster_refuses_ends_the_parent_with_its_error() {
+    let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
+    for (flags, code, words) in [
+        ("--memory=192MiB --segment-size=4MiB", 5, "with --segment-size 2097152"),
+        ("--memory=8MiB", 2, "--memory 4MiB: "),
+    ] {
+        let data = tempfile::tempdir().unwrap();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let mut command = ramkeep();
+        command.args(["server", "--instances=2", "--listen=127.0.0.1:0"]).args(flags.split(' '));
+        command.args(["--coordinators", &cluster.coordinators, "--data"]).arg(data.path());
+        let parent = Supervised::start_logging(&mut command, log.reopen().unwrap().into());
+        assert_eq!(exit_status(&mut parent.unwrap()).code(), Some(code), "{flags}");
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        assert!(log.contains(words) && !log.contains("starts again"), "{log}");
+    }
 }
