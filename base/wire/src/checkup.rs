@@ -86,7 +86,7 @@ pub struct CheckupReport {
     pub unreached_followers: Vec<(ServerId, PeerId)>,
     /// The servers that this leader has taken out or keeps on probation, each with the reason.
     pub excluded: Vec<(ServerId, String)>,
-    /// A crashed server that has neither returned, nor been replaced by a new one.
+    /// The server that has crashed last, of those that have neither returned nor been replaced by a new one.
     pub absent: Option<ServerId>,
     /// Every disk and every link has worked within this many microseconds.
     pub rechecked_within_us: Option<u64>,
@@ -95,6 +95,10 @@ pub struct CheckupReport {
     /// These travel only in [`Answer::DetailedCheckups`](crate::coordinator::Answer).
     #[serde(skip)]
     pub details: CheckupDetails,
+    /// The other servers like `absent`. They travel only in
+    /// [`Answer::CheckupsWithAbsent`](crate::coordinator::Answer).
+    #[serde(skip)]
+    pub also_absent: Vec<ServerId>,
 }
 
 /// What checkups find from cluster version 17 on.

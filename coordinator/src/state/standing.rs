@@ -25,8 +25,9 @@ impl Standing {
         &self.retired
     }
 
-    /// A crashed server whose place is empty. Each new server fills the place of one that crashed earlier.
-    pub(crate) fn absent_server(&self, servers: &Servers) -> Option<ServerId> {
+    /// The crashed servers whose places are empty, the latest crash first. Each new server fills the place of
+    /// one that crashed earlier.
+    pub(crate) fn absent_servers(&self, servers: &Servers) -> impl Iterator<Item = ServerId> {
         // A restart at a known address, or with a known directory, fills only its own place.
         let mut last_at = BTreeMap::new();
         let mut arrivals = Vec::new();
@@ -41,11 +42,10 @@ impl Standing {
         });
         let crashes = BTreeSet::from_iter(gone.map(|(id, server)| (server.crashed_in, id)));
         // Pair crashes with arrivals, the latest first. A crash without a later arrival is unfilled.
-        crashes
-            .into_iter()
-            .rev()
-            .find(|(crashed_in, _)| arrivals.pop() < *crashed_in)
-            .map(|(_, id)| id)
+        crashes.into_iter().rev().filter_map(move |(crashed_in, id)| {
+            let arrival = arrivals.pop_if(|enlisted_in| Some(*enlisted_in) >= crashed_in);
+            arrival.is_none().then_some(id)
+        })
     }
 
     pub(super) fn note_enlistment(

@@ -82,6 +82,9 @@ async fn checkups(coordinators: &CoordinatorClient) -> Result<Option<CheckupRepo
     match coordinators.ask(&Request::Checkups).await?.answer {
         Answer::Checkups(report) => Ok(Some(report)),
         Answer::DetailedCheckups(report, details) => Ok(Some(CheckupReport { details, ..report })),
+        Answer::CheckupsWithAbsent { report, details, also_absent } => {
+            Ok(Some(CheckupReport { details, also_absent, ..report }))
+        }
         other => Err(Failure::unexpected(&other)),
     }
 }

@@ -131,6 +131,12 @@ pub enum Answer {
     Placements(Vec<(TableId, Placement)>),
     /// To `Checkups`, if there are details and the caller can read them.
     DetailedCheckups(CheckupReport, CheckupDetails),
+    /// To `Checkups`, if several servers are absent and the caller can read their list.
+    CheckupsWithAbsent {
+        report: CheckupReport,
+        details: CheckupDetails,
+        also_absent: Vec<ServerId>,
+    },
 }
 
 impl Answer {
@@ -153,6 +159,7 @@ impl Answer {
             Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
             Self::Diverged | Self::Checkups(_) => ProtocolVersion::V16,
             Self::Placements(_) | Self::DetailedCheckups(..) => ProtocolVersion::V17,
+            Self::CheckupsWithAbsent { .. } => ProtocolVersion::V19,
             _ => ProtocolVersion::V12,
         }
     }

@@ -317,13 +317,15 @@ impl Checkups {
             let (follower, since) = known.unreached_follower?;
             (now.since(since) >= FOLLOWER_LINK_DELAY).then_some((*server, follower))
         });
+        let mut absent = state.standing().absent_servers(state.servers());
         CheckupReport {
             disks: self.disks.slow_or_failed().take(MAX_REPORTED).collect(),
             clocks: self.clocks.wrong().take(MAX_REPORTED).collect(),
             journals: self.journals.hung(now).collect(),
             unreached_followers: unreached.take(MAX_REPORTED).collect(),
             excluded: excluded.take(MAX_REPORTED).collect(),
-            absent: state.standing().absent_server(state.servers()),
+            absent: absent.next(),
+            also_absent: absent.collect(),
             rechecked_within_us: self.rechecked_since.map(|since| now.0.saturating_sub(since.0)),
             unproven: self.unproven(node),
             details: self.details(state, node, own),

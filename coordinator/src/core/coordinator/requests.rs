@@ -366,8 +366,11 @@ impl Coordinator {
     fn answer_checkups(&mut self, token: u64, caller: ProtocolVersion) {
         let mut report = self.checkups();
         let details = std::mem::take(&mut report.details);
+        let also_absent = std::mem::take(&mut report.also_absent);
         let version = caller.min(self.state.cluster_version());
-        if version < ProtocolVersion::V17 || details == CheckupDetails::default() {
+        if version >= ProtocolVersion::V19 && !also_absent.is_empty() {
+            self.reply(token, Answer::CheckupsWithAbsent { report, details, also_absent });
+        } else if version < ProtocolVersion::V17 || details == CheckupDetails::default() {
             self.reply(token, Answer::Checkups(report));
         } else {
             self.reply(token, Answer::DetailedCheckups(report, details));

@@ -13,8 +13,9 @@ use crate::failures::{named, without_successor};
 /// Runs after the other checks, because its advice depends on their findings.
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     // A caller that names the number of servers knows better.
-    let absent = evidence.checkups.and_then(|report| report.absent);
-    let absent = absent.filter(|_| evidence.expected.servers.is_none());
+    let checkups = evidence.checkups.filter(|_| evidence.expected.servers.is_none());
+    let absent = checkups.and_then(|report| report.absent);
+    let also_absent = checkups.iter().flat_map(|report| &report.also_absent).copied();
     // A drain only makes the leader forget a dead server. It restores no copy, and makes no room.
     let drain_suffices = !found.iter().any(|finding| finding.concern.prevents_whole());
     let recovering = BTreeSet::from_iter(status.recoveries.iter().map(|report| report.master));
@@ -29,7 +30,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
             "start it, or another server in its place".to_owned()
         }
     };
-    for id in BTreeSet::from_iter(dead.chain(absent)) {
+    for id in BTreeSet::from_iter(dead.chain(absent).chain(also_absent)) {
         let text = format!("{} is down", named(status, id));
         found.push(Finding::new(Concern::DeadServer, Warning, text).remedy(&remedy(id)));
     }
