@@ -245,6 +245,7 @@ impl RunArgs {
             longest_seal_us: 0,
         });
         data_watch::of_coordinator(&config.directory);
+        addresses::warn_of_other_family(running.address(), &config.advertise);
         // A parent warns for all its children.
         if self.parent.is_none() {
             machine::warn_if_in_memory(&config.directory);

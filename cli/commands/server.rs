@@ -475,6 +475,9 @@ async fn serve(
     progress.shell = Some(shell.clone());
     progress.listening = listen(args, pool, identity, &shell.router())?;
     let addresses = args.advertised(&progress.listening)?;
+    if let Some((first, advertised)) = progress.listening.first().zip(args.advertise.as_ref()) {
+        addresses::warn_of_other_family(first.address(), advertised);
+    }
     let http = serve_http(args, &shell, identity)?;
     process::report_machine(args.listen.len() as u64, args.ram_bound(identity.has_tls()));
     // A parent checks the machine once for all its children.

@@ -254,3 +254,44 @@ fn a_command_ends_by_its_deadline_and_names_the_lookup() {
         }
     });
 }
+
+#[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
+fn names_with_only_ipv6_are_named_as_the_cause_and_the_advice_forms_the_cluster() {
+    isolated(|| {
+        shell("mount -t tmpfs none /mnt; : >/mnt/hosts; mount --bind /mnt/hosts /etc/hosts");
+        let start = |line: &str| {
+            let mut command = Command::new(PROGRAM);
+            command.args(line.split(' ')).arg("--insecure").current_dir("/mnt");
+            let log = fs::File::create("/mnt/log").unwrap();
+            Supervised::start_logging(&mut command, log.into()).unwrap()
+        };
+        let await_log = |words: &str| {
+            await_that(words, || fs::read_to_string("/mnt/log").unwrap().contains(words));
+        };
+        let cause = |port: u16| {
+            format!(
+                "only IPv6 addresses, but --listen 0.0.0.0:{port} accepts only IPv4: use --listen [::]:{port}"
+            )
+        };
+        let coordinator = "coordinator --new-cluster --replicas 0 --data c --peers 1=six.test:7100";
+        let server = "server --memory 32MiB --data s --coordinators six.test:7100";
+
+        // The name appears after the start, as that of a pod does.
+        let early = start(&format!("{coordinator} --listen 0.0.0.0:7100"));
+        early.line().unwrap();
+        shell("echo ::1 six.test >/mnt/hosts");
+        await_log(&format!("six.test:7100 has {}", cause(7100)));
+        drop(early);
+        for flags in ["", " --advertise six.test:7110"] {
+            let _server = start(&format!("{server} --listen 0.0.0.0:7110{flags}"));
+            await_log(&cause(7110));
+        }
+
+        let _coordinator = start(&format!("{coordinator} --listen [::]:7100"));
+        let _server = start(&format!("{server} --listen [::]:7110 --advertise six.test:7110"));
+        let whole = "status --wait-whole --servers 1 --deadline 30s --json --insecure";
+        run(&Vec::from_iter(whole.split(' ').chain(["--coordinators=six.test:7100"]))).json();
+        assert!(!fs::read_to_string("/mnt/log").unwrap().contains("accepts only"));
+    });
+}
