@@ -26,6 +26,7 @@ use super::replace::ReplaceArgs;
 use super::rescue::RescueArgs;
 use super::up::SHUT_DOWN;
 use crate::http::{CoordinatorSite, HttpArgs, HttpPort};
+use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch};
 use crate::settings::cluster;
@@ -101,6 +102,8 @@ struct RunArgs {
     heartbeat: Duration,
     #[command(flatten)]
     http: HttpArgs,
+    #[command(flatten)]
+    stop: StayStoppedArgs,
     /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
@@ -197,6 +200,11 @@ impl RunArgs {
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
+        if self.stop.is_stopped {
+            return block_on(async {
+                staying_stopped::wait(&self.http, credentials, &mut StopSignals::listen()?).await
+            });
+        }
         process::reserve_files_for_listeners(1);
         ramkeep_memory::release_large_buffers_on_free();
         let identity = credentials.watched_identity()?;
@@ -281,9 +289,9 @@ impl RunArgs {
         if outcome.is_ok() && stopping::is_requested() {
             requests.until_confirmed().await;
             stopping::leave_to_exit(running);
-        } else {
-            running.stop().await;
+            return self.stop.after_shutdown(Ok(()), &mut signals).await;
         }
+        running.stop().await;
         outcome.map_err(Failure::new)
     }
 }

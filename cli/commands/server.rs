@@ -23,7 +23,7 @@ use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_command_runtime::{
     CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, StopSignals, machine, runtime,
-    spool, units,
+    units,
 };
 use ramkeep_rpc::{
     Address, BindError, Identity, ProcessHealth, Router, Serving, StopRequests, WorkerPool, clock,
@@ -39,6 +39,7 @@ use tokio::task::JoinHandle;
 use crate::http::{HttpArgs, Leader, ServerSite};
 use crate::instances::{self, Instance, directories, supervisor};
 use crate::process::sealing::Sealer;
+use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::systemd::{self, ChildNews};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
@@ -94,6 +95,8 @@ pub(crate) struct ServerArgs {
     http: HttpArgs,
     #[command(flatten)]
     credentials: CredentialArgs,
+    #[command(flatten)]
+    stop: StayStoppedArgs,
     /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
@@ -281,11 +284,7 @@ fn domain(name: &str) -> Result<String, String> {
 pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(instance) = args.instance {
         systemd::report_to_parent();
-        let ended = run_server(&args.of_instance(instance)?, output);
-        if stopping::is_requested() {
-            systemd::tell_parent(&ChildNews::Shutdown);
-        }
-        return ended;
+        return run_server(&args.of_instance(instance)?, output);
     }
     if !args.no_backup {
         directories::check(&args.data, args.instances)?;
@@ -314,6 +313,13 @@ fn run_server(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
+    if args.stop.is_stopped {
+        return runtime.block_on(staying_stopped::wait(
+            &args.http,
+            &args.credentials,
+            &mut signals,
+        ));
+    }
     args.check()?;
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::release_large_buffers_on_free();
@@ -323,20 +329,15 @@ fn run_server(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
     if stopping::is_requested() {
         stopping::leave_to_exit(pool);
-        return ended.map(drop);
+        systemd::tell_parent(&ChildNews::Shutdown);
+        return runtime.block_on(args.stop.after_shutdown(ended.map(drop), &mut signals));
     }
     pool.shutdown();
     let ServerExit::Crashed { end, sealed } = ended? else {
         return Ok(());
     };
-    signals.exit_at_once()?;
-    // The new process would know nothing of a signal that has arrived already.
-    if runtime.block_on(signals.pending()).is_some() {
-        return sealed;
-    }
-    spool::log_line(format_args!("ramkeep: {end}; joining again as a new one"));
-    spool::flush();
-    Err(process::reexec())
+    let why = format!("{end}; joining again as a new one");
+    runtime.block_on(process::reexec(&mut signals, &why, &[])).and(sealed)
 }
 
 /// Why a server has ended.

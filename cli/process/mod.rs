@@ -6,6 +6,7 @@ pub(crate) mod data_watch;
 pub(crate) mod growth;
 pub(crate) mod known_coordinators;
 pub(crate) mod sealing;
+pub(crate) mod staying_stopped;
 pub(crate) mod stopping;
 pub(crate) mod systemd;
 pub(crate) mod trace;
@@ -16,7 +17,7 @@ use std::process::Command;
 use ramkeep_backup::shell::boot_id;
 use ramkeep_cluster::PARENT_REPORTS;
 use ramkeep_command_runtime::machine::{self, raise_file_limit};
-use ramkeep_command_runtime::{Failure, Size};
+use ramkeep_command_runtime::{Failure, Size, StopSignals, spool};
 use ramkeep_rpc::{ProcessHealth, clock};
 use ramkeep_wire::limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS};
 use ramkeep_wire::report::MachineReport;
@@ -121,11 +122,22 @@ pub(crate) fn same_command() -> Command {
     command
 }
 
-/// Executes this program again with the same arguments. Memory, files and sockets are dropped; the
-/// pid and the parent stay. Returns only on failure.
-pub(crate) fn reexec() -> Failure {
-    let error = same_command().env_remove(PARENT_REPORTS).exec();
-    Failure::new(format_args!("cannot start again: {error}"))
+/// Logs `why`, and executes this program again with the same arguments and the `further` ones. Memory, files
+/// and sockets are dropped; the pid and the parent stay. Returns `Ok` only if a signal asks the process to end.
+pub(crate) async fn reexec(
+    signals: &mut StopSignals,
+    why: &str,
+    further: &[&str],
+) -> Result<(), Failure> {
+    signals.exit_at_once()?;
+    // The new process would know nothing of a signal that has arrived already.
+    if signals.pending().await.is_some() {
+        return Ok(());
+    }
+    spool::log_line(format_args!("ramkeep: {why}"));
+    spool::flush();
+    let error = same_command().args(further).env_remove(PARENT_REPORTS).exec();
+    Err(Failure::new(format_args!("cannot start again: {error}")))
 }
 
 #[cfg(test)]

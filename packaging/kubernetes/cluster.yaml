@@ -69,6 +69,8 @@ spec:
             - --http=0.0.0.0:7180
             - --certificate=/etc/ramkeep
             - --data=/var/lib/ramkeep/journal
+            # Kubernetes restarts a container that exits, which would undo `ramkeep shutdown`.
+            - --stay-stopped
           env:
             - {name: INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
           envFrom:
@@ -94,6 +96,7 @@ spec:
             - --http=0.0.0.0:7190
             - --certificate=/etc/ramkeep
             - --data=/var/lib/ramkeep/frames
+            - --stay-stopped
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -54,6 +54,7 @@ spec:
             - --http=0.0.0.0:7190
             - --certificate=/etc/ramkeep
             - --data=/var/lib/ramkeep/frames
+            - --stay-stopped
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::harness::{CommandOutput, await_that, ramkeep, run, send, spawn, suspend};
 use crate::ports::reserved_address;
+use crate::support::exit_status;
 
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const ALERTS: &str = include_str!("../../../packaging/monitoring/alerts.yml");
@@ -33,7 +34,8 @@ impl Shown {
         let mut command = ramkeep();
         let data = tempfile::tempdir().unwrap();
         command.args(line.split(' ')).env("RAMKEEP_DATA", data.path().join("d"));
-        command.args(["--json", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+        // The port must stay the same when the process replaces itself.
+        command.args(["--json", "--listen=127.0.0.1:0", "--http", &reserved_address().to_string()]);
         let process = Supervised::start(&mut command).unwrap();
         let event: Value = process.line().unwrap().parse().unwrap();
         let [address, http] =
@@ -396,4 +398,23 @@ fn a_server_without_its_directory_is_not_ready_and_does_not_count_as_sealed() {
     assert!(server.get("/readyz").1.contains("data directory"));
     let stop = run(&["shutdown", "--discard-data", "--coordinators", &coordinator.address]);
     assert!(stop.code() != 0 && stop.stdout().contains("data directory"), "{stop:?}");
+}
+
+#[test]
+fn a_process_that_stays_stopped_is_alive_but_not_ready_and_holds_nothing() {
+    let coordinator = Shown::start("coordinator --new-cluster --replicas=0 --stay-stopped");
+    let cluster = format!("--coordinators={}", coordinator.address);
+    let server = Shown::start(&format!("server --memory=64MiB --stay-stopped {cluster}"));
+    server.await_ready();
+    assert_eq!(run(&["shutdown", "--json", &cluster]).json()["stopped"], true);
+    for (mut shown, lock) in [(coordinator, "d/lock"), (server, "d")] {
+        await_that("the probes answer", || TcpStream::connect(&shown.http).is_ok());
+        assert_eq!(shown.get("/healthz").0, 200);
+        let (code, why) = shown.get("/readyz/self");
+        assert!(code == 503 && why.contains("`ramkeep shutdown` has stopped"), "{why}");
+        assert!(TcpStream::connect(&shown.address).is_err());
+        std::fs::File::open(shown.data.path().join(lock)).unwrap().try_lock().unwrap();
+        send(shown.process.pid().cast_signed(), Signal::TERM);
+        assert_eq!(exit_status(&mut shown.process).code(), Some(0));
+    }
 }
