@@ -4,7 +4,6 @@ kind: ConfigMap
 metadata: {name: ramkeep}
 data:
   RAMKEEP_COORDINATORS: ramkeep-1.ramkeep:7100,ramkeep-2.ramkeep:7100,ramkeep-3.ramkeep:7100
-  RAMKEEP_PEERS: 1=ramkeep-1.ramkeep:7100,2=ramkeep-2.ramkeep:7100,3=ramkeep-3.ramkeep:7100
   RAMKEEP_MEMORY: 1GiB
 ---
 apiVersion: v1
@@ -66,6 +65,8 @@ spec:
             - coordinator
             - --id=$(INDEX)
             - --listen=0.0.0.0:7100
+            # Clients are sent to these names, so they must resolve in every namespace.
+            - --peers=1=ramkeep-1.ramkeep.$(NAMESPACE).svc:7100,2=ramkeep-2.ramkeep.$(NAMESPACE).svc:7100,3=ramkeep-3.ramkeep.$(NAMESPACE).svc:7100
             - --http=0.0.0.0:7180
             - --certificate=/etc/ramkeep
             - --data=/var/lib/ramkeep/journal
@@ -73,6 +74,7 @@ spec:
             - --stay-stopped
           env:
             - {name: INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           envFrom:
             - configMapRef: {name: ramkeep}
             - configMapRef: {name: ramkeep-first-start, optional: true}

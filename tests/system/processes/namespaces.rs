@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ramkeep_cluster::blocking::Supervised;
+use rustix::process::Signal;
 
 use crate::harness::{Cluster, CommandOutput, await_that, run};
 use crate::support::add_server;
@@ -293,5 +294,63 @@ fn names_with_only_ipv6_are_named_as_the_cause_and_the_advice_forms_the_cluster(
         let whole = "status --wait-whole --servers 1 --deadline 30s --json --insecure";
         run(&Vec::from_iter(whole.split(' ').chain(["--coordinators=six.test:7100"]))).json();
         assert!(!fs::read_to_string("/mnt/log").unwrap().contains("accepts only"));
+    });
+}
+
+#[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
+fn a_rolling_restart_gives_the_coordinators_of_the_manifest_names_for_every_namespace() {
+    isolated(|| {
+        const MANIFEST: &str = include_str!("../../../packaging/kubernetes/cluster.yaml");
+        let peers = MANIFEST.lines().find_map(|line| line.trim().strip_prefix("- --peers="));
+        let full = peers.unwrap().replace("$(NAMESPACE)", "shop");
+        let short = full.replace(".shop.svc", "");
+        // A short name resolves only inside the cluster's namespace.
+        let resolve = |suffixes: &[&str]| {
+            let line = |id| {
+                let names = suffixes.iter().map(|suffix| format!(" ramkeep-{id}.ramkeep{suffix}"));
+                format!("127.0.0.{id}{}\n", String::from_iter(names))
+            };
+            fs::write("/mnt/hosts", String::from_iter((1..=3).map(line))).unwrap();
+        };
+        shell("mount -t tmpfs none /mnt");
+        resolve(&["", ".shop.svc"]);
+        shell("mount --bind /mnt/hosts /etc/hosts");
+        let start = |line: &str| {
+            let mut command = Command::new(PROGRAM);
+            Supervised::start(command.args(line.split(' ')).current_dir("/mnt")).unwrap()
+        };
+        let coordinator = |id: usize, peers: &str, flags: &str| {
+            // The manifest listens on all addresses, which advertises this one by default.
+            let (_, own) = peers.split(',').nth(id - 1).unwrap().split_once('=').unwrap();
+            start(&format!(
+                "coordinator --id {id} --listen 127.0.0.{id}:7100 --advertise {own} --peers {peers} \
+                 --data c{id} --replicas 0 --suspect-after 30s{flags}"
+            ))
+        };
+        let ask = |line: &str| {
+            let cluster = "--coordinators ramkeep-2.ramkeep.shop.svc:7100 --deadline 30s --json";
+            run(&Vec::from_iter(line.split(' ').chain(cluster.split(' ')))).json()
+        };
+        let mut group = [1, 2, 3].map(|id| coordinator(id, &short, " --new-cluster"));
+        let _server = start(
+            "server --memory 32MiB --data s --listen 127.0.0.1:0 --coordinators ramkeep-1.ramkeep:7100",
+        );
+        for (process, id) in group.iter_mut().zip(1..) {
+            await_that("the group listens", || TcpStream::connect("127.0.0.2:7100").is_ok());
+            ask("status --wait-whole --servers 1");
+            ask(&format!("table create t{id}"));
+            process.end(Signal::TERM).unwrap();
+            *process = coordinator(id, &full, "");
+        }
+        await_that("the group has recorded the full names", || {
+            let listed = ask("status")["coordinators"].to_string();
+            listed.matches(".ramkeep.shop.svc:7100").count() == 3
+        });
+
+        resolve(&[".shop.svc"]);
+        ask("status --wait-whole --servers 1");
+        assert_eq!(ask("table list")["tables"].as_array().unwrap().len(), 3);
+        assert_eq!(ask("shutdown --discard-data")["stopped"], true);
     });
 }
