@@ -1,9 +1,9 @@
-FROM rust:1.100-bookworm AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked -p ramkeep --features s3
 
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 # S3 and `resp copy` verify their servers with the system's authorities.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \

@@ -26,18 +26,18 @@ jobs:
           || '["soak --part 1/6", "soak --part 2/6 seeds", "soak --part 3/6 seeds",
           "soak --part 4/6 seeds", "soak --part 5/6 seeds", "soak --part 6/6 seeds"]') }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade step builds released commits.
           fetch-depth: 0
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - name: Install micromamba, with which the soak installs its S3 server
         if: matrix.script == 'soak --part 1/6'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Allow user namespaces
@@ -50,6 +50,6 @@ jobs:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install
       - run: cargo build --locked -p ramkeep-client --features serde
