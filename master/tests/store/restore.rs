@@ -68,6 +68,38 @@ fn a_restore_runs_once_and_brings_its_kind_and_an_absolute_deadline() {
     again(&recovered(&store));
 }
 
+/// Sends a marker. Returns the version that a new key of the table would get.
+fn mark(store: &Store, version: u64) -> u64 {
+    let mut marker = restoring(b"marker", b"", version);
+    marker.rules.exists = true;
+    let mut operator = Connection::default();
+    operator.gives.ttl = Some(Duration::ZERO);
+    let reply = call(store, &mut operator, marker);
+    assert_eq!(reply.status, Status::Ok);
+    reply.version.0
+}
+
+#[test]
+fn reserved_versions_wait_for_a_write_to_their_table_and_outlive_a_crash() {
+    const RESERVED: u64 = 1 << 40;
+    const REPLACED: TableId = TableId(7);
+    let store = store(true, 4_096, 8);
+    store.take_tablets(&[whole(REPLACED)]).unwrap();
+    assert_eq!(restore(&store, b"k", 3), (Status::Ok, 3));
+    assert_eq!([1, RESERVED, 1].map(|version| mark(&store, version)), [4, RESERVED, RESERVED]);
+    assert_eq!(run(&store, ask(Op::Read, b"marker", b"")), (Status::Absent, 0));
+    let guard = store.pin();
+    let tablets = store.tablets();
+    let replaced = tablets.owned(REPLACED, b"k").unwrap();
+    let written = store.writer().write(&guard, replaced, b"v", RejectRules::default());
+    assert_eq!(written.version, Version(4));
+    make_durable(&store);
+    for store in [&recovered(&store), &store] {
+        assert_eq!(run(store, ask(Op::Write, b"k", b"")), (Status::Ok, RESERVED));
+        assert_eq!(run(store, ask(Op::Write, b"new", b"")), (Status::Ok, RESERVED));
+    }
+}
+
 #[test]
 fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
     let first = store(true, 4_096, 8);

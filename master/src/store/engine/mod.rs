@@ -19,7 +19,9 @@ mod snapshot;
 mod sorted_memory;
 mod surveys;
 mod sweep;
+mod versions;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -39,7 +41,7 @@ use ramkeep_wire::ram::RamLimits;
 use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{
     ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
-    ServerId, TableId,
+    ServerId, TableId, Version,
 };
 
 use crate::index::{Index, IndexWriter};
@@ -153,6 +155,8 @@ pub struct Writer {
     small_tables: SmallTables,
     sweep: Sweep,
     removals: Removals,
+    /// The first version of each restored table that has had no ordinary write yet.
+    reserved_versions: BTreeMap<TableId, Version>,
     pub(super) deadlines: Deadlines,
     pub(super) evictor: Evictor,
     pub(super) redis_garbage: RedisGarbage,
@@ -243,6 +247,7 @@ impl Store {
                 small_tables: SmallTables::default(),
                 sweep: Sweep::default(),
                 removals: Removals::default(),
+                reserved_versions: BTreeMap::new(),
                 deadlines: Deadlines::default(),
                 evictor: Evictor::new(uses),
                 redis_garbage: RedisGarbage::default(),

@@ -117,6 +117,7 @@ impl Store {
         for table in tables {
             writer.drop_replays(*table);
             writer.removals.drop_table(*table);
+            writer.reserved_versions.remove(table);
             writer.quotas.drop_table(*table);
             writer.redis_garbage.drop_table(*table);
             writer.transactions.records.drop_table(*table);
@@ -154,10 +155,12 @@ impl Store {
         planted::hook!(MOVE_WITHOUT_FREEZE => self.change_tablets(&writer, |tablets| tablets.set_frozen(&[])));
         writer.waits.end_unserved(&self.tablets());
         writer.transactions.reservations.wake_all();
+        let first_versions = ranges.iter().map(|range| writer.first_version_of(range.table));
+        let safe = first_versions.fold(writer.log.safe_version(), Ord::max);
         Handover {
             calls: writer.completions.logged_completions(ranges),
             ended: writer.completions.ended().pages(),
-            safe: writer.log.safe_version(),
+            safe,
         }
     }
 

@@ -5,6 +5,9 @@
 //!    master cannot tell, it refuses, unless the operator vouches that the key has no entry.
 //! 2. The log records a safe version above a restored object before it has the object.
 //! 3. Sorted indexes are evicted for a restored object, as for a replayed one.
+//!
+//! A *marker* is an empty object that is the first of its key, and whose deadline is the start of 1970.
+//! Nobody could ever read it, so it is not stored, and only reserves versions for its table.
 
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{OPTIONAL_LEN, object_len};
@@ -27,6 +30,9 @@ impl Mutation<'_> {
         if !(1..=MAX_RESTORED_VERSION).contains(&version.0) {
             return Err(RefusedOp(Status::Invalid));
         }
+        if self.rules.exists && content.value.is_empty() && expiry == Some(WallTime(0)) {
+            return self.restore_marker(version);
+        }
         if let Some((status, version)) = self.version_conflict(version) {
             let visibility = self.unchanged(status).visibility;
             return Ok(MutationAnswer::new(status, version, visibility));
@@ -42,6 +48,19 @@ impl Mutation<'_> {
         // The version in the item's rules is the one to restore, not a condition.
         self.rules = RejectRules::default();
         self.write(content)
+    }
+
+    /// Reserves the versions from `wanted` on. The answer has the version that a new key of the table
+    /// would get, so a marker of version 1 only asks for that.
+    fn restore_marker(&mut self, wanted: Version) -> MutationResult {
+        let table = self.owned.table();
+        let first = self.writer.first_version_of(table);
+        if wanted <= first {
+            return Ok(MutationAnswer { version: first, ..self.unchanged(Status::Ok) });
+        }
+        let end = self.writer.reserve_versions(table, wanted)?;
+        // The log gets no completion, because a repeated call does no harm.
+        Ok(MutationAnswer::new(Status::Ok, wanted, self.writer.ack_visibility(end)))
     }
 
     /// The status and version of the refusal, if the key may have reached `version`.

@@ -101,6 +101,9 @@ impl Mutation<'_> {
         let table = owned.table();
         let value = content.value;
         assert!(value.len() <= MAX_VALUE, "no replay could read the object");
+        if content.version.is_none() {
+            writer.use_reserved_versions(table);
+        }
         let next = current.map_or_else(
             || first_version(writer.log()),
             |old| version_after(writer.log(), old.version),
