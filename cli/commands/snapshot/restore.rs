@@ -27,8 +27,12 @@ pub(crate) struct RestoreArgs {
     /// Drop tables that have the same names, once the restored ones are complete
     #[arg(long, env = "RAMKEEP_RESTORE_REPLACE")]
     replace: bool,
-    /// Restore the grants on all tables and the blocked names, even with --table or into a cluster
-    /// that has tables
+    /// Give the tables the grants that they have in the snapshot, even those that were revoked since
+    /// [default: a table that exists keeps its present grants]
+    #[arg(long, env = "RAMKEEP_RESTORE_SAVED_RIGHTS")]
+    saved_rights: bool,
+    /// As --saved-rights, and also restore the grants on all tables and the blocked names, even with
+    /// --table or into a cluster that has tables
     #[arg(long)]
     cluster_rights: bool,
     #[command(flatten)]
@@ -42,11 +46,13 @@ impl RestoreArgs {
             tables: self.table.clone(),
             new_name: self.new_name.clone(),
             replace: self.replace,
+            saved_rights: self.saved_rights,
             cluster_rights: self.cluster_rights,
         };
         let start = Instant::now();
-        let RestoredSnapshot { label, manifest, names, written } =
+        let restored =
             options.restore(&self.place.place, &self.connect, &TerminalObserver(output)).await?;
+        let RestoredSnapshot { label, manifest, names, written, .. } = &restored;
         let seconds = start.elapsed().as_secs_f64();
         let mut text = format!(
             "restored {} with {} and {} in {seconds:.2} s\nfrom snapshot {label} of cluster {}, taken {}",
@@ -59,6 +65,7 @@ impl RestoreArgs {
         if written.expired > 0 {
             text += &format!("\n{} had expired", count(written.expired, "more object"));
         }
+        text += &format!("\n{}", rights_text(&restored));
         let json = json!({
             "id": label.id.to_string(),
             "name": label.name,
@@ -67,9 +74,25 @@ impl RestoreArgs {
             "tables": names,
             "objects": written.objects,
             "expired": written.expired,
+            "present_rights": restored.with_present_rights,
+            "cluster_rights": restored.has_cluster_rights,
             "bytes": written.bytes,
             "seconds": seconds,
         });
         Ok(output.line(text, &json)?)
     }
+}
+
+/// Says where the rights have come from.
+fn rights_text(restored: &RestoredSnapshot) -> String {
+    let present = restored.with_present_rights.len();
+    let saved = restored.names.len() - present;
+    let origins = [(present, "present"), (saved, "saved")].into_iter();
+    let mut parts =
+        Vec::from_iter(origins.filter(|(tables, _)| *tables > 0).map(|(tables, origin)| {
+            format!("{} with the {origin} grants", count(tables, "table"))
+        }));
+    let fate = if restored.has_cluster_rights { "the saved ones" } else { "unchanged" };
+    parts.push(format!("the grants on all tables are {fate}"));
+    format!("rights: {}", parts.join(", "))
 }

@@ -7,5 +7,7 @@ mod fronts;
 mod gate;
 mod replacing;
 mod restoring;
+mod rights;
 mod s3;
 mod support;
+mod versions;

@@ -16,5 +16,6 @@ mod observer;
 mod pipeline;
 pub mod restore;
 pub mod snapshots;
+mod versions;
 
 pub use observer::{Observer, StepProgress, StopRequests, unless_stopped};

@@ -78,7 +78,7 @@ impl Alternatives {
         target: &TargetCluster<'_>,
         replace: bool,
     ) -> Result<(), Failure> {
-        let is_own = manifest.cluster.0 == target.cluster.0;
+        let is_own = target.has_taken(manifest);
         if !self.is_shared || (is_own && self.other_clusters.is_empty()) {
             return Ok(());
         }

@@ -8,8 +8,9 @@
 //!  step                                     `orders` is   after a failure
 //!  choose the snapshot, verify its files    table 4       nothing has changed
 //!  check the memory, make staging table 9   table 4       9 is dropped
-//!  indexes, objects, versions, rights       table 4       9 is dropped
+//!  indexes, objects, versions               table 4       9 is dropped
 //!  wait for the backups' disks              table 4       9 is dropped
+//!  the saved quota, the grants of table 4   table 4       9 is dropped
 //!  rename 9, drop 4                         table 9       the coordinators finish what they decided
 //! ```
 //!
@@ -30,11 +31,12 @@ mod indexes;
 mod objects;
 mod rights;
 mod staging;
+mod versions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 
-use ramkeep_client::{Client, Error};
+use ramkeep_client::{Client, Error, TableId};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
@@ -48,6 +50,7 @@ use self::capacity::MastersNeeded;
 use self::choice::Alternatives;
 use self::fronts::{RestoredCollections, is_front_table};
 pub use self::objects::RestoreTotals;
+use self::rights::{ClusterRights, GrantSource};
 use self::staging::{StagedTable, Staging};
 use crate::snapshots::{admit, failure};
 use crate::{Observer, unless_stopped};
@@ -62,7 +65,9 @@ pub struct RestoreOptions {
     pub new_name: Option<String>,
     /// Whether to drop the tables that have the same names.
     pub replace: bool,
-    /// Whether to restore the grants on all tables and the blocked names, even in a cluster in use.
+    /// Whether tables get their saved grants, even where the cluster has present ones for them.
+    pub saved_rights: bool,
+    /// Whether to restore all grants and the blocked names, even in a cluster in use.
     pub cluster_rights: bool,
 }
 
@@ -73,6 +78,18 @@ pub struct RestoredSnapshot {
     /// The names that the restored tables have in the cluster.
     pub names: Vec<String>,
     pub written: RestoreTotals,
+    /// Those of `names` that have the present grants of a table, and not the saved ones.
+    pub with_present_rights: Vec<String>,
+    /// Whether the grants on all tables are those of the snapshot.
+    pub has_cluster_rights: bool,
+}
+
+/// Staging tables that lack only their names.
+struct FilledTables<'a> {
+    tables: Vec<StagedTable<'a>>,
+    written: RestoreTotals,
+    collections: RestoredCollections,
+    with_present_rights: Vec<String>,
 }
 
 /// A table of the snapshot, and the name that it gets.
@@ -119,8 +136,9 @@ impl RestoreOptions {
         }
         let contents = read(&target, &location, &manifest, &wanted).await?;
         alternatives.check_objects(&label, contents.usage().objects)?;
-        let is_new_cluster = manifest.cluster.0 != target.cluster.0;
-        let restores_all_rights = self.restores_all_rights(&existing, is_new_cluster);
+        let cluster_rights = self.cluster_rights(&target, &manifest, &existing).await?;
+        let has_cluster_rights = cluster_rights == ClusterRights::All;
+        let grants = self.grant_source(has_cluster_rights, target.has_taken(&manifest));
         // Nothing has changed so far, so until here a signal may simply end the process.
         let mut stops = observer.stop_requests()?;
         let staging = Staging::new(&target, &wanted)?;
@@ -129,20 +147,17 @@ impl RestoreOptions {
             // This comes first, because the leftovers may hold the memory that is needed.
             staging.drop_leftovers(&existing).await?;
             let masters = capacity::check(&target, contents.usage()).await?;
-            if restores_all_rights {
-                rights::restore_for_cluster(&target, &manifest).await?;
-            } else {
-                rights::compare_for_cluster(&target, &manifest).await?;
-            }
-            fill_tables(&target, &staging, &contents, masters).await
+            rights::restore_for_cluster(&target, &manifest, cluster_rights).await?;
+            fill_tables(&target, &staging, &contents, masters, grants).await
         };
-        let (tables, written, collections) = match unless_stopped(&mut stops, fill).await {
+        let filled = match unless_stopped(&mut stops, fill).await {
             Ok(filled) => filled,
             Err(failure) => {
                 let failure = failure.because("no table is restored");
                 return Err(staging.abandon(failure, &mut stops).await);
             }
         };
+        let FilledTables { tables, written, collections, mut with_present_rights } = filled;
         // A request to stop is not heeded here: it could leave only some tables renamed.
         let left_out = match staging.publish(tables, self.replace).await {
             Ok(left_out) => left_out,
@@ -150,22 +165,54 @@ impl RestoreOptions {
         };
         let mut names = Vec::from_iter(wanted.iter().map(|table| table.name.to_owned()));
         names.retain(|name| left_out.iter().all(|table| table.name != *name));
+        with_present_rights.retain(|name| names.contains(name));
         collections.register(&target).await;
-        if restores_all_rights {
+        if has_cluster_rights {
             let granted = rights::restore_for_kept(&target, kept.iter().chain(left_out)).await;
             let what = "the tables are restored, but not the rights on the tables of the fronts";
             granted.map_err(|failure| failure.within(what))?;
         }
-        Ok(RestoredSnapshot { label, manifest, names, written })
+        Ok(RestoredSnapshot {
+            label,
+            manifest,
+            names,
+            written,
+            with_present_rights,
+            has_cluster_rights,
+        })
     }
 
-    /// Whether rights beyond the restored tables are restored too, in a cluster with these tables.
-    /// The snapshot's own cluster is in use if fronts have tables there, and may have revoked rights since.
-    fn restores_all_rights(&self, existing: &BTreeSet<String>, is_new_cluster: bool) -> bool {
+    /// Decides which rights beyond the restored tables are restored, in a cluster with these tables.
+    async fn cluster_rights(
+        &self,
+        target: &TargetCluster<'_>,
+        manifest: &Manifest,
+        existing: &BTreeSet<String>,
+    ) -> Result<ClusterRights, Failure> {
+        // The snapshot's own cluster is in use if fronts have tables there.
         let is_empty = existing
             .iter()
-            .all(|name| is_staging(name) || (is_new_cluster && is_front_table(name)));
-        self.cluster_rights || (self.tables.is_empty() && is_empty)
+            .all(|name| is_staging(name) || (!target.has_taken(manifest) && is_front_table(name)));
+        Ok(if self.cluster_rights {
+            ClusterRights::All
+        } else if !is_empty || !self.tables.is_empty() {
+            ClusterRights::Nothing
+        } else if rights::would_widen(target, manifest).await? {
+            ClusterRights::BlockedNames
+        } else {
+            ClusterRights::All
+        })
+    }
+
+    fn grant_source(&self, has_cluster_rights: bool, is_own_snapshot: bool) -> GrantSource {
+        if self.saved_rights || has_cluster_rights {
+            GrantSource::Snapshot
+        } else if !is_own_snapshot {
+            // A table of another cluster has nothing to do with the saved one of the same name.
+            GrantSource::Replaced
+        } else {
+            GrantSource::ReplacedOrOriginal
+        }
     }
 
     fn check_new_name(&self) -> Result<(), Failure> {
@@ -220,9 +267,18 @@ impl<'a> TargetCluster<'a> {
         Ok(Self { connect, cluster, client: connect.client().await?, coordinators, observer })
     }
 
+    /// Whether the snapshot is this cluster's own.
+    fn has_taken(&self, manifest: &Manifest) -> bool {
+        manifest.cluster.0 == self.cluster.0
+    }
+
     async fn table_names(&self) -> Result<BTreeSet<String>, Failure> {
+        Ok(self.table_ids().await?.into_keys().collect())
+    }
+
+    async fn table_ids(&self) -> Result<BTreeMap<String, TableId>, Failure> {
         let tables = self.coordinators.tables().await?;
-        Ok(tables.into_iter().map(|table| table.name).collect())
+        Ok(tables.into_iter().map(|table| (table.name, table.table)).collect())
     }
 
     /// Explains the error of an operation for the table that will be called `name`.
@@ -246,16 +302,19 @@ async fn fill_tables<'a>(
     staging: &Staging<'a>,
     contents: &Contents<'_>,
     masters: MastersNeeded,
-) -> Result<(Vec<StagedTable<'a>>, RestoreTotals, RestoredCollections), Failure> {
+    grants: GrantSource,
+) -> Result<FilledTables<'a>, Failure> {
     let tables = staging.create(masters).await?;
     indexes::restore(target, &tables).await?;
     let mut collections = RestoredCollections::new(&tables);
     let written = objects::write(target, contents, &tables, &mut collections).await?;
-    objects::reserve_versions(target, &tables, contents.safe_version()).await?;
+    let scratch = staging.scratch_name();
+    versions::reserve_and_sync(target, &tables, contents.safe_version(), &scratch).await?;
     // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
-    rights::restore_for_tables(target, &tables).await?;
-    disks::until_synced(target).await?;
-    Ok((tables, written, collections))
+    rights::restore_limits(target, &tables).await?;
+    // Last, so that a right that was revoked while the restore ran stays revoked.
+    let with_present_rights = rights::restore_grants(target, &tables, grants).await?;
+    Ok(FilledTables { tables, written, collections, with_present_rights })
 }
 
 fn check_free(wanted: &[WantedTable<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {

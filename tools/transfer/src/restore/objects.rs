@@ -2,16 +2,14 @@
 //!
 //! # Invariants
 //! 1. Each key is written once, into a table that began empty. So no removal can precede it.
-//! 2. A key that is made after the restore starts above every version of the snapshot.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
-use ramkeep_client::{Error, NewValue, RestoredObject, Version};
+use ramkeep_client::{Error, NewValue, RestoredObject};
 use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::shell::{Contents, SavedObject};
-use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 
 use super::TargetCluster;
 use super::fronts::RestoredCollections;
@@ -121,43 +119,4 @@ fn restored(saved: &SavedObject) -> RestoredObject<'_> {
     };
     let object = RestoredObject::new(value, saved.version).first_of_its_key();
     deadline(saved).map_or(object, |deadline| object.expiring_at(deadline))
-}
-
-/// Makes every owner of the tables give new keys `safe` or a higher version. A master does so once
-/// it has restored the version below, so each gets such an object for a moment.
-pub(super) async fn reserve_versions(
-    target: &TargetCluster<'_>,
-    tables: &[StagedTable<'_>],
-    safe: Version,
-) -> Result<(), Failure> {
-    let version = Version(safe.0.saturating_sub(1).clamp(1, MAX_RESTORED_VERSION));
-    let object = RestoredObject::new(NewValue::Bytes(b""), version).first_of_its_key();
-    let tables = BTreeMap::from_iter(tables.iter().map(|staged| (staged.table.id(), staged)));
-    let hasher = target.client.key_hasher();
-    let mut owners = BTreeSet::new();
-    let map = target.coordinators.tables().await?;
-    for tablet in map.iter().flat_map(|table| &table.tablets) {
-        let Some(StagedTable { wanted, table }) = tables.get(&tablet.table) else {
-            continue;
-        };
-        // The safe version belongs to a master, so one of its tablets is enough.
-        if !owners.insert(tablet.owner) {
-            continue;
-        }
-        // Random bytes keep the key apart from all restored ones. The counter in front of them
-        // searches for a hash in this tablet.
-        let mut key = [0; 24];
-        getrandom::fill(&mut key)?;
-        for number in 0_u64.. {
-            key[..8].copy_from_slice(&number.to_le_bytes());
-            if (tablet.first..=tablet.last).contains(&hasher.hash(tablet.table, &key)) {
-                break;
-            }
-        }
-        for written in table.multi_restore(&[(key, object)]).await {
-            target.explain(wanted.name, written).await?;
-        }
-        target.explain(wanted.name, table.remove(key).await).await?;
-    }
-    Ok(())
 }

@@ -1,8 +1,10 @@
 //! Restores grants, quotas and blocked names.
 //!
 //! # Invariants
-//! 1. A quota is set after the objects are written, so it never refuses them.
-//! 2. No name is unblocked, and no server that runs is blocked.
+//! 1. A right that the cluster has revoked comes back only if the operator asks for the saved rights,
+//!    or if the table is gone, and its present rights with it.
+//! 2. A quota is set after the objects are written, so it never refuses them.
+//! 3. No name is unblocked, and no server that runs is blocked.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +20,45 @@ use ramkeep_wire::coordinator::{Answer, Refused, Request, ServerState};
 use super::staging::{MAX_CONCURRENT_TABLES, StagedTable};
 use super::{TargetCluster, WantedTable};
 
-/// Gives each table its own grants, its quota and its eviction policy.
-pub(super) async fn restore_for_tables(
+/// Which of the rights beyond its tables a restore takes from the snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClusterRights {
+    Nothing,
+    BlockedNames,
+    /// The blocked names, and the grants on all tables.
+    All,
+}
+
+/// Where restored tables get their grants from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GrantSource {
+    Snapshot,
+    /// The table that is replaced, else the snapshot.
+    Replaced,
+    /// The table that is replaced, else the one that was saved, else the snapshot. This keeps a copy
+    /// made with `--as` from those who may no longer read the original.
+    ReplacedOrOriginal,
+}
+
+/// Gives each table its saved quota and eviction policy, and warns if the table of its name has others.
+pub(super) async fn restore_limits(
     target: &TargetCluster<'_>,
     tables: &[StagedTable<'_>],
 ) -> Result<(), Failure> {
-    let _step = target.observer.step("restoring rights and quotas");
+    let _step = target.observer.step("restoring quotas");
+    let access = access(&target.coordinators).await?;
+    let ids = target.table_ids().await?;
     let restore = async |staged: &StagedTable<'_>| {
         let table = staged.table.id();
-        let saved = staged.wanted.saved;
-        for grant in &saved.grants {
-            let granted = change(grant.user.clone(), Some(table), grant.rights, true);
-            let granted = target.client.change_access(granted).await;
-            target.explain(staged.wanted.name, granted).await?;
+        let WantedTable { saved, name, .. } = *staged.wanted;
+        if let Some(&old) = ids.get(name).filter(|old| **old != table)
+            && (access.quota(old) != saved.quota || access.eviction(old) != saved.eviction)
+        {
+            let text = format!(
+                "table {name} gets the quota and the eviction policy of the snapshot, which differ \
+                 from its present ones; see `ramkeep table quota` and `ramkeep table evict`"
+            );
+            target.observer.warn("limits_differ", &text);
         }
         if let bytes @ Some(_) = saved.quota {
             let request = Request::SetQuota { table, bytes };
@@ -48,30 +76,111 @@ pub(super) async fn restore_for_tables(
     all.buffer_unordered(MAX_CONCURRENT_TABLES).try_collect().await
 }
 
-/// Restores the same settings on the fronts' tables that are kept instead of their saved copies.
+/// Gives each table its grants. Returns the names of those that have got present ones.
+pub(super) async fn restore_grants(
+    target: &TargetCluster<'_>,
+    tables: &[StagedTable<'_>],
+    source: GrantSource,
+) -> Result<Vec<String>, Failure> {
+    let _step = target.observer.step("restoring rights");
+    // An operator may revoke a right while the grants are copied. So the last round changes nothing.
+    loop {
+        let access = access(&target.coordinators).await?;
+        let ids = target.table_ids().await?;
+        let mut needed = Vec::new();
+        let mut with_present = Vec::new();
+        let mut differences = Vec::new();
+        for StagedTable { wanted, table } in tables {
+            let WantedTable { saved, name, .. } = **wanted;
+            let model = match source {
+                GrantSource::Snapshot => None,
+                GrantSource::Replaced => ids.get(name),
+                GrantSource::ReplacedOrOriginal => ids.get(name).or(ids.get(&saved.name)),
+            };
+            let present = model.map(|model| grants_on(&access, Some(*model)));
+            let grants = present.as_ref().unwrap_or(&saved.grants);
+            let to_make = changes(&access, Some(table.id()), grants);
+            needed.extend(to_make.into_iter().map(|change| (name, change)));
+            if let Some(model) = model {
+                with_present.push(name.to_owned());
+                let to_saved = changes(&access, Some(*model), &saved.grants);
+                let scope = format!("table {name}");
+                differences.extend(to_saved.iter().map(|change| difference(change, &scope)));
+            }
+        }
+        if needed.is_empty() {
+            warn_of_differences(target, &differences, "--saved-rights");
+            return Ok(with_present);
+        }
+        let make = async |named: (&str, AccessChange)| {
+            let (name, change) = named;
+            target.explain(name, target.client.change_access(change).await).await.map(drop)
+        };
+        let all = stream::iter(needed).map(make);
+        all.buffer_unordered(MAX_CONCURRENT_TABLES).try_collect::<()>().await?;
+    }
+}
+
+/// Restores the saved settings on the fronts' tables that are kept instead of their saved copies.
 pub(super) async fn restore_for_kept<'a>(
     target: &TargetCluster<'_>,
     kept: impl IntoIterator<Item = &'a WantedTable<'a>>,
 ) -> Result<(), Failure> {
     for wanted in kept {
         let table = target.explain(wanted.name, target.client.table(wanted.name).await).await?;
-        restore_for_tables(target, &[StagedTable { wanted, table }]).await?;
+        let tables = [StagedTable { wanted, table }];
+        restore_limits(target, &tables).await?;
+        restore_grants(target, &tables, GrantSource::Snapshot).await?;
     }
     Ok(())
 }
 
-/// Makes the grants on all tables those of the snapshot, and blocks the names that it blocks.
+/// Whether the snapshot's grants on all tables allow something that the cluster does not.
+pub(super) async fn would_widen(
+    target: &TargetCluster<'_>,
+    manifest: &Manifest,
+) -> Result<bool, Failure> {
+    let access = access(&target.coordinators).await?;
+    let is_allowed = |grant: &Grant| {
+        access.on(&Scope { user: grant.user.clone(), table: None }).has(grant.rights)
+    };
+    Ok(!manifest.grants.iter().all(is_allowed))
+}
+
+/// Restores the rights beyond the tables, and warns of those that stay different from the snapshot.
 pub(super) async fn restore_for_cluster(
     target: &TargetCluster<'_>,
     manifest: &Manifest,
+    wanted: ClusterRights,
 ) -> Result<(), Failure> {
     let _step = target.observer.step("restoring rights");
     let access = access(&target.coordinators).await?;
-    for change in changes(&access, &manifest.grants) {
-        target.client.change_access(change).await?;
+    let mut differences = Vec::new();
+    for change in changes(&access, None, &manifest.grants) {
+        if wanted == ClusterRights::All {
+            target.client.change_access(change).await?;
+        } else {
+            differences.push(difference(&change, "all tables"));
+        }
     }
+    if wanted == ClusterRights::Nothing {
+        differences
+            .extend(not_blocked(&access, manifest).map(|who| format!("{who} is not blocked")));
+    } else {
+        restore_blocks(target, &access, manifest).await?;
+    }
+    warn_of_differences(target, &differences, "--cluster-rights");
+    Ok(())
+}
+
+/// Blocks the names that the snapshot blocks.
+async fn restore_blocks(
+    target: &TargetCluster<'_>,
+    access: &Access,
+    manifest: &Manifest,
+) -> Result<(), Failure> {
     let servers = target.coordinators.status().await?.servers;
-    for who in not_blocked(&access, manifest) {
+    for who in not_blocked(access, manifest) {
         let mut live = servers.iter().map(|server| &server.entry);
         let runs = live.any(|entry| {
             entry.state != ServerState::Crashed
@@ -97,55 +206,48 @@ pub(super) async fn restore_for_cluster(
     Ok(())
 }
 
-/// Warns if [`restore_for_cluster`] would change something.
-pub(super) async fn compare_for_cluster(
-    target: &TargetCluster<'_>,
-    manifest: &Manifest,
-) -> Result<(), Failure> {
-    let access = access(&target.coordinators).await?;
-    let changes = changes(&access, &manifest.grants).into_iter().map(|change| {
-        let who = change.scope.user.unwrap_or("every client".to_owned());
-        let has = if change.granted { "lacks" } else { "has" };
-        format!("{who} {has} {} on all tables", change.rights)
-    });
-    let blocks = not_blocked(&access, manifest).map(|who| format!("{who} is not blocked"));
-    let differences = Vec::from_iter(changes.chain(blocks));
+/// Describes the state that `change` would end.
+fn difference(change: &AccessChange, scope: &str) -> String {
+    let who = change.scope.user.as_deref().unwrap_or("every client");
+    let has = if change.granted { "lacks" } else { "has" };
+    format!("{who} {has} {} on {scope}", change.rights)
+}
+
+fn warn_of_differences(target: &TargetCluster<'_>, differences: &[String], flag: &str) {
     if !differences.is_empty() {
         let text = format!(
-            "unlike in the snapshot, {}; this stays so, unless you give --cluster-rights",
+            "unlike in the snapshot, {}; this stays so, unless you give {flag}",
             differences.join(", and ")
         );
         target.observer.warn("rights_differ", &text);
     }
-    Ok(())
 }
 
-/// The changes that turn the cluster's grants on all tables into `wanted`.
-fn changes(access: &Access, wanted: &[Grant]) -> Vec<AccessChange> {
+/// The grants on a table, or for `None` on all tables.
+fn grants_on(access: &Access, table: Option<TableId>) -> Vec<Grant> {
+    let on_table = access.iter().filter(|(scope, _)| scope.table == table);
+    on_table.map(|(scope, rights)| Grant { user: scope.user.clone(), rights }).collect()
+}
+
+/// The changes that turn the grants on a table, or for `None` on all tables, into `wanted`.
+fn changes(access: &Access, table: Option<TableId>, wanted: &[Grant]) -> Vec<AccessChange> {
+    let present = grants_on(access, table);
     let mut users = BTreeMap::<_, (Rights, Rights)>::new();
-    for (scope, rights) in access.iter().filter(|(scope, _)| scope.table.is_none()) {
-        users.entry(&scope.user).or_default().0 = rights;
+    for grant in &present {
+        users.entry(&grant.user).or_default().0 = grant.rights;
     }
     for grant in wanted {
         users.entry(&grant.user).or_default().1 = grant.rights;
     }
     let both = users.into_iter().flat_map(|(user, (has, wanted))| {
-        [(wanted.without(has), true), (has.without(wanted), false)]
-            .map(|(rights, granted)| change(user.clone(), None, rights, granted))
+        [(wanted.without(has), true), (has.without(wanted), false)].map(|(rights, granted)| {
+            AccessChange { scope: Scope { user: user.clone(), table }, rights, granted }
+        })
     });
     let mut changes = Vec::from_iter(both.filter(|change| change.rights != Rights::NONE));
     // Grants come first, so that no client is without a right that it keeps.
     changes.sort_by_key(|change| !change.granted);
     changes
-}
-
-fn change(
-    user: Option<String>,
-    table: Option<TableId>,
-    rights: Rights,
-    granted: bool,
-) -> AccessChange {
-    AccessChange { scope: Scope { user, table }, rights, granted }
 }
 
 fn not_blocked(access: &Access, manifest: &Manifest) -> impl Iterator<Item = Holder> {

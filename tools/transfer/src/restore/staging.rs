@@ -55,6 +55,12 @@ impl<'a> Staging<'a> {
         StagingName::new(self.run, index, self.wanted[index].name)
     }
 
+    /// The name for a table that lives only for a moment. If it is left, it is dropped like the others.
+    pub(super) fn scratch_name(&self) -> String {
+        let target = self.wanted.first().map_or("", |table| table.name);
+        StagingName::new(self.run, self.wanted.len(), target).to_string()
+    }
+
     /// Whether the coordinators can replace tables atomically.
     fn replaces_atomically(&self) -> bool {
         self.target.coordinators.cluster_version() >= ProtocolVersion::V14
@@ -218,6 +224,7 @@ impl<'a> Staging<'a> {
     pub(super) async fn abandon(&self, failure: Failure, stops: &mut StopRequests) -> Failure {
         let _step = self.target.observer.step("dropping the unfinished tables");
         let names = (0..self.wanted.len()).map(|index| self.name(index).to_string());
+        let names = names.chain([self.scratch_name()]);
         match unless_stopped(stops, self.drop_all(names.collect())).await {
             Ok(()) => failure,
             Err(_) => failure.because(format_args!(
