@@ -4,17 +4,15 @@ use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_client::Object;
-use ramkeep_command_runtime::output::StandardOutput;
+use ramkeep_command_runtime::output::{StandardOutput, json_text, object_json, ttl_ms};
 use ramkeep_command_runtime::save::PartialFile;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
-use ramkeep_transfer::export::ExportSource;
+use ramkeep_transfer::export::{DEADLINE_FIELD, ExportSource, ExportedObject};
 use serde_json::json;
-
-use super::scan::write_json;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExportArgs {
@@ -39,7 +37,7 @@ impl ExportArgs {
         let file = self.file.display().to_string();
         if file == "-" {
             let mut out = BufWriter::new(StandardOutput::lock());
-            let mut write = |key: &[u8], object: &Object| Ok(write_json(&mut out, key, object)?);
+            let mut write = |found: &ExportedObject| Ok(write_line(&mut out, found)?);
             source.each(&mut write).await?;
             return Ok(out.flush()?);
         }
@@ -63,13 +61,23 @@ impl ExportArgs {
         let mut out = BufWriter::new(partial.file());
         let style = ProgressStyle::with_template("{pos} objects").expect("a constant template");
         let bar = ProgressBar::no_length().with_style(style);
-        let mut write = |key: &[u8], object: &Object| {
+        let mut write = |found: &ExportedObject| {
             bar.inc(1);
-            write_json(&mut out, key, object).map_err(cannot)
+            write_line(&mut out, found).map_err(cannot)
         };
         source.each(&mut write).await?;
         out.into_inner().map_err(|error| cannot(error.into_error()))?;
         partial.finish().map_err(cannot)?;
         Ok(bar.position())
     }
+}
+
+/// Writes the line of `scan --json`, and adds the deadline.
+fn write_line(out: &mut impl Write, found: &ExportedObject) -> io::Result<()> {
+    let mut line = object_json(&found.key, &found.object);
+    if let Some(deadline) = found.deadline {
+        let since_1970 = deadline.duration_since(UNIX_EPOCH).unwrap_or_default();
+        line[DEADLINE_FIELD] = ttl_ms(since_1970).into();
+    }
+    writeln!(out, "{}", json_text(&line))
 }

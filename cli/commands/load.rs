@@ -47,6 +47,9 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
+    /// Let rows whose keys are their positions overwrite other data [default: such a load fails]
+    #[arg(long, env = "RAMKEEP_LOAD_OVERWRITE")]
+    overwrite: bool,
     /// Give each object the version in its line of `scan --json` or `export`. For operators. A
     /// repeated load writes only what is missing, and compares the rest
     #[arg(long)]
@@ -102,6 +105,7 @@ impl LoadArgs {
             keep_versions: self.keep_versions,
             counters: self.counters,
             salvage: self.salvage,
+            overwrite: self.overwrite,
             reading,
         };
         options.check().map_err(Failure::usage)?;
@@ -142,6 +146,9 @@ fn open(path: &Path) -> Result<(Box<dyn Read + Send>, ProgressBar), Failure> {
         return Ok((Box::new(io::stdin()), bar));
     }
     let cannot = |error| Failure::new(format_args!("cannot read {}: {error}", path.display()));
+    // `load` takes no directory. The manifest makes it say how to bring in that of Redis.
+    let manifest = path.join("appendonly.aof.manifest");
+    let path = if manifest.is_file() { &manifest } else { path };
     let file = File::open(path).map_err(cannot)?;
     bar.set_length(file.metadata().map_err(cannot)?.len());
     Ok((Box::new(file), bar))
@@ -149,26 +156,31 @@ fn open(path: &Path) -> Result<(Box<dyn Read + Send>, ProgressBar), Failure> {
 
 fn report(output: Printer, options: &LoadOptions, totals: &LoadTotals) -> Result<(), Failure> {
     let table = &options.table;
-    let LoadTotals { rows, bytes, replaced, .. } = *totals;
+    let LoadTotals { rows, bytes, replaced, expired, .. } = *totals;
     let seconds = totals.elapsed.as_secs_f64();
     let rate = rows as f64 / seconds.max(1e-9);
     let mut json = json!({
         "table": table,
         "rows": rows,
         "replaced": replaced,
+        "overwritten": totals.overwritten,
+        "already_there": totals.present,
+        "expired": expired,
         "bytes": bytes,
         "seconds": seconds,
         "rows_per_s": (rate * 10.0).round() / 10.0,
     });
-    let counts = if options.keep_versions {
-        json["restored"] = (rows - totals.present).into();
-        json["already_there"] = totals.present.into();
+    let mut counts = if options.keep_versions {
+        json["restored"] = totals.restored().into();
         totals.versioned_counts()
     } else {
-        json["stored"] = (rows - replaced).into();
+        json["stored"] = totals.stored().into();
         json["short_rows"] = totals.short_rows.into();
-        format!("{} stored, {replaced} replaced", rows - replaced)
+        totals.plain_counts()
     };
+    if expired > 0 {
+        counts += &format!(", {expired} expired");
+    }
     let text = format!(
         "{rows} rows, {bytes} bytes into {table} in {seconds:.2} s: {rate:.0} rows/s; {counts}"
     );

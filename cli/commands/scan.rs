@@ -1,7 +1,7 @@
 //! `ramkeep scan` and `find`: the objects of a table, all or a range of them.
 
 use std::ffi::OsString;
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 
@@ -133,18 +133,13 @@ async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), F
     let write = |key: &[u8], object: &Object| {
         warn_of_front_format(output, key, object);
         if output.is_json() {
-            return Ok(write_json(&mut out, key, object)?);
+            return Ok(writeln!(out, "{}", json_text(&object_json(key, object)))?);
         }
         let line = [&shown(key)[..], b"\t", &shown(&value_text(object)), b"\n"].concat();
         Ok(out.write_all(&line)?)
     };
     each(table, objects, write).await?;
     Ok(out.flush()?)
-}
-
-/// Writes the line of an object.
-pub(super) fn write_json(out: &mut impl Write, key: &[u8], object: &Object) -> io::Result<()> {
-    writeln!(out, "{}", json_text(&object_json(key, object)))
 }
 
 /// Calls `visit` with the objects.

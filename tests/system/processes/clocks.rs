@@ -58,6 +58,20 @@ fn a_load_with_versions_goes_by_the_clusters_clock() {
 
 #[test]
 #[ignore = "needs faketime"]
+fn the_deadlines_of_an_export_go_by_the_clusters_clock() {
+    let cluster = with_expiring_object();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    for (exporter, loader) in OFFSETS.into_iter().zip(OFFSETS.into_iter().rev()) {
+        run_with_clock(&cluster, exporter, &["export", "t", path]);
+        run_with_clock(&cluster, loader, &["load", path, "--table=copy"]);
+        assert_has_an_hour(&cluster, "copy");
+        cluster.json(&["table", "drop", "copy"]);
+    }
+}
+
+#[test]
+#[ignore = "needs faketime"]
 fn a_step_of_all_clocks_is_logged() {
     let directory = tempfile::tempdir().unwrap();
     let [offset, next, log] = ["offset", "next", "log"].map(|name| directory.path().join(name));

@@ -144,6 +144,7 @@ fn an_export_that_was_edited_is_not_silently_stored_as_lines() {
     ] {
         load.gives("a.jsonl", line, &[("1", line)], "resemble an export");
         load.gives("a", line, &[("1", line)], "resemble an export");
+        load.gives("a --key :line", line, &[("1", line)], "");
         load.gives("a.jsonl --key key", line, &[("k", line)], "");
     }
 }
@@ -317,6 +318,70 @@ fn a_title_above_the_heading_names_the_flag_that_skips_it() {
     load.gives("a.csv", "A,B\nid,name\n1,a\n", &groups, "--skip-lines 1");
     let headless = [("2", r#"{"1":"2","a":"b"}"#)];
     load.gives("a.csv", "1,a\n2,b\n", &headless, "begins with a number");
+}
+
+#[test]
+fn a_heading_that_looks_like_a_row_in_any_column_is_named_unless_it_has_years() {
+    let load = Loader::start();
+    for (file, warning) in [
+        ("apple,17.25\npear,3.5\n", "line 1: the heading has a number in column 2"),
+        ("apple;red;-3.5\npear;green;2\n", "column 3"),
+        ("apple,17\n", "column 2"),
+        ("apple,$5\npear,$7.50\n", "column 2"),
+        ("ada,2024-01-05\nbo,2023-11-30\n", "column 2"),
+        ("ada,1990,2020\nbo,1985,2015\n", "column 2"),
+        ("2023,apple\n7,pear\n", "begins with a number"),
+        ("country,2023\nNorway,5.5\n", ""),
+        ("country,2022,2023\nNorway,2000,5\n", ""),
+        ("2022,2023\n1.5,2.5\n", ""),
+        ("region,2024-01,2024-02\nnorth,1,2\n", ""),
+        ("id,q1,top 10\n1,2,3\n", ""),
+    ] {
+        let (done, _) = load.load("a.csv", file.as_bytes());
+        assert_eq!(
+            (done.code(), done.stderr().is_empty()),
+            (0, warning.is_empty()),
+            "{file}: {done:?}"
+        );
+        assert!(done.stderr().contains(warning), "{file}: {done:?}");
+    }
+}
+
+#[test]
+fn the_files_of_redis_are_refused_with_the_way_to_bring_them_in() {
+    let load = Loader::start();
+    let commands = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
+    for file in [
+        &b"REDIS0010\xfa\x09redis-ver\x067.0.15\xfa\x0aredis-bits\xc0@"[..],
+        b"REDIS0006\xfe\0\0\x01k\x01v\xff",
+        b"VALKEY080\xfa\x0avalkey-ver",
+        commands,
+        &[b"#TS:1799402400\r\n", &commands[..]].concat(),
+        b"file appendonly.aof.1.base.rdb seq 1 type b\nfile appendonly.aof.1.incr.aof seq 1 type i\n",
+    ] {
+        load.refuses("a", file, "`ramkeep resp copy redis://", 0);
+        load.refuses("a.csv.gz", gzip(file), "`ramkeep resp copy redis://", 0);
+    }
+    for line in ["REDIS0010 is a host", "*2", "file a seq 1"] {
+        load.gives("a", format!("{line}\r\n"), &[("1", line)], "");
+    }
+}
+
+#[test]
+fn the_advice_for_nested_rows_names_their_place() {
+    let load = Loader::start();
+    for (file, filter) in [
+        (r#"{"n":1,"items":[{}]}"#, "'.items[]'"),
+        (r#"{"it's":[{}]}"#, "'.[] | arrays[]'"),
+        (r#"[{"items":[{}]}]"#, "'.[] | .items[]'"),
+        ("[[{}]]", "'.[][]'"),
+    ] {
+        let (done, _) = load.load("a.json", file.as_bytes());
+        assert!(
+            done.stderr().contains(&format!("`jq -c {filter} FILE | ramkeep load -")),
+            "{done:?}"
+        );
+    }
 }
 
 #[test]

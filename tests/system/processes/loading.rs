@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, CommandOutput, await_that, ramkeep};
+use crate::harness::{Cluster, CommandOutput, await_that, ramkeep, spawn};
 use crate::support::single_server;
 
 fn run(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
@@ -134,6 +134,7 @@ fn an_export_is_loaded_back_with_bytes_counters_and_times_to_live() {
     let lasting = |line: &str| {
         let mut object: Value = line.parse().unwrap();
         object["version"].take();
+        object.as_object_mut().unwrap().remove("expires_at_ms");
         object["ttl_ms"] = json!(object["ttl_ms"].as_u64().map(|ms| ms.div_ceil(3_600_000)));
         object.to_string()
     };
@@ -145,6 +146,129 @@ fn an_export_is_loaded_back_with_bytes_counters_and_times_to_live() {
     assert_refused(&run(&cluster, "get copy a\nb", ""), r"no key a\nb");
     assert_eq!(printed(&cluster, "get copy dash"), "-");
     assert_eq!(printed(&cluster, "get copy a\tb"), "\u{1b}\r\n\u{9b}");
+}
+
+#[test]
+fn what_has_expired_since_an_export_is_skipped_and_counted() {
+    let cluster = single_server();
+    printed(&cluster, "table create t");
+    printed(&cluster, "put t long v --ttl 1h");
+    printed(&cluster, "put t permanent v");
+    let mut exported = String::new();
+    await_that("an export has the brief object", || {
+        printed(&cluster, "put t brief v --ttl 1s");
+        exported = printed(&cluster, "export t");
+        exported.contains("brief")
+    });
+    await_that("it has expired", || run(&cluster, "get t brief", "").code() == 1);
+    let left = |table| cluster.json(&["ttl", table, "long"])["ttl_ms"].as_u64().unwrap();
+    for (flags, table, count) in [("", "plain", "stored"), (" --keep-versions", "kept", "restored")]
+    {
+        let loaded = run(&cluster, &format!("load - --json -t {table}{flags}"), &exported).json();
+        assert_eq!([&loaded["rows"], &loaded[count], &loaded["expired"]], [3, 2, 1]);
+        assert_eq!(run(&cluster, &format!("get {table} brief"), "").code(), 1);
+        assert!((3_000_000..3_599_500).contains(&left(table)), "{}", left(table));
+    }
+    let text = run(&cluster, "load - -t text", &exported).stdout();
+    assert!(text.ends_with("; 2 stored, 0 replaced, 1 expired\n"), "{text}");
+
+    // Earlier releases wrote only the time that was left.
+    let old = r#"{"key":"long","ttl_ms":60000,"value":"v","version":1}"#;
+    assert_eq!(run(&cluster, "load - --json -t old", old).json()["expired"], 0);
+    assert!((1..=60_000).contains(&left("old")));
+    let wrong = r#"{"key":"k","expires_at_ms":"soon","value":"v","version":1}"#;
+    assert_refused(
+        &run(&cluster, "load - -t old", wrong),
+        "`expires_at_ms` must be a whole number",
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn a_slow_reader_of_an_export_postpones_no_deadline() {
+    const STALL: Duration = Duration::from_secs(3);
+    let cluster = single_server();
+    let deadline = 4_000_000_000_000_u64;
+    let line = |key: usize| {
+        let value = "v".repeat(200);
+        json!({ "key": key.to_string(), "value": value, "version": 1, "expires_at_ms": deadline })
+    };
+    let lines = String::from_iter((0..3_000).map(|key| format!("{}\n", line(key))));
+    run(&cluster, "load - -t t --keep-versions --json", lines).json();
+    let mut command = ramkeep();
+    command.args(["export", "t", "--coordinators", &cluster.coordinators]);
+    let export = spawn(command.stdout(Stdio::piped()));
+    // The pipe fills, and the export waits with pages that it has read.
+    std::thread::sleep(STALL);
+    let exported = CommandOutput(export.wait_with_output().unwrap()).stdout();
+    assert_eq!(exported.lines().count(), 3_000);
+    for line in exported.lines() {
+        let shown = line.parse::<Value>().unwrap()["expires_at_ms"].as_u64().unwrap();
+        assert!((deadline - 10_000..deadline + 10).contains(&shown), "{line}");
+    }
+}
+
+#[test]
+fn rows_whose_keys_are_positions_overwrite_other_data_only_with_a_flag() {
+    let cluster = single_server();
+    let counts = |done: CommandOutput| {
+        let summary = done.json();
+        ["stored", "already_there", "overwritten", "replaced"].map(|name| summary[name].clone())
+    };
+    for [format, january, february] in [
+        ["jsonl", "1\n2\n", "1\n3\n4\n"],
+        ["lines", "\na\nb\n", "new\na\nc\n"],
+        ["json", "[1,2]", "[3,4,5]"],
+        ["csv --key :line", "n\n1\n2\n", "n\n1\n3\n4\n"],
+    ] {
+        let table = format.split(' ').next().unwrap();
+        let line = format!("load - -t {table} --json --format {format}");
+        let objects = || {
+            BTreeSet::from_iter(
+                printed(&cluster, &format!("export {table}")).lines().map(String::from),
+            )
+        };
+        assert_eq!(counts(run(&cluster, &line, january)), [2, 0, 0, 0]);
+        let before = objects();
+        assert_eq!(counts(run(&cluster, &line, january)), [2, 2, 0, 0]);
+        let refused = run(&cluster, &line, february);
+        refused.assert_failed(3, "or give --overwrite; nothing is stored");
+        assert_eq!(objects(), before);
+        assert_eq!(counts(run(&cluster, &format!("{line} --overwrite"), february)), [3, 0, 2, 0]);
+    }
+}
+
+#[test]
+fn a_load_by_position_completes_an_earlier_one_or_changes_nothing() {
+    let cluster = single_server();
+    let rows = |count: usize| String::from_iter((1..=count).map(|row| format!("{row}\n")));
+    let load = |input: &str| run(&cluster, "load - -t t --format jsonl", input);
+    let count = || printed(&cluster, "scan t").lines().count();
+    assert_refused(&load(&(rows(10) + "broken\n")), "rows stored: 10,");
+    assert_refused(&load(&(rows(20) + "broken\n")), "line 21: not JSON");
+    assert_eq!(count(), 20);
+    printed(&cluster, "put t 1500 other");
+    load(&rows(2_000)).assert_failed(3, "line 1500: the keys are the rows' positions");
+    assert_eq!(count(), 21);
+    printed(&cluster, "rm t 1500");
+    let text = load(&rows(2_000)).stdout();
+    assert!(text.ends_with("; 2000 stored (20 there already), 0 replaced\n"), "{text}");
+    assert_eq!((count(), &*printed(&cluster, "get t 1500")), (2_000, "1500"));
+}
+
+#[test]
+fn a_summary_counts_the_objects_that_the_load_has_overwritten() {
+    let cluster = single_server();
+    let load = |flags: &str, rows: &str| {
+        run(&cluster, &format!("load - -t t --format csv{flags}"), format!("k,v\n{rows}"))
+    };
+    assert!(load("", "a,1\nb,1\n").stdout().ends_with("; 2 stored, 0 replaced\n"));
+    let text = load("", "b,2\nc,2\n").stdout();
+    assert!(text.ends_with("; 2 stored, 1 replaced (1 overwritten in the table)\n"), "{text}");
+    let summary = load(" --json", "a,3\na,4\nb,3\nd,3\nd,4\nd,5\n").json();
+    assert_eq!([&summary["stored"], &summary["replaced"], &summary["overwritten"]], [3, 3, 2]);
+    assert_eq!(printed(&cluster, "get t a"), r#"{"k":"a","v":"4"}"#);
+    assert_refused(&load("", "a,5\nb,5,5\n"), "objects overwritten: 1");
 }
 
 #[test]

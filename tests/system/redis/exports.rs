@@ -1,5 +1,7 @@
 //! Large collections through `export`, `load` and `resp check`, beside a running front.
 
+use std::fs;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
@@ -7,7 +9,7 @@ use ramkeep_client::blocking::BlockingClient;
 use ramkeep_resp::data::{CollectionRoot, part_key};
 use serde_json::{Value, json};
 
-use super::support::{Connection, cluster, connect, objects};
+use super::support::{Connection, cluster, connect, objects, redis};
 use crate::harness::{Cluster, CommandOutput, await_that};
 
 /// Adds elements of about 100 bytes. In `element`, `#` is a member and `%` its number.
@@ -65,6 +67,7 @@ fn collections_come_back_whole_after_a_flush_and_over_keys_that_exist() {
             let loaded = load(&cluster, &["db0"], &lines).json();
             assert_eq!(loaded["rows"], lines.lines().count());
             assert_eq!(loaded["replaced"], 0);
+            assert_eq!(loaded["overwritten"], if change == "FLUSHALL" { 0 } else { 5 });
             await_that("the old parts are gone", || {
                 objects(&cluster, "db0") == printed(&cluster, &["export", "db0"]).lines().count()
             });
@@ -76,6 +79,73 @@ fn collections_come_back_whole_after_a_flush_and_over_keys_that_exist() {
     }
     redis.ask("FLUSHALL");
     await_that("all parts are gone", || objects(&cluster, "db0") == 0);
+}
+
+#[test]
+fn a_collection_that_has_expired_since_its_export_is_skipped_with_its_parts() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    fill(&mut redis, "RPUSH brief", "#", 200);
+    fill(&mut redis, "RPUSH long", "#", 200);
+    redis.ask("EXPIRE brief 1000; EXPIRE long 5000");
+    // Moves all deadlines back, as if the file were half an hour old.
+    let age = |line: &str| {
+        let mut object: Value = line.parse().unwrap();
+        if let Some(deadline) = object["expires_at_ms"].as_u64() {
+            object["expires_at_ms"] = (deadline - 1_800_000).into();
+        }
+        format!("{object}\n")
+    };
+    let lines = Vec::from_iter(printed(&cluster, &["export", "db0"]).lines().map(age));
+    let reversed = String::from_iter(lines.iter().rev().cloned());
+    for (db, input) in [(1, lines.concat()), (2, reversed)] {
+        let table = format!("db{db}");
+        let done = load(&cluster, &[&table], &input);
+        let half = lines.len() / 2;
+        assert_eq!([&done.json()["stored"], &done.json()["expired"]], [half, half]);
+        assert_eq!((&*done.stderr(), objects(&cluster, &table)), ("", half));
+        assert_eq!(redis.ask(&format!("SELECT {db}; EXISTS brief; LLEN long")), "+OK; :0; :200");
+        let left: u32 = redis.ask("TTL long")[1..].parse().unwrap();
+        assert!((3_000..=3_200).contains(&left), "{left}");
+    }
+}
+
+/// Starts a Redis on the append-only file in a directory.
+fn redis_in(directory: &Path, flags: &[&str]) -> (impl Sized, String) {
+    let files = ["--appendonly", "yes", "--dir", directory.to_str().unwrap()];
+    let (process, address) = redis(&[&files, flags].concat());
+    await_that("it has loaded", || connect(&address).ask("PING") == "+PONG");
+    (process, address)
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_files_of_a_redis_are_refused_and_the_advice_brings_their_keys_in() {
+    let (cluster, address) = cluster();
+    let source = tempfile::tempdir().unwrap();
+    let flags = ["--appendfsync", "always", "--aof-timestamp-enabled", "yes"];
+    let (_source, source_address) = redis_in(source.path(), &flags);
+    connect(&source_address).ask("SET saved 1; SAVE; SET later 2");
+    let parts = source.path().join("appendonlydir");
+    let dump = fs::read(source.path().join("dump.rdb")).unwrap();
+    let log = fs::read(parts.join("appendonly.aof.1.incr.aof")).unwrap();
+    let files = fs::read_dir(&parts).unwrap().map(|entry| entry.unwrap().path());
+    for path in files.chain([parts.clone()]) {
+        let refused = cluster.run(&["load", path.to_str().unwrap(), "--table", "t"]);
+        refused.assert_failed(5, "copy all of that instead");
+    }
+    let mut ours = connect(&address);
+    let with_preamble = [&dump[..], &log].concat();
+    for (file, values) in [(dump, "[1 nil]"), (log, "[1 2]"), (with_preamble, "[1 2]")] {
+        let refused = cluster.run_with(&["load", "-", "--table", "t"], &file);
+        refused.assert_failed(5, "as appendonly.aof into an empty directory");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("appendonly.aof"), file).unwrap();
+        let (_redis, copy) = redis_in(directory.path(), &[]);
+        cluster.json(&["resp", "copy", &format!("redis://{copy}")]);
+        assert_eq!(ours.ask("MGET saved later; FLUSHALL"), format!("{values}; +OK"));
+    }
+    cluster.run(&["scan", "t"]).assert_failed(5, "there is no table t");
 }
 
 #[test]

@@ -25,6 +25,18 @@ impl ClusterClock {
         Ok(Some(Self { shown: SystemTime::UNIX_EPOCH + since_1970, received: Instant::now() }))
     }
 
+    /// As [`Self::read`], but this machine's clock stands in if the master does not tell its time, or
+    /// the client may only write.
+    pub(crate) async fn read_or_local(table: &Table, key: &[u8]) -> Result<Self, Error> {
+        match Self::read(table, key).await {
+            Ok(Some(clock)) => Ok(clock),
+            Ok(None) | Err(Error::Denied) => {
+                Ok(Self { shown: SystemTime::now(), received: Instant::now() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// The master's time, less that of its reply's way.
     pub(crate) fn now(self) -> SystemTime {
         self.shown + self.received.elapsed()

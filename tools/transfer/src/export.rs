@@ -3,29 +3,64 @@
 //! # Invariants
 //! 1. A large collection of Redis clients is written as it was at one instant, or the export fails. Its
 //!    parts come right before its key, and no other parts are written.
+//! 2. An object's deadline is by the cluster's clock, and does not depend on how fast lines are taken.
+
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ramkeep_client::{Object, Table};
+use ramkeep_client::internal::run_all;
+use ramkeep_client::{AnyOperation, Error, Object, Outcome, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::{ConnectArgs, Failure};
 use ramkeep_resp::core::collections::ExportedKey;
 use ramkeep_resp::data::{CollectionRoot, KeyType, part_of};
+use ramkeep_wire::limits::MAX_ITEMS;
+use tokio::sync::OnceCell;
 
+use crate::cluster_clock::ClusterClock;
 use crate::collections::{Collections, open_collections};
 
 /// Number of parts at which a batch of large collections is read.
 const BATCH_PARTS: usize = 256;
+/// Bytes of values at which a batch of expiring objects is read again.
+const BATCH_BYTES: usize = 4 << 20;
 
-/// A callback that writes the line for a key and its object.
-pub type WriteLine<'a> = dyn FnMut(&[u8], &Object) -> Result<(), Failure> + 'a;
+/// The field of a line that has the object's deadline, in milliseconds since 1970.
+pub const DEADLINE_FIELD: &str = "expires_at_ms";
+
+/// What one line of an export describes.
+#[derive(Debug)]
+pub struct ExportedObject {
+    pub key: Bytes,
+    pub object: Object,
+    pub deadline: Option<SystemTime>,
+}
+
+impl ExportedObject {
+    /// `read_at` is the time from which the object's time to live counts.
+    fn new(key: Bytes, object: Object, read_at: SystemTime) -> Self {
+        Self { key, deadline: object.ttl.map(|ttl| read_at + ttl), object }
+    }
+}
+
+/// A callback that writes the line for an object.
+pub type WriteLine<'a> = dyn FnMut(&ExportedObject) -> Result<(), Failure> + 'a;
+
+/// The roots of large collections whose parts are still to be read.
+#[derive(Default)]
+struct PendingRoots {
+    roots: Vec<ExportedObject>,
+    parts: usize,
+}
 
 /// The table and the key prefix to export.
 pub struct ExportSource<'a> {
     table: Table,
     collections: Collections,
     prefix: &'a [u8],
+    clock: OnceCell<ClusterClock>,
 }
 
 impl<'a> ExportSource<'a> {
@@ -41,13 +76,15 @@ impl<'a> ExportSource<'a> {
             table: connect.explain(name, table).await?,
             collections: connect.explain(name, collections).await?,
             prefix,
+            clock: OnceCell::new(),
         })
     }
 
     pub async fn each(&self, write: &mut WriteLine<'_>) -> Result<(), Failure> {
         let mut scan = self.table.scan();
-        let mut large = Vec::new();
-        let mut parts = 0;
+        let mut pending = PendingRoots::default();
+        let mut expiring = Vec::new();
+        let mut expiring_bytes = 0;
         while let Some(found) = scan.next().await {
             let (key, object) =
                 found.map_err(|error| operation_failed(self.table.name(), &error))?;
@@ -55,44 +92,102 @@ impl<'a> ExportSource<'a> {
             if part_of(&key).is_some() || !key.starts_with(self.prefix) {
                 continue;
             }
-            match CollectionRoot::read(&object.value) {
-                Some(root) if root.id() != 0 => {
-                    parts += root.highest_part() as usize;
-                    large.push((key, object));
-                }
-                None if KeyType::of(&object.value) != KeyType::String => {
-                    return Err(self.damaged(&key).because("or it is of a later release"));
-                }
-                _ => write(&key, &object)?,
+            if object.ttl.is_none() {
+                self.add(ExportedObject { key, object, deadline: None }, &mut pending, write)
+                    .await?;
+                continue;
             }
-            if parts >= BATCH_PARTS {
-                self.write_collections(&std::mem::take(&mut large), write).await?;
-                parts = 0;
+            expiring_bytes += object.value.len();
+            expiring.push((key, object));
+            if expiring.len() >= MAX_ITEMS || expiring_bytes >= BATCH_BYTES {
+                self.add_expiring(std::mem::take(&mut expiring), &mut pending, write).await?;
+                expiring_bytes = 0;
             }
         }
-        self.write_collections(&large, write).await
+        self.add_expiring(expiring, &mut pending, write).await?;
+        self.write_collections(&pending.roots, write).await
+    }
+
+    /// Reads expiring objects again, at a known time. A scan reads ahead, so the times to live that it
+    /// shows are minutes old if the output is a slow pipe. A peek is no use of the key for eviction.
+    async fn add_expiring(
+        &self,
+        scanned: Vec<(Bytes, Object)>,
+        pending: &mut PendingRoots,
+        write: &mut WriteLine<'_>,
+    ) -> Result<(), Failure> {
+        let read_at = self.now().await?;
+        let peek = |at: usize| AnyOperation::Peek { table: self.table.id(), key: &scanned[at].0 };
+        let peeked = run_all(&self.table, scanned.len(), peek).await;
+        for ((key, scanned), peeked) in scanned.into_iter().zip(peeked) {
+            let object = match peeked {
+                Ok(Outcome::Read(Some(object))) => object,
+                Ok(_) => continue,
+                Err(Error::NeedsUpgrade { .. }) => scanned,
+                Err(error) => return Err(operation_failed(self.table.name(), &error)),
+            };
+            self.add(ExportedObject::new(key, object, read_at), pending, write).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes an object, or keeps it until a batch of large collections is full.
+    async fn add(
+        &self,
+        found: ExportedObject,
+        pending: &mut PendingRoots,
+        write: &mut WriteLine<'_>,
+    ) -> Result<(), Failure> {
+        match CollectionRoot::read(&found.object.value) {
+            Some(root) if root.id() != 0 => {
+                pending.parts += root.highest_part() as usize;
+                pending.roots.push(found);
+            }
+            None if KeyType::of(&found.object.value) != KeyType::String => {
+                return Err(self.damaged(&found.key).because("or it is of a later release"));
+            }
+            _ => write(&found)?,
+        }
+        if pending.parts >= BATCH_PARTS {
+            self.write_collections(&std::mem::take(pending).roots, write).await?;
+        }
+        Ok(())
     }
 
     async fn write_collections(
         &self,
-        large: &[(Bytes, Object)],
+        roots: &[ExportedObject],
         write: &mut WriteLine<'_>,
     ) -> Result<(), Failure> {
-        let reads = large.iter().map(|(key, object)| self.collections.export(key, object.clone()));
-        for ((key, _), exported) in large.iter().zip(join_all(reads).await) {
+        let read_at = self.now().await?;
+        let reads =
+            roots.iter().map(|root| self.collections.export(&root.key, root.object.clone()));
+        for (root, exported) in roots.iter().zip(join_all(reads).await) {
             let exported = exported.map_err(|error| {
                 operation_failed(self.table.name(), &error)
-                    .within(format_args!("cannot read all of key {}", escaped(key)))
+                    .within(format_args!("cannot read all of key {}", escaped(&root.key)))
                     .because("if it changes faster than it can be read, take a snapshot")
             })?;
             let ExportedKey::Objects(objects) = exported else {
-                return Err(self.damaged(key));
+                return Err(self.damaged(&root.key));
             };
             for (key, object) in objects {
-                write(&key, &object)?;
+                let mut line = ExportedObject::new(key, object, read_at);
+                // A root that has not changed may still have the time to live of the earlier read.
+                if line.key == root.key && line.object.version == root.object.version {
+                    line.deadline = root.deadline;
+                }
+                write(&line)?;
             }
         }
         Ok(())
+    }
+
+    /// The cluster's time.
+    async fn now(&self) -> Result<SystemTime, Failure> {
+        let read = || ClusterClock::read_or_local(&self.table, b"any");
+        let clock = self.clock.get_or_try_init(read).await;
+        Ok(clock.map_err(|error| operation_failed(self.table.name(), &error))?.now())
     }
 
     fn damaged(&self, key: &[u8]) -> Failure {

@@ -8,6 +8,9 @@ use parking_lot::Mutex;
 use super::heading::SKIP_HINT;
 use crate::Observer;
 
+/// Ends each warning. Another reading often gives other keys, so it would not replace this load's rows.
+const RELOAD_HINT: &str = "a second load needs an empty table, because these rows stay";
+
 /// The ambiguities of one file. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Ambiguities(Arc<Mutex<RecordedAmbiguities>>);
@@ -49,12 +52,13 @@ impl Ambiguities {
             };
             let message = format!(
                 "{rows} fewer fields than the heading, first on line {line}; the missing last \
-                 columns are stored empty; if such a row is a note, remove it; {SKIP_HINT}"
+                 columns are stored empty; if such a row is a note, remove it; {SKIP_HINT}; \
+                 {RELOAD_HINT}"
             );
             observer.warn("short_rows", &message);
         }
         for (kind, message) in &all.messages {
-            observer.warn(kind, message);
+            observer.warn(kind, &format!("{message}; {RELOAD_HINT}"));
         }
     }
 }

@@ -27,6 +27,15 @@ pub(super) fn read_ahead(rows: Rows) -> Result<Receiver<RowChunk>, Failure> {
     }
 }
 
+/// Whether more rows may follow this chunk. After any other, the end or an error comes at once.
+pub(super) fn is_full(chunk: &[Row]) -> bool {
+    fills_chunk(chunk.len(), chunk.iter().map(Row::size).sum())
+}
+
+fn fills_chunk(rows: usize, bytes: usize) -> bool {
+    rows == CHUNK_ROWS || bytes >= CHUNK_BYTES
+}
+
 /// Sends all rows in chunks. Returns `None` if the load ends first.
 fn send_all(rows: Rows, sender: &Sender<RowChunk>) -> Option<()> {
     let send = |chunk: RowChunk| sender.blocking_send(chunk).ok();
@@ -43,7 +52,7 @@ fn send_all(rows: Rows, sender: &Sender<RowChunk>) -> Option<()> {
         };
         bytes += row.size();
         chunk.push(row);
-        if chunk.len() == CHUNK_ROWS || bytes >= CHUNK_BYTES {
+        if fills_chunk(chunk.len(), bytes) {
             send(Ok(std::mem::take(&mut chunk)))?;
             bytes = 0;
         }

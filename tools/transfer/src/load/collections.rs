@@ -20,7 +20,6 @@
 //! 3. Of the rows with one key, the last one stays.
 
 use std::collections::{BTreeMap, HashSet};
-use std::io;
 
 use futures_util::future::join_all;
 use ramkeep_command_runtime::Failure;
@@ -31,7 +30,7 @@ use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_k
 
 use super::chunks::CHUNK_BYTES;
 use super::row::Row;
-use super::spool::PartSpool;
+use super::spool::{PartSpool, spool_failed};
 use crate::Observer;
 use crate::collections::{Collections, damage_text};
 
@@ -77,13 +76,10 @@ pub(super) struct CollectionRows<'a> {
     waiting: BTreeMap<Vec<u8>, (Row, CollectionRoot)>,
     /// Number of torn collections that were skipped.
     pub(super) torn: usize,
-}
-
-fn spool_failed(error: &io::Error) -> Failure {
-    Failure::new(format_args!(
-        "cannot keep the parts of collections in {}: {error}; name a directory with room in TMPDIR",
-        std::env::temp_dir().display()
-    ))
+    /// Number of rows that were skipped because they have expired, with the parts of their collections.
+    pub(super) expired: usize,
+    /// The ids of the roots among them.
+    expired_ids: HashSet<u64>,
 }
 
 impl<'a> CollectionRows<'a> {
@@ -104,6 +100,8 @@ impl<'a> CollectionRows<'a> {
             ready: Vec::new(),
             waiting: BTreeMap::new(),
             torn: 0,
+            expired: 0,
+            expired_ids: HashSet::new(),
         }
     }
 
@@ -150,6 +148,15 @@ impl<'a> CollectionRows<'a> {
             self.waiting.insert(row.key.clone(), (row.clone(), root));
         }
         Ok(true)
+    }
+
+    /// Counts a row that has expired. If it is a root, its parts are not stored either.
+    pub(super) fn skip_expired(&mut self, row: &Row) {
+        self.expired += 1;
+        if let Some(root) = row.large_collection() {
+            self.expired += self.unclaimed.remove(&root.id()).unwrap_or_default().rows;
+            self.expired_ids.insert(root.id());
+        }
     }
 
     fn parts_of(&mut self, root: &CollectionRoot) -> Result<GatheredParts, Failure> {
@@ -227,6 +234,10 @@ impl<'a> CollectionRows<'a> {
         let mut all = PartRows::default();
         let mut keyless = 0;
         for (id, unclaimed) in std::mem::take(&mut self.unclaimed) {
+            if self.expired_ids.contains(&id) {
+                self.expired += unclaimed.rows;
+                continue;
+            }
             all.rows += unclaimed.rows;
             all.bytes += unclaimed.bytes;
             // Its root was in the input, so these parts do not lack their key.

@@ -121,7 +121,8 @@ impl CsvFile {
         let mut seen = BTreeSet::new();
         if let Some(name) = self.columns.iter().find(|name| !seen.insert(*name)) {
             return Err(format!(
-                "line {}: two columns are named {name:?}; give each its own name; {SKIP_HINT}",
+                "line {}: two columns are named {name:?}; give each its own name, or if this is a row, \
+                 put a line with the names above it; {SKIP_HINT}",
                 heading.line
             ));
         }

@@ -69,6 +69,10 @@ pub(super) async fn feed<'a, W: RowWriter<'a>>(
             None => break None,
         };
         for row in chunk {
+            if row.has_expired() {
+                large.skip_expired(&row);
+                continue;
+            }
             // Otherwise the buffered collection would overwrite this later row of its key.
             if large.is_ready(&row.key) {
                 feed.write_all(large).await?;

@@ -1,11 +1,16 @@
 //! Detects a file's dialect from its heading, and recognises titles, units and totals.
 
+use std::ops::RangeInclusive;
+
 use super::ambiguities::Ambiguities;
 use super::record::{Dialect, Field, Quotes, Spaces, SplitRecord};
 use super::text::{TextLine, TextLines};
 
 /// The delimiters that are recognized in a heading.
 pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+
+/// The numbers that pass as years in a heading.
+const YEARS: RangeInclusive<u16> = 1700..=2100;
 
 /// The hint for a first row that is not the heading.
 pub(super) const SKIP_HINT: &str = "if N lines stand above the heading, give --skip-lines N";
@@ -65,7 +70,7 @@ pub(super) fn check_title(
             || !has_number(first) && has_number(second);
         let what = format!(
             "this row has one field, but line {} looks like a heading with {delimiter:?}; if it \
-             is, give --skip-lines {}; for one column, give --delimiter ,",
+             is, give --skip-lines {}; for one column, give --delimiter ','",
             first.line,
             first.line - 1
         );
@@ -84,10 +89,16 @@ pub(super) fn check_numbers(
     ambiguities: &Ambiguities,
 ) {
     let is_numeric = |field: &Field| is_number(&field.text);
-    if is_numeric(&heading.fields[0]) {
-        let what = "the heading begins with a number, and is not stored; if it is a row, put a \
-                    line with the names of the columns above it";
-        ambiguities.record("heading", heading.line, what);
+    if let Some(column) = column_of_data(heading, rows) {
+        let found = match column {
+            0 => "begins with a number".to_owned(),
+            _ => format!("has a number in column {}", column + 1),
+        };
+        let what = format!(
+            "the heading {found}, and is not stored; if it is a row, put a line with the names of \
+             the columns above it"
+        );
+        ambiguities.record("heading", heading.line, &what);
     }
     let [first, rest @ ..] = rows else {
         return;
@@ -106,6 +117,55 @@ pub(super) fn check_numbers(
         );
         ambiguities.record("heading", first.line, &what);
     }
+}
+
+/// What a field looks like.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldShape {
+    Text,
+    Year,
+    Number,
+    /// Digits with signs and without letters, such as `$5`, `12%`, `10:30` or `2024-01`.
+    Figure,
+}
+
+impl FieldShape {
+    fn of(field: &Field) -> Self {
+        let text = field.text.trim();
+        if text.len() == 4 && text.parse().is_ok_and(|year| YEARS.contains(&year)) {
+            Self::Year
+        } else if is_number(text) {
+            Self::Number
+        } else if text.contains(char::is_numeric) && !text.contains(char::is_alphabetic) {
+            Self::Figure
+        } else {
+            Self::Text
+        }
+    }
+}
+
+/// The first column in which the heading looks like a row.
+///
+/// Years and dates also name columns, as in `country,2023,2024`. So they count only if the rows below
+/// have the same shape, or if a year stands where the name of the labels belongs, as in `2023,apple`.
+fn column_of_data(heading: &SplitRecord, rows: &[SplitRecord]) -> Option<usize> {
+    let shapes = Vec::from_iter(heading.fields[..heading.width()].iter().map(FieldShape::of));
+    let columns_of = |shape| {
+        let shapes = &shapes;
+        (0..shapes.len()).filter(move |at| shapes[*at] == shape)
+    };
+    let continues = |at: usize| {
+        let below = rows.iter().map(|row| &row.fields[at]).filter(|field| !field.is_blank());
+        let mut below = below.peekable();
+        below.peek().is_some() && below.all(|field| FieldShape::of(field) == shapes[at])
+    };
+    let is_data = |at: &usize| match shapes[*at] {
+        FieldShape::Text => false,
+        FieldShape::Number => true,
+        FieldShape::Year if *at == 0 && shapes.contains(&FieldShape::Text) => true,
+        shape @ (FieldShape::Year | FieldShape::Figure) => columns_of(shape).all(continues),
+    };
+    (0..shapes.len()).find(is_data)
 }
 
 /// Whether a row begins with a word that spreadsheets put before sums.

@@ -11,8 +11,15 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 
-/// Number of leading bytes that identify a file's type.
-const SIGNATURE_BYTES: u64 = 10;
+/// Number of leading bytes that identify a file's type. The first line of a Redis manifest must fit.
+const SIGNATURE_BYTES: u64 = 128;
+
+/// Redis reads a dump as an append-only file without commands, so one way serves all its files. The
+/// other way round, it would silently drop the commands that follow a preamble.
+const REDIS_FILE: &str = "the file is a dump or an append-only file of Redis, which only Redis reads; \
+    copy it, unpacked, as appendonly.aof into an empty directory (if it is part of an appendonlydir, \
+    copy all of that instead), run `redis-server --bind 127.0.0.1 --port 6390 --appendonly yes` there, \
+    and then `ramkeep resp copy redis://127.0.0.1:6390`";
 
 pub(super) type InputBytes = Box<dyn BufRead + Send>;
 
@@ -26,6 +33,10 @@ pub(super) fn decoded(
     if start.starts_with(&[0x1f, 0x8b]) {
         input = Box::new(Gzip(MultiGzDecoder::new(Cursor::new(start).chain(input))));
         start = read_prefix(&mut input, SIGNATURE_BYTES)?;
+    }
+    if (start.len() as u64) < SIGNATURE_BYTES {
+        // A terminal would wait for more after its end.
+        input = Box::new(io::empty());
     }
     if let Some(why) = unreadable(&start, encoding.is_some()) {
         return Err(why.to_owned());
@@ -59,6 +70,7 @@ pub(super) fn not_utf8(byte: usize) -> String {
 /// Why a file that begins with these bytes cannot be read, and what to do.
 fn unreadable(start: &[u8], has_encoding: bool) -> Option<&'static str> {
     match start {
+        _ if is_of_redis(start) => Some(REDIS_FILE),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] | [_, 0, 0, 0, _, 0, 0, 0, ..] => {
             Some("the file looks like UTF-32; save it as UTF-8, or convert it with iconv")
         }
@@ -82,6 +94,28 @@ fn unreadable(start: &[u8], has_encoding: bool) -> Option<&'static str> {
         }
         _ => None,
     }
+}
+
+/// Whether these bytes begin a file of Redis or Valkey: a dump, an append-only file with or without a
+/// dump as its preamble, or the manifest of such files.
+fn is_of_redis(start: &[u8]) -> bool {
+    // Nine bytes name the format and its version. Then comes an opcode, which is no byte of UTF-8.
+    let is_dump = (start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
+        && matches!(start.get(6..10), Some([b'0'..=b'9', b'0'..=b'9', b'0'..=b'9', 0xf5..=0xff]));
+    // With `aof-timestamp-enabled`, a time stands before the first command.
+    let command = after_number_line(start, b"#TS:").unwrap_or(start);
+    let is_log = after_number_line(command, b"*").and_then(|rest| after_number_line(rest, b"$"));
+    let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let words = Vec::from_iter(first_line.split(|byte| *byte == b' '));
+    let is_manifest = matches!(words[..], [b"file", _, b"seq", _, b"type", ..]);
+    is_dump || is_log.is_some() || is_manifest
+}
+
+/// The bytes after a line that consists of `prefix`, digits and CR LF.
+fn after_number_line<'a>(bytes: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    let rest = bytes.strip_prefix(prefix)?;
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].strip_prefix(b"\r\n").filter(|_| digits > 0)
 }
 
 /// A gzip decoder whose errors mention gzip.

@@ -23,6 +23,8 @@ pub(super) struct JsonRow {
     pub(super) line: u64,
     /// The position in the file, counted from 1. `None` if each line is one value.
     pub(super) position: Option<u64>,
+    /// Whether the file is an array, and this one of its elements.
+    pub(super) is_element: bool,
 }
 
 /// The values of a file, in order. An error names its line.
@@ -47,7 +49,13 @@ pub(super) fn of_lines(lines: TextLines, tolerant: Option<Ambiguities>) -> JsonR
                           a title with --skip-lines, or use --format lines";
             Err(format!("line {}: not JSON ({why}); {advice}", line.number))
         })?;
-        Ok(JsonRow { json, bytes: line.bytes, line: line.number, position: None })
+        Ok(JsonRow {
+            json,
+            bytes: line.bytes,
+            line: line.number,
+            position: None,
+            is_element: false,
+        })
     }))
 }
 
@@ -125,7 +133,14 @@ impl JsonValues {
         let line = self.line;
         let (written, bytes) = self.value()?;
         self.count += 1;
-        Ok(Some(JsonRow { json: parse(&written, line)?, bytes, line, position: Some(self.count) }))
+        let json = parse(&written, line)?;
+        Ok(Some(JsonRow {
+            json,
+            bytes,
+            line,
+            position: Some(self.count),
+            is_element: self.in_array,
+        }))
     }
 
     /// Reads one value. Returns it verbatim, and without white space between its tokens.
@@ -190,6 +205,11 @@ impl JsonValues {
     }
 }
 
+/// The advice for rows that are nested in a file. `filter` must have no single quote.
+pub(super) fn jq_advice(filter: &str) -> String {
+    format!("run `jq -c '{filter}' FILE | ramkeep load - --format jsonl --table NAME`")
+}
+
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
@@ -198,8 +218,8 @@ fn is_space(byte: u8) -> bool {
 fn parse(written: &[u8], line: u64) -> Result<Value, String> {
     let too_long = || {
         format!(
-            "line {line}: a value has more than {MAX_LINE} bytes; if it holds the rows, take their \
-             array out, as with `jq .rows`"
+            "line {line}: a value has more than {MAX_LINE} bytes; if its field `rows` holds the rows, {}",
+            jq_advice(".rows[]")
         )
     };
     let is_cut = written.len() > MAX_LINE;

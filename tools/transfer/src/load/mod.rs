@@ -11,6 +11,7 @@
 //!  csv, tsv, json    ["7", "Ada"]                               the heading has shown the ';'
 //!  rows              key 7, value {"id":"7","name":"Ada"}
 //!  chunks            --- up to 512 rows at a time leave the reader's thread ---
+//!  positions         compared with the table first, if the keys are only line numbers
 //!  feed              a batch, or `collections` for the parts of a Redis collection
 //!  store             written with a new version; `store_versioned` keeps that of an export
 //! ```
@@ -24,6 +25,7 @@ mod heading;
 mod input;
 mod json;
 mod keys;
+mod positions;
 mod record;
 mod row;
 mod rows;
@@ -37,16 +39,19 @@ mod versioned;
 use std::io::Read;
 use std::time::{Duration, Instant};
 
+use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::{ConnectArgs, Failure};
 
 use self::ambiguities::Ambiguities;
 use self::collections::CollectionRows;
 pub use self::csv::GivenDialect;
 pub use self::record::{Quotes, Spaces};
+use self::row::Row;
 use self::rows::Rows;
 pub use self::rows::{Format, ReadOptions};
-use self::store::PlainLoad;
-use self::store_versioned::{VersionedLoad, check_cluster_version};
+use self::store::{ExistingObjects, PlainLoad};
+use self::store_versioned::{VersionedLoad, check_cluster_version, reserve_versions};
+use crate::cluster_clock::ClusterClock;
 use crate::collections::open_collections;
 use crate::{Observer, StepProgress};
 
@@ -60,6 +65,8 @@ pub struct LoadOptions {
     pub counters: bool,
     /// Whether to store what is readable of a Redis collection that lacks parts.
     pub salvage: bool,
+    /// Whether rows whose keys are their positions may overwrite other data.
+    pub overwrite: bool,
     pub reading: ReadOptions,
 }
 
@@ -70,8 +77,13 @@ pub struct LoadTotals {
     pub bytes: usize,
     /// Rows that replaced an earlier row, or with `keep_versions` an object of a lower version.
     pub replaced: usize,
-    /// Rows that the table had already. Only `keep_versions` compares them.
+    /// Objects that the table had before the load, and that rows have overwritten.
+    pub overwritten: usize,
+    /// Rows that the table had already. They are compared only with `keep_versions`, or if the keys
+    /// are positions.
     pub present: usize,
+    /// Rows of an export that are skipped, because their deadlines have passed.
+    pub expired: usize,
     /// Rows that omit their last columns.
     pub short_rows: u64,
     /// The time for writing, without that for connecting.
@@ -119,7 +131,7 @@ impl LoadOptions {
     ) -> Result<LoadTotals, Failure> {
         let ambiguities = Ambiguities::default();
         let rows = self.rows(input, &ambiguities);
-        let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
+        let (first, rest) = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         if self.keep_versions {
             check_cluster_version(connect).await?;
         }
@@ -128,10 +140,24 @@ impl LoadOptions {
         let collections = open_collections(&client, &self.table).await?;
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, observer);
         let start = Instant::now();
+        let is_positional = first.as_ref().is_some_and(|row| row.is_positional);
+        let clock = match first.as_ref().filter(|row| row.version.is_some()) {
+            Some(exported) => {
+                let clock = ClusterClock::read_or_local(&table, &exported.key).await;
+                Some(clock.map_err(|error| operation_failed(&self.table, &error))?)
+            }
+            None => None,
+        };
+        let timed = move |row: Row| clock.into_iter().fold(row, Row::timed);
+        let rows = Box::new(first.map(Ok).into_iter().chain(rest).map(move |row| row.map(timed)));
         let ended = if self.keep_versions {
             VersionedLoad::new(connect, &table).run(rows, &mut large, &*progress).await
         } else {
-            PlainLoad::new(connect, &table).run(rows, &mut large, &*progress).await
+            let existing = match is_positional && !self.overwrite {
+                true => ExistingObjects::Protect,
+                false => ExistingObjects::Overwrite,
+            };
+            PlainLoad::new(connect, &table, existing).run(rows, &mut large, &*progress).await
         };
         drop(progress);
         // A failed load warns too: it has stored rows, and a wrong guess may explain its failure.
@@ -140,19 +166,34 @@ impl LoadOptions {
         if let Some((kind, message)) = warning {
             observer.warn(kind, &message);
         }
-        let short_rows = ambiguities.short_rows();
-        Ok(LoadTotals { short_rows, elapsed: start.elapsed(), torn: large.torn, ..totals })
+        if self.keep_versions && totals.rows > 0 {
+            let reserved = reserve_versions(connect, &client, &table).await;
+            let what = "all rows are stored, but later writes may repeat versions";
+            reserved.map_err(|failure| failure.within(what).because("load the file again"))?;
+        }
+        Ok(LoadTotals {
+            rows: totals.rows + large.expired,
+            expired: large.expired,
+            short_rows: ambiguities.short_rows(),
+            elapsed: start.elapsed(),
+            torn: large.torn,
+            ..totals
+        })
     }
 
-    fn rows(&self, input: Box<dyn Read + Send>, ambiguities: &Ambiguities) -> Result<Rows, String> {
+    /// The first row, and the others.
+    fn rows(
+        &self,
+        input: Box<dyn Read + Send>,
+        ambiguities: &Ambiguities,
+    ) -> Result<(Option<Row>, Rows), String> {
         let mut rows = if self.keep_versions {
             Box::new(versioned::rows(self.reading.lines(input)?, self.counters))
         } else {
             self.reading.rows(input, ambiguities)?
         };
         // The first row is parsed at once, so that a file of the wrong kind leaves no empty table.
-        let first = rows.next().transpose()?;
-        Ok(Box::new(first.map(Ok).into_iter().chain(rows)))
+        Ok((rows.next().transpose()?, rows))
     }
 }
 
@@ -160,10 +201,33 @@ impl LoadOptions {
 type TotalsWarning = Option<(&'static str, String)>;
 
 impl LoadTotals {
+    /// The rows that the table has after a load without `keep_versions`.
+    pub fn stored(&self) -> usize {
+        self.rows - self.replaced - self.expired
+    }
+
+    /// The rows that a load with `keep_versions` has written.
+    pub fn restored(&self) -> usize {
+        self.rows - self.present - self.expired
+    }
+
+    /// Describes a load without `keep_versions`.
+    pub fn plain_counts(&self) -> String {
+        let Self { replaced, overwritten, present, .. } = *self;
+        let mut counts = format!("{} stored", self.stored());
+        if present > 0 {
+            counts += &format!(" ({present} there already)");
+        }
+        counts += &format!(", {} replaced", replaced + overwritten);
+        if overwritten > 0 {
+            counts += &format!(" ({overwritten} overwritten in the table)");
+        }
+        counts
+    }
+
     /// Describes a load with `keep_versions`.
     pub fn versioned_counts(&self) -> String {
-        let counts =
-            format!("{} restored, {} there already", self.rows - self.present, self.present);
+        let counts = format!("{} restored, {} there already", self.restored(), self.present);
         match self.replaced {
             0 => counts,
             replaced => format!("{counts}, {replaced} replaced"),

@@ -113,14 +113,14 @@ impl ReadOptions {
         let records = std::iter::from_fn(move || file.record().transpose());
         Ok(Box::new(records.map(move |record| {
             let (line, fields) = record?;
-            let key = match &indexes {
-                Some(indexes) => {
-                    keys::joined(indexes.iter().map(|at| fields[*at].clone()).collect())
-                }
-                None => line.to_string().into(),
+            let key = indexes.as_ref().map(|indexes| {
+                keys::joined(indexes.iter().map(|at| fields[*at].clone()).collect())
+            });
+            let value = Value::from_iter(columns.iter().zip(fields)).to_string().into();
+            let row = match key {
+                Some(key) => Row::new(key, value, line),
+                None => Row::at_position(line, value, line),
             };
-            let value: Value = columns.iter().zip(fields).collect();
-            let row = Row::new(key, value.to_string().into(), line);
             row.map_err(|why| format!("line {line}: {why}"))
         })))
     }
@@ -135,9 +135,11 @@ impl ReadOptions {
         } else if let Some(first) = first.as_ref().filter(|first| first.position.is_none())
             && first.json[0].is_object()
         {
-            let what = "each array is stored as one row; to load the objects in them, take them \
-                        out, as with `jq -c '.[]'`";
-            ambiguities.record("format", first.line, what);
+            let what = format!(
+                "each array is stored as one row; to load the objects in them, {}",
+                json::jq_advice(".[]")
+            );
+            ambiguities.record("format", first.line, &what);
         }
         let first_json = first.as_ref().map(|row| (&row.json, row.line));
         let is_export =
@@ -145,11 +147,11 @@ impl ReadOptions {
         let key = self.key_names().map(str::to_owned);
         let values = first.map(Ok).into_iter().chain(values);
         Ok(Box::new(values.map(move |value| {
-            let JsonRow { json, bytes, line, position } = value?;
+            let JsonRow { json, bytes, line, position, .. } = value?;
             let row = match &key {
                 _ if is_export => Row::exported(&json, line),
                 Some(key) => keys::of_json(&json, key).and_then(|key| Row::new(key, bytes, line)),
-                None => Row::new(position.unwrap_or(line).to_string().into(), bytes, line),
+                None => Row::at_position(position.unwrap_or(line), bytes, line),
             };
             row.map_err(|why| match position {
                 Some(position) => format!("line {line}, value {position}: {why}"),
@@ -168,7 +170,7 @@ impl ReadOptions {
         if !is_exported(first) && (has("key") || has("key_base64")) && has("version") {
             let what = "the rows resemble an export, but are stored as they are; an export has a \
                         key, a value, a whole `version` and no unknown field; if this is none, \
-                        give --key";
+                        give --key :line";
             ambiguities.record("export", line, what);
         }
         is_exported(first)
@@ -203,7 +205,7 @@ fn plain_rows(lines: TextLines) -> Rows {
     let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| line.bytes.is_empty()));
     Box::new(lines.map(|line| {
         let line = line?;
-        let row = Row::new(line.number.to_string().into(), line.bytes, line.number);
+        let row = Row::at_position(line.number, line.bytes, line.number);
         row.map_err(|why| format!("line {}: {why}", line.number))
     }))
 }
@@ -213,11 +215,21 @@ fn plain_rows(lines: TextLines) -> Rows {
 fn record_lone_value(row: &JsonRow, ambiguities: &Ambiguities) {
     let is_list = |json: &Value| json[0].is_object();
     let advice = match &row.json {
-        list if is_list(list) => "give --format json",
-        Value::Object(fields) if fields.values().any(is_list) => "take it out, as with `jq .rows`",
+        // The row is itself the only element of an array.
+        list if is_list(list) && row.is_element => json::jq_advice(".[][]"),
+        list if is_list(list) => "give --format json".to_owned(),
+        Value::Object(fields)
+            if let Some((name, _)) = fields.iter().find(|field| is_list(field.1)) =>
+        {
+            // Another name would need quotes for the shell and for jq.
+            let is_plain = name.starts_with(|ch: char| ch.is_ascii_alphabetic())
+                && name.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '_');
+            let filter = if is_plain { &format!(".{name}[]") } else { ".[] | arrays[]" };
+            let element = if row.is_element { ".[] | " } else { "" };
+            json::jq_advice(&format!("{element}{filter}"))
+        }
         _ => return,
     };
-    let what =
-        format!("the file is stored as one row; to load the array of objects in it, {advice}");
+    let what = format!("the file is stored as one row; to load the objects in it, {advice}");
     ambiguities.record("format", row.line, &what);
 }

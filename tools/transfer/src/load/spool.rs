@@ -5,10 +5,22 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::Bytes;
+use ramkeep_command_runtime::Failure;
 use tempfile::SpooledTempFile;
 
-/// Bytes of parts that stay in memory.
+/// Bytes of a temporary file that stay in memory.
 const MAX_IN_MEMORY: usize = 64 << 20;
+
+pub(super) fn temporary_file() -> SpooledTempFile {
+    SpooledTempFile::new(MAX_IN_MEMORY)
+}
+
+pub(super) fn spool_failed(error: &io::Error) -> Failure {
+    Failure::new(format_args!(
+        "cannot keep rows in {}: {error}; name a directory with room in TMPDIR",
+        std::env::temp_dir().display()
+    ))
+}
 
 struct SpooledPart {
     number: u32,
@@ -25,7 +37,7 @@ pub(super) struct PartSpool {
 
 impl PartSpool {
     pub(super) fn new() -> Self {
-        Self { file: SpooledTempFile::new(MAX_IN_MEMORY), parts: BTreeMap::new() }
+        Self { file: temporary_file(), parts: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, id: u64, number: u32, value: &[u8]) -> io::Result<()> {

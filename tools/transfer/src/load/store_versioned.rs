@@ -11,10 +11,11 @@
 use std::time::SystemTime;
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use ramkeep_client::{Error, NewObject, NewValue, Object, RestoredObject, Table, Version};
+use ramkeep_client::{Client, Error, NewObject, NewValue, Object, RestoredObject, Table, Version};
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
+use ramkeep_snapshot::shell::StagingName;
 use ramkeep_wire::ProtocolVersion;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
@@ -25,6 +26,7 @@ use super::{LoadTotals, TotalsWarning};
 use crate::StepProgress;
 use crate::cluster_clock::ClusterClock;
 use crate::collections::Collections;
+use crate::versions::MasterVersions;
 
 /// The outcome of restoring a large collection.
 enum RestoredCollection {
@@ -77,16 +79,24 @@ impl<'a> VersionedLoad<'a> {
     ) -> Result<(LoadTotals, TotalsWarning), Failure> {
         let ended = self.write_all(rows, large, progress).await;
         ended.map_err(|failure| failure.because(format_args!("so far {}", self.counts())))?;
-        Ok((self.totals(), self.warning()))
+        Ok((self.totals(), self.warning(large.expired)))
     }
 
     fn totals(&self) -> LoadTotals {
         let Self { restored, replaced, present, bytes, .. } = *self;
-        LoadTotals { rows: restored + present, bytes, replaced, present, ..LoadTotals::default() }
+        let rows = restored + present;
+        LoadTotals {
+            rows,
+            bytes,
+            replaced,
+            overwritten: replaced,
+            present,
+            ..LoadTotals::default()
+        }
     }
 
-    fn warning(&self) -> TotalsWarning {
-        if self.totals().rows == 0 {
+    fn warning(&self, expired: usize) -> TotalsWarning {
+        if self.totals().rows + expired == 0 {
             let message = "the input has no lines; a scan that fails at once prints none either, \
                            so check its exit code";
             return Some(("empty", message.to_owned()));
@@ -282,18 +292,35 @@ pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), F
     Ok(())
 }
 
+/// Makes later writes jump beyond the versions of a dropped table whose place the loaded one may take.
+pub(super) async fn reserve_versions(
+    connect: &ConnectArgs,
+    client: &Client,
+    table: &Table,
+) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    coordinators.status().await?;
+    let masters = MasterVersions { client, coordinators: &coordinators, handle: table };
+    // A master that stored the marker could refuse the lower versions of the next piece of a file.
+    if masters.can_ask() {
+        let scratch = StagingName::new(getrandom::u32()?, 0, table.name()).to_string();
+        let highest = masters.of_cluster(&scratch).await?;
+        masters.reserve_above(highest, &[table.id()].into()).await?;
+    }
+    Ok(())
+}
+
 fn version_of(row: &Row) -> Version {
     row.version.expect("`versioned::rows` refuses a line without one")
 }
 
-/// The time from which the rows' times to live count. It is this machine's only if no row has one, or
+/// The time from which the rows' times to live count. It is this machine's only if no row needs it, or
 /// the masters cannot tell theirs.
 async fn start_of_lives(table: &Table, rows: &[Row]) -> Result<SystemTime, Error> {
-    let clock = match rows.iter().find(|row| row.object().ttl.is_some()) {
-        Some(row) => ClusterClock::read(table, &row.key).await?,
-        None => None,
-    };
-    Ok(clock.map_or_else(SystemTime::now, ClusterClock::now))
+    match rows.iter().find(|row| row.deadline.is_none() && row.object().ttl.is_some()) {
+        Some(row) => Ok(ClusterClock::read_or_local(table, &row.key).await?.now()),
+        None => Ok(SystemTime::now()),
+    }
 }
 
 /// Builds the object of a row with this value. Its remaining time to live starts at `now`.
@@ -301,7 +328,7 @@ fn restored<'v>(row: &Row, value: NewValue<'v>, now: SystemTime) -> RestoredObje
     let ttl = row.object().ttl;
     let object = RestoredObject::new(value, version_of(row));
     // 2^64 milliseconds fit into a `SystemTime`.
-    let deadline = row.stored_deadline().or(ttl.map(|ttl| now + ttl));
+    let deadline = row.deadline.or(ttl.map(|ttl| now + ttl));
     deadline.map_or(object, |deadline| object.expiring_at(deadline))
 }
 
