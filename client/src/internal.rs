@@ -2,11 +2,11 @@
 
 #[cfg(feature = "shell")]
 pub use crate::api::internal::{
-    attempt_of, cluster_version, finish_locks, is_on_one_master, master_of, restore_index, run_all,
-    run_wait, set_eviction, stamp, table_usage, tablets_of,
+    attempt_of, cluster_version, finish_locks, is_on_one_master, limit_ready_results, master_of,
+    restore_index, run_all, run_wait, set_eviction, stamp, table_usage, tablets_of,
 };
 pub use crate::encoded::EncodedOperation;
-pub use crate::range::{RangeReader, ScanStep, SortedEntry, scan_step};
+pub use crate::range::{RangeReader, ScanStep, SortedEntry, page_bytes, scan_step};
 pub use crate::transaction::{
     Attempt, CommitKind, Ending, PendingChange, Prepares, Stamp, WrittenVersions,
 };

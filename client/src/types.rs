@@ -221,6 +221,16 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// The memory of the objects that it holds, in bytes.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Read(Some(object)) => object.value.len(),
+            Self::Page(page) => crate::range::page_bytes(page),
+            _ => 0,
+        }
+    }
+
     #[inline]
     pub(crate) fn into_object(self) -> Result<Option<Object>, crate::Error> {
         match self {

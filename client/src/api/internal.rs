@@ -24,6 +24,15 @@ pub async fn run_all<'o, O: Into<AnyOperation<'o>>>(
     run_batch(&table.shard, count, operation, |result| result, table.deadline).await
 }
 
+/// Makes a client receive nothing from its servers while more than `bytes` of results wait for their
+/// callers. The servers then hold the further answers back. The program must keep polling all its calls:
+/// the results of one that it forgets can stall the others.
+pub fn limit_ready_results(client: &Client, bytes: usize) {
+    for shard in &client.shards.all {
+        shard.lock().session.limit_ready_results(bytes);
+    }
+}
+
 /// The cluster's version, as far as the client knows it.
 #[must_use]
 pub fn cluster_version(client: &Client) -> ProtocolVersion {

@@ -7,7 +7,7 @@ mod reader;
 mod scan;
 
 pub use self::reader::{RangeReader, SortedEntry};
-pub use self::scan::{ScanStep, scan_step};
+pub use self::scan::{ScanStep, page_bytes, scan_step};
 #[cfg(feature = "shell")]
 pub(crate) use position::RangeOrigin;
 pub use position::RangePosition;

@@ -5,10 +5,17 @@ use ramkeep_wire::{KeyHasher, Spot, TableId};
 
 use crate::error::Error;
 use crate::position::ScanPosition;
-use crate::types::{Object, Operation, Outcome};
+use crate::types::{Object, Operation, Outcome, Page};
 
 /// Objects with their keys, and the cursor of the next ones unless these are the last.
 pub type ScanStep = (Vec<(Bytes, Object)>, Option<u64>);
+
+/// The memory of a page's objects, in bytes.
+#[must_use]
+pub fn page_bytes(page: &Page) -> usize {
+    let contents = page.objects.iter().map(|(key, object)| key.len() + object.value.len());
+    size_of_val(&page.objects[..]) + contents.sum::<usize>()
+}
 
 /// Runs one step of a scan whose cursor is `bits` wide and starts at 0. Queries each master of the
 /// table, and returns the part that all of them have covered. With `keys`, each master only

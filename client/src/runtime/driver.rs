@@ -32,6 +32,9 @@ struct DriverState {
     location: DriverLocation,
     /// The connections that the driver sleeps on. Idle ones too, to notice when they close.
     watched: Vec<(Target, OpenConnection<Link>)>,
+    /// The index in `watched` at which a turn begins to receive. It moves on with each backlog, so that
+    /// the first servers cannot starve the others.
+    first_watched: usize,
     gathering: Gathering,
 }
 
@@ -99,13 +102,19 @@ impl Drop for DriverState {
 
 impl DriverState {
     fn new(shard: Arc<Shard>, location: DriverLocation) -> Self {
-        Self { shard, location, watched: Vec::new(), gathering: Gathering::default() }
+        Self {
+            shard,
+            location,
+            watched: Vec::new(),
+            first_watched: 0,
+            gathering: Gathering::default(),
+        }
     }
 
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
     /// client was dropped or inherited, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
-        let Self { shard, location, watched, gathering } = self;
+        let Self { shard, location, watched, first_watched, gathering } = self;
         let now = clock::now();
         let mut state = shard.lock_own().ok()?;
         if !drives(&state, *location) {
@@ -126,13 +135,11 @@ impl DriverState {
             watched.clear();
             watched.extend(to_watch(&state).map(|(target, up)| (target, up.clone())));
         }
+        let is_backlogged = state.session.is_backlogged();
         // A link's locks come before the state's, so the driver must release the state to receive.
         drop(state);
         polled.iter().for_each(Link::unwatch);
-        let mut received = false;
-        for (target, up) in watched {
-            received |= receive_ready(shard, now, *target, up, cx);
-        }
+        let received = receive_watched(shard, now, watched, first_watched, is_backlogged, cx);
         let mut state = shard.lock();
         let now = clock::now();
         let gathers = state.session.waiting() >= MIN_CALLERS
@@ -220,6 +227,33 @@ fn to_watch(state: &ShardState) -> impl Iterator<Item = (Target, &OpenConnection
     // During a round, lone calls poll the servers' sockets, and an answer must not wake the driver
     // too.
     all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
+}
+
+/// Receives on all connections, beginning at the index `first`. During a backlog it skips those of servers,
+/// and the caller that ends the backlog wakes the driver. Returns whether anything happened.
+fn receive_watched(
+    shard: &Shard,
+    now: Micros,
+    watched: &[(Target, OpenConnection<Link>)],
+    first: &mut usize,
+    mut is_backlogged: bool,
+    cx: &mut Context<'_>,
+) -> bool {
+    let mut received = false;
+    for at in (*first..).take(watched.len()).map(|at| at % watched.len()) {
+        let (target, up) = &watched[at];
+        if is_backlogged && is_server(*target) {
+            continue;
+        }
+        if receive_ready(shard, now, *target, up, cx) {
+            received = true;
+            is_backlogged = shard.lock().session.is_backlogged();
+            if is_backlogged && is_server(*target) {
+                *first = at + 1;
+            }
+        }
+    }
+    received
 }
 
 /// Receives what has arrived on a connection. The next arrival wakes the driver. Returns whether

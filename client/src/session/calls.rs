@@ -5,6 +5,8 @@
 //! # Invariants
 //! 1. A call is over when none of its operations remains; its waker is then woken, once.
 //! 2. A call that waits and may poll is in `candidates`.
+//! 3. Only the results of calls that are over count as ready. Their callers need no further answer to
+//!    take them, so a driver that waits for that cannot deadlock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -23,6 +25,10 @@ pub struct CallId(u32);
 struct OpenCall {
     open: bool,
     remaining: usize,
+    /// The bytes of its results that wait for its remaining operations.
+    partial_bytes: usize,
+    /// The bytes of its results that its caller can take.
+    ready_bytes: usize,
     may_poll: bool,
     waker: Option<Waker>,
     is_candidate: bool,
@@ -36,6 +42,9 @@ pub(super) struct OpenCalls {
     /// Waiting calls that may become the poller. Finished ones are skipped later.
     candidates: VecDeque<CallId>,
     waiting: usize,
+    /// The bytes of the results that callers can take.
+    ready_bytes: usize,
+    pub(super) max_ready_bytes: Option<usize>,
     /// Calls in a row that opened while no other was open.
     lone: u32,
     /// The callers' unanswered requests to the coordinators, and their commits.
@@ -62,15 +71,18 @@ impl OpenCalls {
         call.remaining += 1;
     }
 
-    /// Counts a finished operation. The last one wakes the caller.
+    /// Counts a finished operation, whose result has `bytes`. The last one wakes the caller.
     #[inline]
-    pub(super) fn finish(&mut self, id: CallId) {
+    pub(super) fn finish(&mut self, id: CallId, bytes: usize) {
         let call = &mut self.all[id.0 as usize];
         assert!(call.open, "a closed call has no operation");
         assert!(call.remaining > 0, "an operation gets one result");
         call.remaining -= 1;
+        call.partial_bytes += bytes;
         if call.remaining == 0 {
             self.waiting -= 1;
+            self.ready_bytes += call.partial_bytes;
+            call.ready_bytes += std::mem::take(&mut call.partial_bytes);
             self.wakes.extend(call.waker.take());
         }
     }
@@ -100,6 +112,8 @@ impl OpenCalls {
         assert!(closed.open, "a call is closed once");
         closed.open = false;
         closed.waker = None;
+        closed.partial_bytes = 0;
+        self.ready_bytes -= std::mem::take(&mut closed.ready_bytes);
         if closed.remaining > 0 {
             self.waiting -= 1;
         }
@@ -108,6 +122,12 @@ impl OpenCalls {
 
     pub(super) fn waiting(&self) -> usize {
         self.waiting
+    }
+
+    /// Whether the results that callers can take exceed their limit.
+    #[inline]
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.max_ready_bytes.is_some_and(|max| self.ready_bytes > max)
     }
 
     #[cfg(feature = "shell")]
@@ -219,7 +239,7 @@ impl OpenCalls {
     pub(super) fn finish_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
         if let Some(call) = self.requests.remove(&op) {
             self.keep_result(op, result);
-            self.finish(call);
+            self.finish(call, 0);
         }
     }
 
@@ -251,12 +271,26 @@ mod tests {
         calls.add(call);
         calls.add(call);
         calls.follow(call, Waker::noop());
-        calls.finish(call);
+        calls.finish(call, 0);
         assert!(!calls.is_over(call) && calls.wakes.is_empty());
-        calls.finish(call);
+        calls.finish(call, 0);
         assert!(calls.is_over(call) && calls.wakes.len() == 1);
         calls.close(call);
         assert_eq!(calls.waiting(), 0);
+    }
+
+    #[test]
+    fn only_results_that_a_caller_can_take_are_a_backlog() {
+        let mut calls = OpenCalls { max_ready_bytes: Some(100), ..OpenCalls::default() };
+        let call = calls.open(false);
+        calls.add(call);
+        calls.add(call);
+        calls.finish(call, 1_000);
+        assert!(!calls.is_backlogged());
+        calls.finish(call, 1);
+        assert!(calls.is_backlogged());
+        calls.close(call);
+        assert_eq!(calls.ready_bytes, 0);
     }
 
     #[test]
@@ -268,7 +302,7 @@ mod tests {
             calls.follow(call, Waker::noop());
             call
         });
-        calls.finish(over);
+        calls.finish(over, 0);
         assert_eq!(calls.choose_poller(), Some(waiting));
         assert!(calls.wakes.len() == 2 && calls.choose_poller().is_none());
         assert!(!calls.is_over(sleeping));

@@ -243,7 +243,7 @@ impl Dispatcher {
             // No caller takes a step's result, so its slot need not wait for one.
             return self.slots.abandon(op);
         }
-        calls.finish(slot.call);
+        calls.finish(slot.call, result.as_ref().map_or(0, Outcome::bytes));
         self.slots.finish(op, result);
     }
 

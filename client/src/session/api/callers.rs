@@ -231,7 +231,9 @@ impl<L: Clone> ClientSession<L> {
     /// Closes a call whose operations were all taken or cancelled.
     #[inline]
     pub fn close(&mut self, call: CallId) {
+        let was_backlogged = self.calls.is_backlogged();
         self.calls.close(call);
+        self.needs_driver |= was_backlogged && !self.calls.is_backlogged();
     }
 }
 
@@ -265,6 +267,16 @@ impl<L: Clone> ClientSession<L> {
     /// Undoes [`ClientSession::follow`].
     pub(crate) fn unfollow(&mut self, call: CallId) {
         self.calls.unfollow(call);
+    }
+
+    /// Sets the bytes of results that may wait for their callers.
+    pub(crate) fn limit_ready_results(&mut self, bytes: usize) {
+        self.calls.max_ready_bytes = Some(bytes);
+    }
+
+    /// Whether the driver must leave the servers' answers unread, until callers have taken their results.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.calls.is_backlogged()
     }
 
     /// The unused capacity.
