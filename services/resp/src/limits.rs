@@ -44,6 +44,9 @@ pub const DEFAULT_WORK_MEMORY: usize = 2 << 30;
 pub const MIN_WORK_MEMORY: usize = 16 << 20;
 /// Bytes that a request, a command or a connection's replies get even if work memory is exhausted.
 pub const SMALL_CHARGE: usize = 64 << 10;
+/// Bytes of objects that have arrived from the cluster, and that their commands have not charged yet.
+/// Above this size, further answers wait on their servers.
+pub const MAX_UNCHARGED_READS: usize = 8 << 20;
 /// Steps that a command may take without a pause, for each byte of memory that it may take.
 pub const STEPS_PER_BYTE: usize = 4;
 /// Bytes of changes that a transaction may hold before its commit, which takes far fewer.

@@ -2,6 +2,8 @@
 //!
 //! `RAM_BOUND_MIB=2048` runs this with larger servers, and with the optimised binary.
 
+mod front;
+
 use std::io::Write;
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -106,6 +106,26 @@ fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
 }
 
 #[test]
+#[ignore = "long"]
+fn the_long_strings_of_an_unordered_pipeline_are_charged_together() {
+    let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
+    let cluster = Cluster::start_with(128 << 20, &flags);
+    let unordered = front(&cluster, &["--unordered-pipelines", "--work-memory", "32MiB"]);
+    let mut redis = connect(&unordered.member.address);
+    let keys = Vec::from_iter((0..16).map(|at| at.to_string()));
+    for key in &keys {
+        assert_eq!(
+            redis.ask(&format!("SETRANGE {key} {} x", 2 * MIB)),
+            format!(":{}", 2 * MIB + 1)
+        );
+    }
+    redis.send(&Vec::from_iter(keys.iter().flat_map(|key| encode(&["GET", key]))));
+    let replies = Vec::from_iter(keys.iter().map(|_| redis.receive().unwrap()));
+    assert_eq!(replies[0].0, '$');
+    assert!(replies[15].1.contains("used up its --work-memory"), "{}", replies[15].1.len());
+}
+
+#[test]
 #[ignore = "slow"]
 fn one_deadline_covers_all_of_a_multi_and_of_a_script() {
     let (cluster, address) = cluster();

@@ -200,7 +200,7 @@ impl<H: FrontHost> Databases<H> {
             let mut next = Some(0);
             while let Some(cursor) = next {
                 let objects;
-                (objects, next) = table.list_step(cursor, MAX_LISTED).await?;
+                (objects, next) = table.list_step(cursor, MAX_LISTED, |_| true).await?;
                 let keys = Vec::from_iter(
                     objects.iter().map(|(key, _)| key).filter(|key| client_key(key).is_some()),
                 );

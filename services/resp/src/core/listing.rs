@@ -1,7 +1,10 @@
 //! Lists or counts the keys of a database for an attempt.
 
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use ramkeep_client::Page;
+use ramkeep_client::internal::{ScanStep, page_bytes};
 use ramkeep_wire::ProtocolVersion;
 
 use super::attempt::read_limit_error;
@@ -46,7 +49,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         loop {
             requested = requested.min(MAX_LISTED.into());
             let (mut objects, mut next) =
-                self.with_timeout(table.list_step(found.cursor, requested as u32)).await?;
+                self.list_step(table, found.cursor, requested as u32).await?;
             seen += objects.len() as u64;
             let has_searched = listing.is_page && (objects.is_empty() || seen >= searched);
             objects.sort_by_cached_key(|(key, _)| cursor_of(key));
@@ -72,6 +75,25 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             self.check_deadline()?;
             requested = (requested * STEP_GROWTH).min(searched);
         }
+    }
+
+    /// A step of a listing. Each page is charged as it arrives, because it waits for those of the other masters.
+    async fn list_step(
+        &self,
+        table: &HostTable<H>,
+        cursor: u64,
+        keys: u32,
+    ) -> Result<ScanStep, CommandFault> {
+        let charge = RefCell::new(self.front.memory.charge());
+        let charged = Cell::new(Ok(()));
+        let admits = |page: &Page| {
+            let bytes = charge.borrow().bytes() + page_bytes(page);
+            charged.set(charge.borrow_mut().resize(bytes));
+            charged.get().is_ok()
+        };
+        let step = self.with_timeout(table.list_step(cursor, keys, admits)).await;
+        charged.get()?;
+        step
     }
 
     /// Sums the masters' key counts. Returns `None` while a move or recovery makes them inexact.

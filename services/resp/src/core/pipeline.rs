@@ -171,16 +171,31 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                     front.latencies.end_write(front.host.now(), write);
                 }
                 drop(window);
-                for (step, reply) in take_group(first, waiting, operations.len()).zip(replies) {
-                    match reply {
-                        Some(reply) => (self.answer)(step.command.name, reply),
-                        None => Box::pin(self.transact(step, &mut VecDeque::new(), 1)).await,
-                    }
-                }
+                self.answer_operations(take_group(first, waiting, operations.len()), replies).await;
             }
             CommandGroup::Transaction { len } => {
                 drop(window);
                 Box::pin(self.transact(first, waiting, len)).await;
+            }
+        }
+    }
+
+    /// Passes the replies of native operations on. An operation without one runs as a transaction.
+    async fn answer_operations(
+        &mut self,
+        steps: impl Iterator<Item = Step>,
+        replies: Vec<Option<Reply>>,
+    ) {
+        // The connection charges the replies only when it has all of them.
+        let mut held = self.front.memory.charge();
+        held.force(replies.iter().flatten().map(Reply::size).sum());
+        for (step, reply) in steps.zip(replies) {
+            match reply {
+                Some(reply) => (self.answer)(step.command.name, reply),
+                None => {
+                    let bytes = Box::pin(self.transact(step, &mut VecDeque::new(), 1)).await;
+                    held.force(held.bytes() + bytes);
+                }
             }
         }
     }
@@ -272,8 +287,14 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         Some(self.front.memory.window(MAX_BATCHED_READS.min(waiting + 1)))
     }
 
-    /// Runs `len` commands as one transaction. If that ends early, the rest is requeued.
-    async fn transact(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>, len: usize) {
+    /// Runs `len` commands as one transaction. If that ends early, the rest is requeued. Returns the
+    /// bytes of the replies.
+    async fn transact(
+        &mut self,
+        first: Step,
+        waiting: &mut VecDeque<ParsedRequest>,
+        len: usize,
+    ) -> usize {
         let steps = take_group(first, waiting, len);
         let jobs = Vec::from_iter(steps.map(|step| AtomicJob::of(*self.db, step)));
         let names = Vec::from_iter(jobs.iter().map(|job| job.steps[0].command.name));
@@ -281,8 +302,9 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         for step in rest.into_iter().rev().flat_map(|job| job.steps) {
             waiting.push_front(Ok(step));
         }
+        let mut bytes = 0;
         for (name, result) in names.into_iter().zip(results) {
-            let reply = match result {
+            let reply: Reply = match result {
                 Ok(Some((replies, db))) => {
                     *self.db = db;
                     replies.into_iter().next().into()
@@ -290,7 +312,9 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 Ok(None) => Reply::Null,
                 Err(fault) => fault.into(),
             };
+            bytes += reply.size();
             (self.answer)(name, reply);
         }
+        bytes
     }
 }

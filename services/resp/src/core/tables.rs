@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ramkeep_client::internal::{EncodedOperation, ScanStep, UsageOfMasters, scan_step};
-use ramkeep_client::{AnyOperation, Error, Object, Operation, Outcome, Reject};
+use ramkeep_client::{AnyOperation, Error, Object, Operation, Outcome, Page, Reject};
 use ramkeep_wire::data::{EvictionTask, HashRanges};
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId, Version};
 
@@ -125,20 +125,33 @@ impl<H: FrontHost> HostTable<H> {
 
     /// A step of a scan. The first cursor is 0.
     pub async fn scan_step(&self, cursor: u64) -> Result<ScanStep, Error> {
-        self.step(cursor, None).await
+        self.step(cursor, None, |_| true).await
     }
 
     /// A scan step that lists about `keys` keys of each master. It may omit parts, and truncate a
-    /// value to its type.
-    pub async fn list_step(&self, cursor: u64, keys: u32) -> Result<ScanStep, Error> {
+    /// value to its type. It fails at the first page that `admits` refuses.
+    pub async fn list_step(
+        &self,
+        cursor: u64,
+        keys: u32,
+        admits: impl Fn(&Page) -> bool,
+    ) -> Result<ScanStep, Error> {
         // The last key of a page is left for the next step.
         let keys = (self.host.cluster_version() >= ProtocolVersion::V14).then_some(keys + 1);
-        self.step(cursor, keys).await
+        self.step(cursor, keys, admits).await
     }
 
-    async fn step(&self, cursor: u64, keys: Option<u32>) -> Result<ScanStep, Error> {
+    async fn step(
+        &self,
+        cursor: u64,
+        keys: Option<u32>,
+        admits: impl Fn(&Page) -> bool,
+    ) -> Result<ScanStep, Error> {
         let hasher = || self.host.key_hasher();
-        let run = async |operation: Operation<'_>| self.run(operation).await;
+        let run = async |operation: Operation<'_>| match self.run(operation).await? {
+            Outcome::Page(page) if !admits(&page) => Err(Error::TooLarge),
+            outcome => Ok(outcome),
+        };
         scan_step(self.id, cursor, KeyListing::CURSOR_BITS, keys, hasher, run).await
     }
 

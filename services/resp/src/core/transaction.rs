@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! 1. A reply is sent only after its transaction has committed, or has validated all its reads.
-//!    That holds for errors too, because inconsistent parts cause some.
+//!    That holds for errors too, because inconsistent parts cause some, but not for a lack of work memory.
 //! 2. One deadline covers all attempts of a job, including those in a shared transaction.
 //! 3. Changes that a full cluster refuses are retried. They then write as little as they can, and
 //!    get credit for the parts of the values that they replace.
@@ -198,6 +198,11 @@ impl<H: FrontHost> FrontCore<H> {
                 self.pace_growth(&attempt.keyspace).await;
             }
             meter.replace(Some(attempt.keyspace.meter));
+            // Validating the reads would keep the objects that did not fit for another round trip.
+            // This error depends on none of them.
+            if matches!(done, Err(CommandFault::Exceeded(Exceeded::Front(_)))) {
+                *transaction = self.host.transaction();
+            }
             done
         };
         let time = || deadline.map(|deadline| self.time_for_attempt(deadline));

@@ -4,6 +4,9 @@
 //! 1. Bytes that are held across an await have a [`Charge`], which releases them when dropped.
 //! 2. A charge grows only if a quarter of its size stays free. So large ones leave room for smaller ones.
 //! 3. A charge of up to [`SMALL_CHARGE`] bytes is never refused.
+//! 4. The size of an object is unknown until it arrives, so its command charges it then. The host receives
+//!    nothing while [`MAX_UNCHARGED_READS`](crate::limits::MAX_UNCHARGED_READS) bytes wait for that. But a
+//!    command gets the objects of one round trip only together, so several reads need a [`ReadWindow`].
 
 use std::cell::Cell;
 use std::fmt;
@@ -128,7 +131,7 @@ impl WorkMemory {
     }
 
     /// A window of up to `wanted` objects, which fit even if all awaited objects are of the largest size.
-    /// It has at least one, so nobody waits for it.
+    /// It has at least one, so nobody waits for it. A single object needs no room before it arrives.
     #[must_use]
     pub fn window(&self, wanted: usize) -> ReadWindow {
         let fitting = self.0.limit.saturating_sub(self.used()) / MAX_VALUE;

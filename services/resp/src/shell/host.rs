@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
     Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, cluster_version, is_on_one_master,
-    master_of, run_all, run_wait, stamp, tablets_of,
+    limit_ready_results, master_of, run_all, run_wait, stamp, tablets_of,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
@@ -20,6 +20,7 @@ use super::info::InfoState;
 use super::scripts::Scripts;
 use crate::commands::Command;
 use crate::core::{CommandFault, FrontHost, HostTransaction, JobAttempt, Step};
+use crate::limits::MAX_UNCHARGED_READS;
 use crate::protocol::Reply;
 
 /// How a front stores the changes of its commands.
@@ -46,6 +47,7 @@ pub struct ClientHost {
 
 impl ClientHost {
     pub(super) fn new(client: Client, settings: &FrontSettings) -> Self {
+        limit_ready_results(&client, MAX_UNCHARGED_READS);
         Self {
             client,
             storage: settings.storage,
