@@ -4,6 +4,6 @@ read_globals = {
     "bit32", "debug.info", "gcinfo", "string.pack", "string.unpack", "table.clone", "table.freeze", "table.pack",
 }
 globals = {
-    "__joiner", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "collectgarbage", "coroutine", "load",
-    "loadstring", "math", "pcall", "redis", "setmetatable", "string", "struct", "table", "tostring", "unpack",
+    "__joiner", "__values", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "collectgarbage", "coroutine",
+    "load", "loadstring", "math", "pcall", "redis", "setmetatable", "string", "struct", "table", "tostring", "unpack",
 }

@@ -90,6 +90,44 @@ const CASES: &[(&str, &str)] = &[
     ),
 ];
 
+/// Scripts whose results an optimisation of Luau's compiler would change, and their replies.
+const UNOPTIMISED_CASES: &[(&str, &str)] = &[
+    // The fields of a table that seems constant.
+    (
+        "local t={x=1} local m=setmetatable({},{__index=function(_,k) k.x=2 end}) local _=m[t] return t.x",
+        ":2",
+    ),
+    (
+        "local t={x=1} local m=setmetatable({},{__add=function(_,k) k.x=2 end}) local _=m+t return t.x",
+        ":2",
+    ),
+    // One closure for all runs of an expression.
+    (
+        "local all = {} for at = 1, 2 do all[at] = function() end end return tostring(all[1] == all[2])",
+        "false",
+    ),
+    // Powers with a constant exponent.
+    (
+        "for at = 1, 1000 do local x = 1.1 + at / 7 assert(x ^ 3 == math.pow(x, 3)) end return 1",
+        ":1",
+    ),
+    ("return tostring((-math.huge) ^ 0.5)", "inf"),
+    // Locals that are written early, or read late.
+    ("local a, b = 1, 0 local function f() return a end a, b = 2, f() return {a, b}", "[:2 :1]"),
+    (
+        "local t, x = {}, 1 local function f() x = 9 return 5 end t.a, t.b = x, f() return {t.a, t.b}",
+        "[:1 :5]",
+    ),
+    (
+        "local a, b, get = 1 pcall(function() local c = 1 get = function() return c end c, b = 2, error() end) return get()",
+        ":1",
+    ),
+    (
+        "local a, b, c a, b, c = 0.1 + 0.2 .. '', unpack({redis.call('ECHO', 'x'), 3}) return {a, b, c}",
+        "[0.3 x :3]",
+    ),
+];
+
 /// Lists the public globals and their fields.
 const NAMES: &str = "local names = {} for name, value in pairs(_G) do \
     for field in pairs(type(value) == 'table' and value or {}) do \
@@ -99,6 +137,15 @@ fn check_cases(address: &str) {
     let mut client = connect(address);
     for (script, reply) in CASES {
         assert_eq!(client.eval(script), *reply, "{script}");
+    }
+    for (script, reply) in UNOPTIMISED_CASES {
+        // To Luau, these comments are orders to optimise.
+        for comment in ["", "--!optimize 2\n", "--!native\n"] {
+            let script = format!("{comment}{script}");
+            assert_eq!(client.eval(&script), *reply, "{script}");
+            let loaded = client.call(&["EVAL", "return loadstring(ARGV[1])()", "0", &script]);
+            assert_eq!(loaded.to_string(), *reply, "{script}");
+        }
     }
 }
 

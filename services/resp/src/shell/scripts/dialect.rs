@@ -3,12 +3,15 @@
 //! - Luau joins a number to a string with up to 17 digits, and Lua 5.1 with 14. So each `..` gets a
 //!   further operand, whose metamethod does the joining (`strings.lua`).
 //! - A function with `...` has a table `arg` in Lua 5.1.
+//! - Lua 5.1 computes all values of an [assignment](super::assignments) before it assigns one.
 //! - Lua 5.1 reads `\x`, `\u` and `\z` in a string as plain letters.
 //!
 //! # Invariants
 //! 1. Every token stays on its line, so errors name the lines of the script as it was sent.
 
 use std::iter::from_fn;
+
+use super::assignments;
 
 /// Rewrites a script for Luau. Invalid Lua stays invalid.
 pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
@@ -34,7 +37,7 @@ pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
             _ => {}
         }
     }
-    out
+    assignments::rewrite(&out)
 }
 
 fn write_string(mut rest: &[u8], out: &mut Vec<u8>) {
@@ -47,8 +50,8 @@ fn write_string(mut rest: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Cuts the text into names, numbers, strings, comments, dots, and single other bytes.
-fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+/// Cuts the text into names, numbers, strings, comments, dots, comparisons, and single other bytes.
+pub(super) fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     from_fn(move || {
         let len = token_len(rest)?;
         rest.split_off(..len.min(rest.len()))
@@ -59,8 +62,11 @@ fn run_len(text: &[u8], belongs: impl Fn(u8) -> bool) -> usize {
     text.iter().take_while(|byte| belongs(**byte)).count()
 }
 
+pub(super) fn is_of_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
+}
+
 fn token_len(text: &[u8]) -> Option<usize> {
-    let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     Some(match text {
         [] => return None,
         [b'-', b'-', comment @ ..] => {
@@ -76,7 +82,13 @@ fn token_len(text: &[u8]) -> Option<usize> {
             len + 1
         }
         [b'.', b'.', b'.' | b'=', ..] => 3,
-        [b'.', b'.', ..] => 2,
+        [b'.', b'.', ..] | [b'=' | b'~' | b'<' | b'>', b'=', ..] => 2,
+        [b'0'..=b'9', ..] => {
+            let digits = run_len(text, |byte| byte.is_ascii_digit() || byte == b'.');
+            let has_signed_exponent = matches!(text[digits..], [b'e' | b'E', b'+' | b'-', ..]);
+            let len = if has_signed_exponent { digits + 2 } else { digits };
+            len + run_len(&text[len..], is_of_name)
+        }
         _ => run_len(text, is_of_name).max(1),
     })
 }

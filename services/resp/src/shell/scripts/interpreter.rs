@@ -108,10 +108,15 @@ fn message(error: &mlua::Error) -> String {
 }
 
 /// Compiles a text to bytecode that still lacks its interrupts.
+///
+/// The optimiser is off, because it changes results. It treats a table as constant although a metamethod
+/// changes it, shares one closure among all runs of a `function`, and computes `x ^ 3` as a product.
 fn translate(text: &[u8]) -> mlua::Result<Vec<u8>> {
-    let compiler = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]);
+    let compiler = Compiler::new().set_optimization_level(0);
+    // Before the first statement, a comment such as `--!optimize 2` would turn the optimiser on.
+    let compile = |text: &[u8]| compiler.compile([b"do end ", text].concat());
     // The script's own text gives the better error, and needs fewer registers for a long chain of `..`.
-    compiler.compile(dialect::rewrite(text)).or_else(|_| compiler.compile(text))
+    compile(&dialect::rewrite(text)).or_else(|_| compile(text))
 }
 
 pub(super) fn compile(text: &[u8]) -> CommandResult<Vec<u8>> {

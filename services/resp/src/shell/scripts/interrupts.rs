@@ -192,7 +192,7 @@ mod tests {
             "local a, b, c, s, u, t = unpack({{1, 2, false, '12', '13', {{}}}}) {body} \
              return table.concat({{a, b, tostring(c), u, t.x}}, ' ')"
         );
-        Compiler::new().compile(text).unwrap()
+        Compiler::new().set_optimization_level(0).compile(text).unwrap()
     }
 
     /// The result or the error with its line, and the number of interrupts. Each of them yields.

@@ -6,6 +6,7 @@
 //!    it are read-only.
 //! 3. No script waits for another. Interpreters are charged to attempts, which bounds their number.
 
+mod assignments;
 mod bytecode;
 mod clock;
 mod dialect;

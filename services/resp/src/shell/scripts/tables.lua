@@ -10,6 +10,11 @@ local LONG_TEXT, MOVE_STEPS = 256, 64
 
 __varargs = table.pack
 
+-- The values of a multiple assignment pass through this function. See assignments.rs.
+function __values(...)
+    return ...
+end
+
 function unpack(...)
     local all, first, last = ...
     if (last or getn(all)) - (first or 1) + 1 + select("#", ...) > STACK_SLOTS then
