@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use super::support::{cluster, connect, front, objects};
+use super::support::{cluster, connect, front, objects, shared_cluster};
 use crate::harness::await_that;
 
 #[test]
@@ -184,6 +184,24 @@ fn a_command_that_cannot_run_fails_alone() {
         "maximum allowed size (16777216 bytes)",
     );
     redis.refuses("GEOPOS places a", "Ramkeep does not support geospatial");
-    redis.refuses("CONFIG SET requirepass secret", "cannot change 'requirepass'");
     assert_eq!(redis.ask("WAIT 5 0"), ":2");
+}
+
+#[test]
+fn a_setting_is_refused_if_its_effect_would_be_missing() {
+    let (_cluster, address) = shared_cluster();
+    let mut redis = connect(&address);
+    for setting in [
+        "requirepass secret",
+        "proto-max-bulk-len 1048576",
+        "stream-node-max-entries 10",
+        "hash-max-anything 1",
+        "hash-max-listpack-entries many",
+        "timeout 60",
+    ] {
+        let (name, _) = setting.split_once(' ').unwrap();
+        redis.refuses(&format!("CONFIG SET {setting}"), &format!("cannot change '{name}'"));
+    }
+    let harmless = "CONFIG SET timeout 0 proto-max-bulk-len 67108864 list-max-listpack-size -2";
+    assert_eq!(redis.ask(harmless), "+OK");
 }

@@ -46,6 +46,26 @@ fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
 }
 
 #[test]
+fn the_setting_shows_what_is_sent_and_refuses_to_send_nothing() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let set = |redis: &mut Connection, letters: &str| {
+        let reply = redis.call(&["CONFIG", "SET", "notify-keyspace-events", letters]).to_string();
+        [reply, redis.call(&["CONFIG", "GET", "notify-keyspace-events"]).2.remove(1).1]
+    };
+    assert_eq!(set(&mut redis, "KEA"), ["+OK", "gxeKE"]);
+    assert_eq!(set(&mut redis, "E$lxm"), ["+OK", "xE"]);
+    for letters in ["E$", "Klshztdnm", "KE", "gxe", "A"] {
+        let [reply, shown] = set(&mut redis, letters);
+        assert!(
+            reply.contains("would send no event") && shown == "xE",
+            "{letters}: {reply}, {shown}"
+        );
+    }
+    assert_eq!(set(&mut redis, ""), ["+OK", ""]);
+}
+
+#[test]
 fn the_first_key_of_a_new_database_is_announced_however_soon_it_expires() {
     let (_cluster, address) = cluster();
     let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));

@@ -36,37 +36,49 @@ const SETTING_INTERVAL: Duration = Duration::from_secs(1);
 const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
 /// A front that stops gives up its events when it has published none for this long.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The letters of the setting, in the order in which Redis prints them. `A` stands for the first ten.
-const LETTERS: &[u8] = b"g$lshzxetdnKEm";
-const ALL_TYPES: u16 = (1 << 10) - 1;
+/// The letters of the setting that have an effect, in the order in which Redis prints them. The first three
+/// choose events, and the last two their channels.
+const LETTERS: &[u8] = b"gxeKE";
+/// The bits of the letters that choose events. `A` stands for all of them.
+const ALL_EVENTS: u8 = 0b111;
+/// The letters of Redis for events that are never sent.
+const UNSENT_LETTERS: &[u8] = b"$lshztdnm";
 
-/// The value of `notify-keyspace-events`.
+/// The value of `notify-keyspace-events`, as far as its events are sent. It has a bit for each of [`LETTERS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EventClasses(u16);
+pub struct EventClasses(u8);
 
 impl EventClasses {
-    /// Parses the letters of Redis.
+    /// Parses the letters of Redis, and drops those that send nothing.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
-        text.iter().try_fold(Self(0), |sum, letter| match letter {
-            b'A' => Some(Self(sum.0 | ALL_TYPES)),
-            _ => Some(Self(sum.0 | 1 << LETTERS.iter().position(|known| known == letter)?)),
-        })
+        let bits = text.iter().try_fold(0, |sum, letter| match letter {
+            b'A' => Some(sum | ALL_EVENTS),
+            _ if UNSENT_LETTERS.contains(letter) => Some(sum),
+            _ => Some(sum | Self::bit_of(*letter)?),
+        })?;
+        let has_events_and_channels = bits & ALL_EVENTS != 0 && bits & !ALL_EVENTS != 0;
+        Some(if has_events_and_channels { Self(bits) } else { Self::default() })
+    }
+
+    /// Whether any event is sent.
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        self.0 != 0
+    }
+
+    fn bit_of(letter: u8) -> Option<u8> {
+        LETTERS.iter().position(|known| *known == letter).map(|at| 1 << at)
     }
 
     fn has(self, letter: u8) -> bool {
-        self.0 != 0 && Self::parse(&[letter]).is_some_and(|class| self.0 & class.0 == class.0)
-    }
-
-    fn wants_departures(self) -> bool {
-        (self.has(b'K') || self.has(b'E')) && b"gxe".iter().any(|class| self.has(*class))
+        Self::bit_of(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 }
 
 impl fmt::Display for EventClasses {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let letters = if self.has(b'A') { b"AnKEm" } else { LETTERS };
-        letters
+        LETTERS
             .iter()
             .filter(|letter| self.has(**letter))
             .try_for_each(|letter| write!(formatter, "{}", char::from(*letter)))
@@ -155,7 +167,7 @@ impl Notifications {
     /// Masters keep keys only once they were asked for them. So a new database is asked before its first
     /// write, whose key may expire before the next round. That round reports an error.
     pub(super) async fn follow_new_table<H: FrontHost>(&self, db: u8, table: &HostTable<H>) {
-        if db < DATABASES && self.classes.get().wants_departures() {
+        if db < DATABASES && self.classes.get().is_on() {
             let _ = self.collect(db, table, vec![UsageOfMasters::ALL_HASHES]).await;
         }
     }
@@ -163,7 +175,7 @@ impl Notifications {
     /// Whether to take more keys from the masters. Half of the queue is kept for the events of commands.
     fn takes_departures(&self) -> bool {
         !self.is_stopping.get()
-            && self.classes.get().wants_departures()
+            && self.classes.get().is_on()
             && self.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2
     }
 
@@ -260,7 +272,7 @@ impl Notifications {
 
 async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
     loop {
-        if front.notifications.read_setting(&front.databases).await.wants_departures() {
+        if front.notifications.read_setting(&front.databases).await.is_on() {
             // A database that only other fronts have used is opened here. The next round retries.
             for db in 0..DATABASES {
                 let _ = front.databases.existing(db).await;
@@ -306,7 +318,7 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
 async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
     let notifications = &front.notifications;
     loop {
-        notifications.enabled.until(|| notifications.classes.get().wants_departures()).await;
+        notifications.enabled.until(|| notifications.classes.get().is_on()).await;
         for db in 0..DATABASES {
             let Some(table) = front.databases.known(db) else { continue };
             for (master, hashes) in table.hashes_by_master() {

@@ -14,8 +14,23 @@ use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
 use crate::protocol::Reply;
 use crate::protocol::numbers::integer;
 
-const INVALID_CLASS: &str = "CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - \
-                             Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+/// The settings that only tune how Redis lays out its memory. No command computes another result for them.
+const ENCODING_SETTINGS: [&str; 14] = [
+    "hash-max-listpack-entries",
+    "hash-max-listpack-value",
+    "hash-max-ziplist-entries",
+    "hash-max-ziplist-value",
+    "list-compress-depth",
+    "list-max-listpack-size",
+    "list-max-ziplist-size",
+    "set-max-intset-entries",
+    "set-max-listpack-entries",
+    "set-max-listpack-value",
+    "zset-max-listpack-entries",
+    "zset-max-listpack-value",
+    "zset-max-ziplist-entries",
+    "zset-max-ziplist-value",
+];
 
 /// The name of a policy in Redis.
 pub(super) fn policy_name(policy: EvictionPolicy) -> &'static str {
@@ -41,11 +56,20 @@ fn policy_of(name: &[u8]) -> CommandResult<EvictionPolicy> {
     }
 }
 
-/// Whether a setting only tunes Redis's internal encodings, which no reply shows.
-fn is_encoding_setting(name: &str) -> bool {
-    ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-", "stream-node-max-"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+/// The events that a value of `notify-keyspace-events` asks for. Only the empty value may send none.
+fn events_of(letters: &[u8]) -> CommandResult<EventClasses> {
+    let why = match EventClasses::parse(letters) {
+        Some(classes) if classes.is_on() || letters.is_empty() => return Ok(classes),
+        Some(_) => {
+            "This value would send no event. Ramkeep sends only del (g), expired (x) and evicted (e); \
+             use one of them with K or E, or the empty value for none."
+        }
+        None => "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",
+    };
+    Err(format!(
+        "CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - {why}"
+    )
+    .into())
 }
 
 impl RespSession<'_> {
@@ -102,21 +126,19 @@ impl RespSession<'_> {
             let refusal = format!("CONFIG SET failed: Ramkeep cannot change '{name}'");
             match name.as_str() {
                 "maxmemory-policy" if self.user().is_operator() => policy = Some(policy_of(value)?),
-                _ if holds || is_encoding_setting(&name) => {}
+                _ if holds => {}
                 "maxmemory-policy" => {
                     return Err(Stop::Error(
                         "NOPERM only operators may change maxmemory-policy; see `ramkeep table evict`"
                             .to_owned(),
                     ));
                 }
-                "notify-keyspace-events" => {
-                    events = Some(EventClasses::parse(value).ok_or(INVALID_CLASS)?);
-                }
+                "notify-keyspace-events" => events = Some(events_of(value)?),
                 "maxmemory" => {
                     let table = table_name(self.db);
                     return Err(format!("{refusal}; use `ramkeep table quota {table} SIZE`").into());
                 }
-                "proto-max-bulk-len" if is_request_size(value) => {}
+                name if ENCODING_SETTINGS.contains(&name) && integer(value).is_some() => {}
                 _ => return Err(refusal.into()),
             }
         }
@@ -155,9 +177,4 @@ impl RespSession<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether requests of this size are accepted.
-fn is_request_size(text: &[u8]) -> bool {
-    integer(text).is_some_and(|bytes| (1..=MAX_REQUEST as i64).contains(&bytes))
 }
