@@ -7,7 +7,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish};
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
-use ramkeep_resp::shell::copy::{Copied, CopyOptions, RedisSource, SourceTls};
+use ramkeep_resp::shell::copy::{Copied, CopyOmissions, CopyOptions, RedisSource, SourceTls};
 use ramkeep_resp::shell::{Front, FrontSettings};
 use serde_json::json;
 
@@ -36,6 +36,23 @@ pub(super) struct CopyArgs {
     source_key: Option<PathBuf>,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+fn warn_of(omissions: &CopyOmissions, output: Printer) {
+    for why in &omissions.left_behind {
+        output.warn("left_behind", why);
+    }
+    if let count @ 1.. = omissions.evicted_by_source {
+        let why = format!("Redis has evicted {count} keys during the copy, which may lack them");
+        output.warn("evicted", &why);
+    }
+    if let count @ 1.. = omissions.evicted_by_cluster {
+        let why = format!(
+            "the cluster has evicted {count} keys of these databases during the copy; to keep all, raise their \
+             `ramkeep table quota` or add memory, and run the copy again"
+        );
+        output.warn("evicted", &why);
+    }
 }
 
 impl CopyArgs {
@@ -82,17 +99,19 @@ impl CopyArgs {
         drop(bar);
         let [copied, kept, failed] = counts;
         let seconds = began.elapsed().as_secs_f64();
-        ended.map_err(|why| {
+        let omissions = ended.map_err(|why| {
             Failure::new(why).because(format_args!(
                 "{copied} keys were copied; mend that, and run the copy again"
             ))
         })?;
+        warn_of(&omissions, output);
+        let evicted = omissions.evicted_by_source + omissions.evicted_by_cluster;
         let text = format!(
-            "{copied} keys copied in {seconds:.2} s; {kept} were there and are kept, {failed} failed"
+            "{copied} keys copied in {seconds:.2} s; {kept} were there and are kept, {failed} failed, {evicted} were evicted"
         );
         output.line(
             text,
-            &json!({ "copied": copied, "kept": kept, "failed": failed, "seconds": seconds }),
+            &json!({ "copied": copied, "kept": kept, "failed": failed, "evicted": evicted, "seconds": seconds }),
         )?;
         match failed {
             0 => Ok(()),

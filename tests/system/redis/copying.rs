@@ -4,7 +4,7 @@ use std::io::BufReader;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ramkeep_cluster::RedisPlan;
 use serde_json::Value;
@@ -77,6 +77,143 @@ fn counts(cluster: &Cluster, arguments: &[&str]) -> ([u64; 3], String) {
     let counts = ["copied", "kept", "failed"].map(|name| report[name].as_u64().unwrap());
     assert_eq!(done.code(), if counts[2] == 0 { 0 } else { 5 }, "{done:?}");
     (counts, done.stderr())
+}
+
+/// The command that a message advises in backticks, and that begins with `start`.
+#[track_caller]
+fn advice(message: &str, start: &str) -> String {
+    let mut quoted = message.split('`').skip(1).step_by(2);
+    quoted.find(|command| command.starts_with(start)).expect(message).to_owned()
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_redis_that_still_loads_is_refused() {
+    let (cluster, _) = cluster();
+    let folder = tempfile::tempdir().unwrap();
+    let files = format!("--dir {} --rdbcompression no", folder.path().display());
+    let (saver, source) = redis(&Vec::from_iter(files.split(' ')));
+    connect(&source).eval("for at = 1, 100 do redis.call('SET', at, string.rep('v', 2000)) end");
+    assert_eq!(connect(&source).ask("SAVE"), "+OK");
+    drop(saver);
+    let slow =
+        format!("{files} --key-load-delay 400000 --loading-process-events-interval-bytes 1024");
+    for (flags, why) in
+        [(&[][..], "is still loading"), (&["--rename-command", "INFO", ""], "LOADING")]
+    {
+        let (_loader, source) = redis(&[&Vec::from_iter(slow.split(' ')), flags].concat());
+        for path in ["", "/0"] {
+            cluster
+                .run(&["resp", "copy", &format!("redis://{source}{path}")])
+                .assert_failed(5, why);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_replica_is_copied_only_while_it_is_in_sync() {
+    let (cluster, _) = cluster();
+    let (first, master) = redis(&["--requirepass", "secret"]);
+    connect(&master).ask("AUTH secret; SET a 1");
+    let (host, port) = master.split_once(':').unwrap();
+    let (_second, replica) = redis(&["--replicaof", host, port]);
+    let mut theirs = connect(&replica);
+    theirs.ask("ACL SETUSER reader on >secret ~* +@read");
+    let url = format!("redis://{replica}");
+    let reader = format!("redis://reader:secret@{replica}/0");
+    let copy = |url: &str| cluster.run(&["resp", "copy", url]);
+    copy(&url).assert_failed(
+        5,
+        &format!("not in sync with its master; copy from that master at {master}"),
+    );
+    copy(&reader).assert_failed(5, "as a user who may run INFO");
+
+    theirs.ask("CONFIG SET masterauth secret; ACL SETUSER reader +info");
+    await_that("it has synced", || theirs.ask("INFO").contains("master_link_status:up"));
+    assert_eq!(counts(&cluster, &[&reader]).0, [1, 0, 0]);
+
+    drop(first);
+    await_that("it has lost its master", || theirs.ask("INFO").contains("master_link_status:down"));
+    assert_eq!(theirs.ask(&advice(&copy(&url).stderr(), "REPLICAOF")), "+OK");
+    assert_eq!(counts(&cluster, &[&url]).0, [0, 1, 0]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_copy_names_what_it_leaves_behind_and_its_advice_works() {
+    let (cluster, address) = cluster();
+    let (_redis, source) = redis(&[]);
+    let [mut ours, mut theirs] = [&address, &source].map(|address| connect(address));
+    let url = format!("redis://{source}");
+    theirs.ask("SELECT 3; SET a 1");
+    let (found, warnings) = counts(&cluster, &[&url]);
+    assert!(found == [1, 0, 0] && !warnings.contains("left_behind"), "{found:?}: {warnings}");
+
+    theirs.ask(
+        "CONFIG SET maxmemory 100000000 maxmemory-policy volatile-ttl notify-keyspace-events Elx",
+    );
+    theirs.ask("ACL SETUSER billing on");
+    theirs.call(&[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=shop\nredis.register_function('buy', function() end)",
+    ]);
+    let (_, warnings) = counts(&cluster, &[&url]);
+    for named in
+        ["policy volatile-ttl", "functions are not copied: shop;", "users are not copied: billing;"]
+    {
+        assert!(warnings.contains(named), "{warnings}");
+    }
+    for command in ["CONFIG SET maxmemory-policy", "CONFIG SET notify-keyspace-events"] {
+        assert_eq!(ours.ask(&advice(&warnings, command)), "+OK");
+    }
+    cluster.json(&Vec::from_iter(advice(&warnings, "ramkeep table quota").split(' ').skip(1)));
+    let settings = "[maxmemory 100000000 maxmemory-policy volatile-lru notify-keyspace-events xE]";
+    ours.ask("SELECT 3");
+    await_that("the front has the settings", || {
+        ours.ask("CONFIG GET maxmemory* notify*") == settings
+    });
+}
+
+/// A Redis with 128 keys of 10 kB, which evicts seven keys between any two `INFO`s.
+fn evicting_redis(request: &[&str]) -> Vec<u8> {
+    static EVICTED: AtomicU64 = AtomicU64::new(1_000);
+    let bulk = |text: String| format!("${}\r\n{text}\r\n", text.len()).into();
+    match request {
+        ["INFO"] => {
+            let evicted = EVICTED.fetch_add(7, Ordering::Relaxed);
+            bulk(format!("role:master\r\nevicted_keys:{evicted}\r\n# Keyspace\r\ndb0:keys=128\r\n"))
+        }
+        ["SCAN", ..] => {
+            let keys = Vec::from_iter((0..128).map(|key| key.to_string()));
+            [b"*2\r\n$1\r\n0\r\n".into(), encode(&keys)].concat()
+        }
+        ["TYPE", _] => b"+string\r\n".into(),
+        ["PTTL", _] => b":-1\r\n".into(),
+        ["GET", _] => bulk("v".repeat(10_000)),
+        _ => b"-ERR unknown command\r\n".into(),
+    }
+}
+
+#[test]
+fn a_copy_counts_the_keys_that_either_side_evicts_meanwhile() {
+    let (cluster, address) = cluster();
+    let url = mock(evicting_redis);
+    cluster.json(&["table", "create", "db0"]);
+    cluster.json(&["table", "evict", "db0", "all"]);
+    cluster.json(&["table", "quota", "db0", "500KiB"]);
+    let done = cluster.run(&["resp", "copy", &url, "--json"]);
+    let evicted = done.json()["evicted"].as_u64().unwrap() - 7;
+    assert!((1..128).contains(&evicted), "{done:?}");
+    for warning in ["Redis has evicted 7 keys", &format!("the cluster has evicted {evicted} keys")]
+    {
+        assert!(done.stderr().contains(warning), "{done:?}");
+    }
+
+    cluster.json(&["table", "quota", "db0", "none"]);
+    assert_eq!(cluster.json(&["resp", "copy", &url])["evicted"], 7);
+    assert_eq!(connect(&address).ask("DBSIZE"), ":128");
 }
 
 /// Serves the replies of `answer` on loopback, and returns its URL.
@@ -159,7 +296,7 @@ fn databases_are_found_without_info_and_chosen_by_the_url() {
     theirs.ask("SET a 0; SELECT 2; SET a 2; SELECT 15; HSET a b 15; SELECT 18; SET a 18");
     let url = format!("redis://{source}");
     let copy = |url: &str| cluster.run(&["resp", "copy", url]);
-    copy(&url).assert_failed(5, "keys in database 18");
+    let swap = advice(&copy(&url).stderr(), "SWAPDB");
     copy(&format!("{url}/1?db=2")).assert_failed(2, "two databases");
     copy(&format!("{url}?db=two")).assert_failed(2, "must be 0 to 15");
     let (found, warnings) = counts(&cluster, &[&format!("{url}?timeout=5&db=2")]);
@@ -167,9 +304,15 @@ fn databases_are_found_without_info_and_chosen_by_the_url() {
     assert!(warnings.contains("parameters are ignored"), "{warnings}");
     assert_eq!(ours.ask("GET a; SELECT 2; GET a"), "nil; +OK; 2");
 
-    theirs.ask("DEL a; ACL SETUSER reader on >secret ~* +@read");
-    assert_eq!(counts(&cluster, &[&url]).0, [2, 1, 0]);
-    assert_eq!(ours.ask("SELECT 15; HGET a b"), "+OK; 15");
+    theirs.ask("SELECT 15; MOVE a 14; ACL SETUSER reader on >secret ~* +@read");
+    assert_eq!(theirs.ask(&swap), "+OK");
+    let (found, warnings) = counts(&cluster, &[&url]);
+    assert_eq!(found, [3, 1, 0]);
+    assert!(
+        warnings.contains("the source refuses INFO, so the copy cannot name all"),
+        "{warnings}"
+    );
+    assert_eq!(ours.ask("SELECT 14; HGET a b; SELECT 15; GET a"), "+OK; 15; +OK; 18");
     let reader = format!("{url}?username=reader&password=secret");
     copy(&reader).assert_failed(5, "name the database in the URL");
     assert_eq!(counts(&cluster, &[&format!("{reader}&db=0")]).0, [0, 1, 0]);
@@ -218,9 +361,15 @@ fn a_redis_cluster_is_copied_from_all_its_masters() {
     connect(&one).ask("ACL SETUSER reader on >secret ~* +@read");
     let limited = cluster.run(&["resp", "copy", &format!("redis://reader:secret@{one}/0")]);
     limited.assert_failed(5, "refuses to name the others");
+    let alone = [&format!("redis://reader:secret@{one}/0"), "--only-this-node"];
+    assert_eq!(counts(&cluster, &alone).0, [0, 1, 0]);
     drop(second);
+    connect(&one).ask("CONFIG SET cluster-node-timeout 100");
+    await_that("the cluster is down", || connect(&one).ask("HLEN b").contains("CLUSTERDOWN"));
     let partial = cluster.run(&["resp", "copy", &url]);
     partial.assert_failed(5, &format!("cannot connect to {other}"));
+    assert_eq!(connect(&one).ask(&advice(&partial.stderr(), "CONFIG SET")), "+OK");
+    assert_eq!(counts(&cluster, &[&url, "--only-this-node", "--replace"]).0, [1, 0, 0]);
     drop(first);
 }
 

@@ -5,6 +5,8 @@
 //!    gets its name at the end. So a copy that fails leaves nothing behind for long.
 //! 2. No field loses its time to live unless the operator asks for that.
 
+mod node_info;
+mod omissions;
 mod reading;
 mod source;
 mod source_url;
@@ -12,8 +14,11 @@ mod streams;
 mod survey;
 mod tls;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
+pub use self::omissions::CopyOmissions;
 use self::reading::{
     BATCH_SIZE, CopyCommands, FieldTimes, SourceKey, field_deadlines, field_ttl_request, time_left,
 };
@@ -126,6 +131,7 @@ fn fill_jobs(
 impl Front {
     /// Copies the databases of a Redis, and reports each key to `on_result`. A key may be reported
     /// twice if Redis shrinks meanwhile. One that expires or is removed first is not reported.
+    /// Returns what the cluster lacks, apart from the keys that have failed.
     ///
     /// # Errors
     /// If Redis or the cluster fails. The results reported so far are valid.
@@ -134,8 +140,12 @@ impl Front {
         source: &RedisSource,
         options: CopyOptions,
         on_result: &mut dyn FnMut(u8, &[u8], Copied),
-    ) -> Result<(), String> {
-        for node in survey(source).await? {
+    ) -> Result<CopyOmissions, String> {
+        let nodes = survey(source).await?;
+        let databases = BTreeSet::from_iter(nodes.iter().flat_map(|node| node.databases.clone()));
+        let evicted_before = self.evicted_keys(&databases).await?;
+        let mut omissions = CopyOmissions::default();
+        for node in nodes {
             let mut link = node.source.connect().await?;
             let checks_fields = !options.persists_fields && has_expiring_fields(&mut link).await?;
             let mut copier = Copier {
@@ -147,11 +157,16 @@ impl Front {
                 scratch: String::new(),
                 on_result: &mut *on_result,
             };
-            for db in node.databases {
-                copier.copy_database(db).await?;
+            for db in &node.databases {
+                copier.copy_database(*db).await?;
             }
+            let first_filled =
+                databases.iter().find(|db| self.core.databases.known(**db).is_some());
+            omissions.add_node(&mut copier.link, &node.info, first_filled.copied()).await?;
         }
-        Ok(())
+        let evicted = self.evicted_keys(&databases).await?;
+        omissions.evicted_by_cluster = evicted.saturating_sub(evicted_before);
+        Ok(omissions)
     }
 }
 

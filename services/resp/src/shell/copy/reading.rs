@@ -85,6 +85,13 @@ pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     }
 }
 
+/// The value of a field in a reply that lists names and values.
+pub(super) fn field(fields: &Reply, name: &'static str) -> Option<Bytes> {
+    let Reply::Array(all) = fields else { return None };
+    let [_, value] = all.as_chunks().0.iter().find(|[known, _]| *known == name.into())?;
+    words(value.clone()).ok()?.pop()
+}
+
 /// Builds the `HPTTL` request for these field-value pairs of a hash.
 pub(super) fn field_ttl_request(key: &Bytes, pairs: &[Bytes]) -> Request {
     let mut query = request("HPTTL", [key]);

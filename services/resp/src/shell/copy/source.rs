@@ -83,6 +83,35 @@ impl RedisLink {
         }
     }
 
+    /// Asks for something that a source may lack or forbid, and returns its reply or its error.
+    ///
+    /// # Errors
+    /// If the source answers no such question at present. That must not pass for a missing feature.
+    pub(super) async fn inquire(&mut self, command: &str) -> Result<Result<Reply, String>, String> {
+        match self.reply_to(request(command, [])).await? {
+            Reply::Error(why)
+                if ["BUSY ", "LOADING ", "MASTERDOWN ", "NOAUTH "]
+                    .iter()
+                    .any(|code| why.starts_with(code)) =>
+            {
+                Err(format!("Redis refuses {command}: {why}"))
+            }
+            Reply::Error(why) => Ok(Err(why)),
+            reply => Ok(Ok(reply)),
+        }
+    }
+
+    /// Like [`Self::inquire`], for a reply that is a text.
+    pub(super) async fn text_of(
+        &mut self,
+        command: &str,
+    ) -> Result<Result<String, String>, String> {
+        Ok(self.inquire(command).await?.map(|reply| match reply {
+            Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
+            _ => String::new(),
+        }))
+    }
+
     pub(super) async fn reply_to(&mut self, request: Request) -> Result<Reply, String> {
         Ok(self.pipeline(&[request]).await?.remove(0))
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::reading::{BATCH_SIZE, unexpected, words};
+use super::reading::{BATCH_SIZE, field, unexpected, words};
 use super::source::request;
 use super::{Copier, CopySkipReason, PIECE_BYTES, SCRATCH_TTL, stall_error};
 use crate::protocol::{Reply, Request};
@@ -27,14 +27,7 @@ struct StreamCopy<'c, 'a> {
     has_begun: bool,
 }
 
-/// The value of a field of `XINFO`, if this Redis has it.
-fn field(fields: &Reply, name: &'static str) -> Option<Bytes> {
-    let Reply::Array(all) = fields else { return None };
-    let [_, value] = all.as_chunks().0.iter().find(|[known, _]| *known == name.into())?;
-    words(value.clone()).ok()?.pop()
-}
-
-/// An option with the value of such a field.
+/// An option with the value of a field of `XINFO`, if this Redis has that field.
 fn option(option: &'static str, value: Option<Bytes>) -> impl Iterator<Item = Bytes> {
     value.into_iter().flat_map(move |value| [option.into(), value])
 }

@@ -2,12 +2,14 @@
 //!
 //! # Invariants
 //! 1. Keys that a copy cannot reach are an error or a warning, never a success with fewer keys.
-//! 2. `INFO` only saves requests. A source may refuse it.
+//! 2. A source may refuse `INFO`. Only a replica must answer it, to show that it has its master's data.
 
 use bytes::Bytes;
 
-use super::reading::words;
+use super::node_info::NodeInfo;
+use super::reading::field;
 use super::source::{RedisLink, RedisSource, request};
+use crate::commands::excerpt;
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
 
@@ -18,16 +20,21 @@ const MAX_PROBED_DATABASES: u32 = 65_536;
 pub(super) struct SourceNode {
     pub(super) source: RedisSource,
     pub(super) databases: Vec<u8>,
+    /// Its state before the copy.
+    pub(super) info: NodeInfo,
 }
 
 /// Discovers the nodes of a source, and connects to each, so that few copies fail halfway.
 pub(super) async fn survey(source: &RedisSource) -> Result<Vec<SourceNode>, String> {
     let mut link = source.connect().await?;
-    let info = link.text_of("INFO").await?.unwrap_or_default();
-    if info.contains("ramkeep_version:") {
-        return Err("the source is a front of Ramkeep; take a snapshot of its cluster".to_owned());
+    let info = NodeInfo::read(&mut link).await?;
+    if info.field("ramkeep_version").is_some() {
+        return Err("the source is a front of Ramkeep; run `ramkeep snapshot create DIR` on its cluster, and \
+                    `ramkeep snapshot restore DIR` on this one".to_owned());
     }
     refuse_a_sentinel(&mut link, &info).await?;
+    // The list of databases is incomplete too, until the source has all its data.
+    info.check_loaded()?;
     let databases = match source.db {
         Some(db) => vec![db],
         None => databases(&mut link, &info).await?,
@@ -37,56 +44,52 @@ pub(super) async fn survey(source: &RedisSource) -> Result<Vec<SourceNode>, Stri
     } else {
         masters(&mut link, source, &info).await?
     };
-    let node = |source| SourceNode { source, databases: databases.clone() };
-    Ok(sources.into_iter().map(node).collect())
-}
-
-impl RedisLink {
-    /// The text of a reply, or the error that Redis gives instead.
-    async fn text_of(&mut self, command: &str) -> Result<Result<String, String>, String> {
-        Ok(match self.reply_to(request(command, [])).await? {
-            Reply::Error(why) => Err(why),
-            Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
-            _ => Ok(String::new()),
-        })
+    drop(link);
+    let mut nodes = Vec::new();
+    for source in sources {
+        let mut link = source.connect().await?;
+        let info = NodeInfo::read(&mut link).await?;
+        info.check_loaded()?;
+        info.check_synced(&mut link).await?;
+        nodes.push(SourceNode { source, databases: databases.clone(), info });
     }
+    Ok(nodes)
 }
 
 /// Fails for a Sentinel: it has no keys, and its masters may need other credentials.
-async fn refuse_a_sentinel(link: &mut RedisLink, info: &str) -> Result<(), String> {
+async fn refuse_a_sentinel(link: &mut RedisLink, info: &NodeInfo) -> Result<(), String> {
     let masters = match link.reply_to(request("SENTINEL MASTERS", [])).await? {
         Reply::Array(masters) => masters,
-        _ if info.contains("_mode:sentinel") => Vec::new(),
+        _ if info.text.contains("_mode:sentinel") => Vec::new(),
         _ => return Ok(()),
     };
     let mut why = "the source is a Sentinel, which has no keys; copy from its master".to_owned();
     for master in masters {
-        let fields = words(master)?;
-        let field = |name: &str| {
-            let pair = fields.as_chunks::<2>().0.iter().find(|pair| pair[0] == name);
-            String::from_utf8_lossy(pair.map_or(&b"?"[..], |pair| &pair[1]))
-        };
-        why += &format!("; {} is at {}:{}", field("name"), field("ip"), field("port"));
+        let [name, ip, port] =
+            ["name", "ip", "port"].map(|name| excerpt(&field(&master, name).unwrap_or_default()));
+        why += &format!("; {name} is at {ip}:{port}");
     }
     Err(why)
 }
 
 /// The databases that may have keys.
-async fn databases(link: &mut RedisLink, info: &str) -> Result<Vec<u8>, String> {
+async fn databases(link: &mut RedisLink, info: &NodeInfo) -> Result<Vec<u8>, String> {
     // Each node of a cluster lists only its own databases.
-    let is_listed = info.contains("# Keyspace") && !info.contains("cluster_enabled:1");
+    let is_listed = info.text.contains("# Keyspace") && !info.is_of_cluster();
     let number = |line: &str| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok();
     let all = if is_listed {
-        info.lines().filter_map(number).collect()
+        info.text.lines().filter_map(number).collect()
     } else {
         probe_databases(link).await?
     };
     let fitting = |db: u32| {
         let fitting = u8::try_from(db).ok().filter(|db| *db < DATABASES);
         fitting.ok_or_else(|| {
+            let last = DATABASES - 1;
             format!(
-                "Redis has keys in database {db}, and Ramkeep has {DATABASES} databases; name one \
-                 in the URL"
+                "Redis has keys in database {db}, and Ramkeep has only the databases 0 to {last}; swap it with \
+                 an empty one of those, as in `SWAPDB {db} {last}`, or copy the others one by one, as in \
+                 redis://HOST/0"
             )
         })
     };
@@ -122,7 +125,7 @@ async fn probe_databases(link: &mut RedisLink) -> Result<Vec<u32>, String> {
 async fn masters(
     link: &mut RedisLink,
     source: &RedisSource,
-    info: &str,
+    info: &NodeInfo,
 ) -> Result<Vec<RedisSource>, String> {
     const ALONE: &str = "copy each master with --only-this-node";
     let nodes = match link.text_of("CLUSTER NODES").await? {
@@ -137,23 +140,26 @@ async fn masters(
     };
     let masters = Vec::from_iter(nodes.lines().filter_map(|line| master(line, source)));
     if masters.is_empty() {
-        return Err(format!(
-            "the source is a node of a Redis Cluster in which no master has slots; {ALONE}"
-        ));
+        return Err("the source is a node of a Redis Cluster in which no master has slots, so it serves no keys; \
+                    give the URL of a cluster that works".to_owned());
     }
     for master in &masters {
-        let failed =
-            |why| format!("a master of the Redis Cluster fails: {why}; mend that, or {ALONE}");
+        let failed = |why| {
+            format!(
+                "a master of the Redis Cluster fails: {why}; mend that, or send the others `CONFIG SET \
+                 cluster-allow-reads-when-down yes` and {ALONE}"
+            )
+        };
         master.connect().await.map_err(failed)?;
     }
     Ok(masters)
 }
 
 /// Detects a Redis Cluster node. Only such a node refuses to read keys of two slots at once.
-async fn is_cluster(link: &mut RedisLink, info: &str) -> Result<bool, String> {
+async fn is_cluster(link: &mut RedisLink, info: &NodeInfo) -> Result<bool, String> {
     let refusal = link.text_of("EXISTS a b").await?.err().unwrap_or_default();
     let has_slots = ["CROSSSLOT", "MOVED", "CLUSTERDOWN"].map(|word| refusal.starts_with(word));
-    Ok(info.contains("cluster_enabled:1") || has_slots.contains(&true))
+    Ok(info.is_of_cluster() || has_slots.contains(&true))
 }
 
 /// The node in a line of `CLUSTER NODES`, if it is a master with slots:
