@@ -16,7 +16,6 @@ mod min_replicas;
 mod moves;
 mod objects;
 mod placement;
-mod process_tree;
 mod quota;
 mod recovery;
 mod replace;

@@ -20,6 +20,8 @@
 //!   `--deadline` to release it. With `--timeout` or after a signal, it waits 2 s. Whenever the
 //!   lock may stay taken, it warns with `lock_not_released`.
 
+mod process_tree;
+
 use std::ffi::OsString;
 use std::process::Command;
 use std::time::Duration;
@@ -36,7 +38,7 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::objects::{ObjectArgs, OpenedKey};
-use super::process_tree::ProcessTree;
+use process_tree::ProcessTree;
 
 /// The variable in which the command gets its token.
 pub(crate) const TOKEN_VARIABLE: &str = "RAMKEEP_FENCING_TOKEN";
