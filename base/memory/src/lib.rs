@@ -2,10 +2,11 @@
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! Four kinds of memory, each behind an API that safe code cannot misuse:
+//! Five kinds of memory, each behind an API that safe code cannot misuse:
 //! - [`SegmentMemory`]: equal slots that are appended to by one owner and read by anyone who holds
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.
 //! - [`AtomicArray`]: a reservation of atomic words that costs memory only where it is touched.
+//! - [`PageBuffer`]: a small buffer that gives its pages back as soon as it shrinks.
 //! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never
 //!   overlap. A [`Loan`] lets other threads copy a part of a region.
 //! - [`Rings`]: a stream of bytes each way between two processes that do not trust each other.
@@ -16,6 +17,7 @@
 //! 3. Every block of unsafe code names the fact that makes it sound and who upholds it.
 
 mod array;
+mod buffer;
 mod copy;
 mod doorbell;
 #[cfg_attr(loom, path = "epoch_model.rs")]
@@ -36,6 +38,7 @@ mod sync;
 mod write_activity;
 
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
+pub use buffer::PageBuffer;
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
 pub use fork::{count_forks, fork_generation, run_forked};

@@ -24,10 +24,19 @@ pub(crate) struct Mapping {
 impl Mapping {
     /// Reserves `len` bytes of address space (at least one page), in huge pages if they suit.
     pub(crate) fn reserve(len: usize) -> io::Result<Self> {
+        Self::new(len, pages::wants_huge_pages())
+    }
+
+    /// The same without huge pages, for memory that is touched sparsely.
+    pub(crate) fn reserve_small_pages(len: usize) -> io::Result<Self> {
+        Self::new(len, false)
+    }
+
+    fn new(len: usize, wants_huge_pages: bool) -> io::Result<Self> {
         let map = MmapOptions::new().len(len.max(1)).no_reserve_swap().map_anon()?;
         // Only a hint: a system without transparent huge pages refuses it and works as well.
         #[cfg(target_os = "linux")]
-        let _refused = map.advise(match pages::wants_huge_pages() {
+        let _refused = map.advise(match wants_huge_pages {
             true => memmap2::Advice::HugePage,
             false => memmap2::Advice::NoHugePage,
         });

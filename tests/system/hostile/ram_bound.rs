@@ -3,9 +3,11 @@
 //! `RAM_BOUND_MIB=2048` runs this with larger servers, and with the optimised binary.
 
 mod front;
+mod indexes;
 
 use std::io::Write;
-use std::process::{Child, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
@@ -52,32 +54,43 @@ struct LimitedCluster {
     clients: u32,
 }
 
+fn member_command(binary: &Binary, line: &str, directory: &Path) -> Command {
+    let mut command = binary.command();
+    command.args(line.split(' ')).args(["--json", "--listen=127.0.0.1:0", "--data"]).arg(directory);
+    command
+}
+
+fn start_member(command: &mut Command) -> Apart {
+    let process = Supervised::start(command).unwrap();
+    Apart { member: Member::read(&process.line().unwrap().parse().unwrap()), process }
+}
+
 impl LimitedCluster {
-    fn start(is_optimised: bool, memory: u64, bound: u64) -> Self {
+    /// A cluster without servers, whose coordinator gets `flags`.
+    fn start(flags: &[&str]) -> Self {
+        let is_optimised = chosen_memory().is_some();
         let binary = if is_optimised { release_binary() } else { binary() };
         let clients = if is_optimised { CLIENTS } else { UNOPTIMISED_CLIENTS };
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let command = |line: &str, name: &str| {
-            let mut command = binary.command();
-            command.args(line.split(' ')).args(["--json", "--listen=127.0.0.1:0", "--data"]);
-            command.arg(data.path().join(name));
-            command
-        };
-        let start = |mut command| {
-            let process = Supervised::start(&mut command).unwrap();
-            Apart { member: Member::read(&process.line().unwrap().parse().unwrap()), process }
-        };
-        let coordinator = start(command("coordinator --new-cluster", "coordinator"));
-        let address = &coordinator.member.address;
-        let line = format!(
-            "server --coordinators {address} --memory {memory} --replica-memory {}",
-            replica_memory(memory)
+        let directory = data.path().join("coordinator");
+        let coordinator = start_member(
+            member_command(&binary, "coordinator --new-cluster", &directory).args(flags),
         );
-        let cgroups = Vec::from_iter((0..SERVERS).map(|_| Cgroup::new(bound)));
-        let servers = cgroups.iter().enumerate();
-        let servers =
-            servers.map(|(at, it)| start(it.run(&command(&line, &at.to_string())))).collect();
-        Self { servers, coordinator, cgroups, data, binary, clients }
+        Self { servers: Vec::new(), coordinator, cgroups: Vec::new(), data, binary, clients }
+    }
+
+    /// Starts a server in a cgroup that allows just its bound.
+    fn add_server(&mut self) {
+        let address = &self.coordinator.member.address;
+        let line = format!(
+            "server --coordinators {address} --memory {} --replica-memory {}",
+            memory(),
+            replica_memory(memory())
+        );
+        let directory = self.data.path().join(self.servers.len().to_string());
+        let command = member_command(&self.binary, &line, &directory);
+        let cgroup = self.cgroups.push_mut(Cgroup::new(server_bound()));
+        self.servers.push(start_member(&mut cgroup.run(&command)));
     }
 
     fn spawn(&self, line: &str) -> Child {
@@ -169,6 +182,31 @@ fn replica_memory(memory: u64) -> u64 {
     memory / 8 * 9 + 16 * MIB
 }
 
+/// The `--memory` that `RAM_BOUND_MIB` asks for.
+fn chosen_memory() -> Option<u64> {
+    std::env::var("RAM_BOUND_MIB").ok().map(|it| it.parse::<u64>().unwrap() * MIB)
+}
+
+/// The `--memory` of each server.
+fn memory() -> u64 {
+    chosen_memory().unwrap_or(128 * MIB)
+}
+
+/// The bound of a server of a [`LimitedCluster`].
+fn server_bound() -> u64 {
+    let memory = memory();
+    let settings = ServerRam {
+        memory,
+        segment_size: 2 * MIB,
+        frames: default_frames(memory, 2 * MIB),
+        frames_place: FramesPlace::Disk(Some(replica_memory(memory))),
+        workers: 1,
+        listeners: 1,
+        has_tls: false,
+    };
+    settings.bound().next_multiple_of(MIB)
+}
+
 fn value_of(key: u64) -> Vec<u8> {
     key.to_le_bytes().repeat(1_000)
 }
@@ -216,26 +254,16 @@ fn the_manual_and_the_manifests_have_the_bound() {
 #[test]
 #[ignore = "needs root, for cgroups that limit memory"]
 fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
-    let chosen = std::env::var("RAM_BOUND_MIB").ok().map(|it| it.parse::<u64>().unwrap());
-    let memory = chosen.unwrap_or(128) * MIB;
-    let settings = ServerRam {
-        memory,
-        segment_size: 2 * MIB,
-        frames: default_frames(memory, 2 * MIB),
-        frames_place: FramesPlace::Disk(Some(replica_memory(memory))),
-        workers: 1,
-        listeners: 1,
-        has_tls: false,
-    };
-    let bound = settings.bound().next_multiple_of(MIB);
+    let bound = server_bound();
     ramkeep_command_runtime::machine::raise_file_limit().unwrap();
-    let cluster = LimitedCluster::start(chosen.is_some(), memory, bound);
+    let mut cluster = LimitedCluster::start(&[]);
+    (0..SERVERS).for_each(|_| cluster.add_server());
     cluster.json(&format!("status --wait-whole --servers {SERVERS}"));
     let doctor = cluster.spawn("doctor").wait_with_output().unwrap();
     assert!(!CommandOutput(doctor).stdout().contains("the cgroup allows"));
 
     // Two tables fill the masters to about half.
-    let keys = (memory - 16 * MIB) * 7 / 8 / 8_000;
+    let keys = (memory() - 16 * MIB) * 7 / 8 / 8_000;
     let client = BlockingClient::connect([&cluster.coordinator.member.address]).unwrap();
     let client = client.with_deadline(Duration::from_secs(60));
     let kept = client.create_spread_table("kept").unwrap();

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kernel::with_each_page_size;
 use ramkeep_memory::{
-    AtomicArray, CacheLine, NARROW_BYTES, RING_BYTES, Rings, SegmentMemory, SharedFile,
+    AtomicArray, CacheLine, NARROW_BYTES, PageBuffer, RING_BYTES, Rings, SegmentMemory, SharedFile,
     WORDS_PER_LINE, reserve_huge,
 };
 
@@ -51,6 +51,28 @@ fn released_lines_are_zero_and_their_neighbours_untouched() {
                 assert!(zeroed.map(|(at, _)| at).eq(released), "{start}..{end}");
             }
         }
+    });
+}
+
+#[test]
+fn a_buffer_that_shrinks_or_is_dropped_gives_back_its_own_pages_only() {
+    with_each_page_size(|page| {
+        let [mut shrunk, dropped, kept] = [1, 2, 3].map(|byte| {
+            let mut buffer = PageBuffer::default();
+            buffer.resize(PageBuffer::MAX_LEN);
+            buffer.fill(byte);
+            buffer
+        });
+        let resident = || {
+            let field = mapping_field(kept.as_ptr().addr(), "Rss:");
+            field.trim_end_matches(" kB").parse::<usize>().unwrap() << 10
+        };
+        let full = resident();
+        shrunk.resize(page - 1);
+        assert_eq!(full - resident(), PageBuffer::MAX_LEN - page);
+        drop(dropped);
+        assert_eq!(full - resident(), 2 * PageBuffer::MAX_LEN - page);
+        assert!(shrunk.iter().all(|byte| *byte == 1) && kept.iter().all(|byte| *byte == 3));
     });
 }
 

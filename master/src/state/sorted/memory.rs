@@ -16,8 +16,8 @@ use super::{BuildState, SortedIndex, SortedIndexes};
 use crate::state::memory::Account;
 use crate::state::quotas::Quotas;
 
-/// Leaves of an unused set that are freed under one hold of the writer's lock.
-const LEAVES: usize = 1_024;
+/// Leaves of an unused set that are freed under one hold of the writer's lock. Each takes a system call.
+const LEAVES: usize = 8;
 /// A build leaves `1 / HEADROOM_DIVISOR` of the memory to clients. An evicted index is rebuilt when
 /// free space has grown by the same amount.
 const HEADROOM_DIVISOR: u64 = 32;

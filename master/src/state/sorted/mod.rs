@@ -11,6 +11,7 @@
 //! - A page waits while its table's locks on one master hold over 5 MiB of values.
 
 mod build;
+mod leaf;
 mod memory;
 mod set;
 mod sort_key;

@@ -1,62 +1,51 @@
 //! A sorted set of byte strings, which needs little more memory than the strings themselves.
 //!
+//! Each leaf has pages of its own, which go back to the system when the leaf shrinks. On the heap, the
+//! strings of a dropped set would share their pages with those of other sets. These pages would stay
+//! resident, while the log grows into the memory that the account calls free.
+//!
 //! # Invariants
-//! 1. A leaf has its strings in order, each after its length. They are at or above the leaf's bound,
-//!    and below the next leaf's.
+//! 1. The strings of a leaf are at or above the leaf's bound, and below the next leaf's.
 //! 2. The first leaf has the empty bound. No other leaf is empty.
+//! 3. [`SortedSet::bytes`] covers the set's resident memory, except for a part of one page.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// Maximum bytes of a leaf that has more than one string.
-const MAX_LEAF: usize = 1_024;
-/// Granularity of a leaf's capacity, in bytes.
-const STEP: usize = 64;
-/// Overhead of a leaf in the tree and the allocator, in bytes.
-const LEAF_BYTES: usize = 112;
-/// Escape value of the length byte: the real length follows as a u32.
-const LONG: u8 = u8::MAX;
+use ramkeep_memory::PageBuffer;
+
+use super::leaf::{Leaf, MAX_LEAF, live_len};
+
+/// Overhead of a leaf in the tree and in the page tables, in bytes.
+const LEAF_BYTES: usize = 384;
+/// A leaf with fewer live bytes is merged with the one before it, if they fit.
+const MIN_LEAF: usize = MAX_LEAF / 4;
 
 /// A sorted set of byte strings, packed into leaves.
 #[derive(Debug, Default)]
 pub(crate) struct SortedSet {
-    leaves: BTreeMap<Box<[u8]>, Vec<u8>>,
+    leaves: BTreeMap<Box<[u8]>, Leaf>,
     bytes: u64,
+    weight: u64,
 }
 
-/// The strings of a leaf, each with the offset of its length.
-fn strings(leaf: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    let mut rest = leaf;
-    std::iter::from_fn(move || {
-        let at = leaf.len() - rest.len();
-        let (len, after) = match rest.split_first()? {
-            (&LONG, after) => {
-                let (len, after) = after.split_first_chunk()?;
-                (u32::from_le_bytes(*len) as usize, after)
-            }
-            (&len, after) => (usize::from(len), after),
-        };
-        let string;
-        (string, rest) = after.split_at(len);
-        Some((at, string))
-    })
+/// The memory that is charged for a leaf. The first leaf is not rounded up to pages, so that a small set
+/// grows in small steps.
+fn size(bound: &[u8], leaf: &Leaf) -> u64 {
+    let bytes = match bound {
+        [] => leaf.charged_bytes(),
+        _ => LEAF_BYTES + bound.len() + PageBuffer::resident_bytes(leaf.charged_bytes()),
+    };
+    bytes as u64
 }
 
-fn stored_len(string: &[u8]) -> usize {
-    string.len() + if string.len() < LONG.into() { 1 } else { 5 }
-}
-
-/// Returns the offset of a string in a leaf, or its insertion point as the error.
-fn search(leaf: &[u8], string: &[u8]) -> Result<usize, usize> {
-    match strings(leaf).find(|(_, known)| *known >= string) {
-        Some((at, known)) if known == string => Ok(at),
-        Some((at, _)) => Err(at),
-        None => Err(leaf.len()),
-    }
-}
-
-fn size(bound: &[u8], leaf: &Vec<u8>) -> u64 {
-    (LEAF_BYTES + bound.len() + leaf.capacity()) as u64
+/// The leaf in which a string belongs, with its bound.
+fn leaf_of<'a>(
+    leaves: &'a mut BTreeMap<Box<[u8]>, Leaf>,
+    string: &[u8],
+) -> Option<(&'a [u8], &'a mut Leaf)> {
+    let below = leaves.range_mut::<[u8], _>((Unbounded, Included(string)));
+    below.map(|(bound, leaf)| (&**bound, leaf)).next_back()
 }
 
 impl SortedSet {
@@ -69,92 +58,86 @@ impl SortedSet {
         self.bytes
     }
 
-    fn leaf_of(&mut self, string: &[u8]) -> Option<(&[u8], &mut Vec<u8>)> {
-        let below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(string)));
-        below.map(|(bound, leaf)| (&**bound, leaf)).next_back()
+    /// The sum of the [costs](Self::cost) of the strings. Unlike [`Self::bytes`], it does not depend on how
+    /// full the leaves are, so it is the same on any master.
+    #[allow(dead_code)]
+    pub(crate) fn weight(&self) -> u64 {
+        self.weight
     }
 
-    fn put(&mut self, bound: Box<[u8]>, mut leaf: Vec<u8>) {
-        leaf.shrink_to(leaf.len().next_multiple_of(STEP));
-        self.bytes += size(&bound, &leaf);
-        self.leaves.insert(bound, leaf);
+    /// Stores sorted strings from `bound` on, in as many leaves as they need.
+    fn put(&mut self, bound: &[u8], strings: &[&[u8]]) {
+        let live: usize = strings.iter().map(|string| live_len(string.len())).sum();
+        if live <= MAX_LEAF || strings.len() == 1 {
+            let leaf = Leaf::new(strings);
+            self.bytes += size(bound, &leaf);
+            self.leaves.insert(bound.into(), leaf);
+            return;
+        }
+        let (lower, upper) = strings.split_at(strings.len() / 2);
+        // The shortest bound that separates the two halves.
+        let common =
+            lower[lower.len() - 1].iter().zip(upper[0]).take_while(|(a, b)| a == b).count();
+        self.put(bound, lower);
+        self.put(&upper[0][..=common], upper);
     }
 
-    fn take(&mut self, bound: &[u8]) -> Vec<u8> {
+    fn take(&mut self, bound: &[u8]) -> Leaf {
         let leaf = self.leaves.remove(bound).expect("it was just found");
         self.bytes -= size(bound, &leaf);
         leaf
     }
 
     pub(super) fn insert(&mut self, string: &[u8]) {
-        if self.leaves.is_empty() {
-            self.put(Box::default(), Vec::new());
-        }
-        let (bound, leaf) = self.leaf_of(string).expect("a leaf has the empty bound");
-        let Err(at) = search(leaf, string) else {
+        let Some((bound, leaf)) = leaf_of(&mut self.leaves, string) else {
+            self.weight += Self::cost(string.len());
+            return self.put(&[], &[string]);
+        };
+        let Err(rank) = leaf.search(string) else {
             return;
         };
-        let before = leaf.capacity();
-        let end = leaf.len();
-        let len = stored_len(string);
-        leaf.reserve_exact((end + len).next_multiple_of(STEP) - end);
-        leaf.resize(end + len, 0);
-        leaf.copy_within(at..end, at + len);
-        let (length, bytes) = leaf[at..at + len].split_at_mut(len - string.len());
-        length[0] = string.len().min(LONG.into()) as u8;
-        if length[0] == LONG {
-            length[1..].copy_from_slice(&(string.len() as u32).to_le_bytes());
+        self.weight += Self::cost(string.len());
+        if leaf.live_bytes() + live_len(string.len()) <= MAX_LEAF {
+            self.bytes -= size(bound, leaf);
+            leaf.insert(rank, string);
+            self.bytes += size(bound, leaf);
+        } else {
+            let bound = bound.to_vec();
+            let full = self.take(&bound);
+            let mut strings = Vec::from_iter(full.strings());
+            strings.insert(rank, string);
+            self.put(&bound, &strings);
         }
-        bytes.copy_from_slice(string);
-        let grown = (leaf.capacity() - before) as u64;
-        let full = (leaf.len() > MAX_LEAF).then(|| Box::<[u8]>::from(bound));
-        self.bytes += grown;
-        if let Some(bound) = full {
-            self.split(bound);
-        }
-    }
-
-    fn split(&mut self, bound: Box<[u8]>) {
-        let mut leaf = self.take(&bound);
-        let pairs = strings(&leaf).zip(strings(&leaf).skip(1));
-        let middle = pairs.min_by_key(|(_, (at, _))| at.abs_diff(leaf.len() / 2));
-        if let Some(((_, last), (at, first))) = middle {
-            // The shortest bound that separates the two.
-            let common = last.iter().zip(first).take_while(|(a, b)| a == b).count();
-            self.put(first[..=common].into(), leaf[at..].to_vec());
-            leaf.truncate(at);
-        }
-        self.put(bound, leaf);
     }
 
     pub(crate) fn remove(&mut self, string: &[u8]) {
-        let Some((bound, leaf)) = self.leaf_of(string) else {
+        let Some((bound, leaf)) = leaf_of(&mut self.leaves, string) else {
             return;
         };
-        let Ok(at) = search(leaf, string) else { return };
-        leaf.drain(at..at + stored_len(string));
-        let before = leaf.capacity();
-        leaf.shrink_to(leaf.len().next_multiple_of(STEP) + STEP);
-        let freed = (before - leaf.capacity()) as u64;
-        let small = (leaf.len() < MAX_LEAF / 4).then(|| (Box::<[u8]>::from(bound), leaf.len()));
-        self.bytes -= freed;
-        if let Some((bound, len)) = small {
-            self.merge(&bound, len);
+        let Ok(rank) = leaf.search(string) else { return };
+        self.weight -= Self::cost(string.len());
+        self.bytes -= size(bound, leaf);
+        leaf.remove(rank);
+        self.bytes += size(bound, leaf);
+        let live = leaf.live_bytes();
+        if live < MIN_LEAF {
+            let bound = bound.to_vec();
+            self.merge(&bound, live);
         }
     }
 
-    /// Joins a small leaf to the one before it, if they fit. An empty set keeps no leaf.
-    fn merge(&mut self, bound: &[u8], len: usize) {
+    /// Joins a small leaf with `live` bytes to the one before it, if they fit. An empty set keeps no leaf.
+    fn merge(&mut self, bound: &[u8], live: usize) {
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Excluded(bound)));
         if let Some((first, leaf)) = below.next_back()
-            && (len == 0 || leaf.len() + len <= MAX_LEAF)
+            && (live == 0 || leaf.live_bytes() + live <= MAX_LEAF)
         {
             let first = first.clone();
-            let both = [self.take(&first), self.take(bound)].concat();
-            self.put(first, both);
+            let both = [self.take(&first), self.take(bound)];
+            self.put(&first, &Vec::from_iter(both.iter().flat_map(Leaf::strings)));
         }
-        if self.leaves.len() == 1 && self.leaves.values().all(Vec::is_empty) {
-            self.take(&[]);
+        if self.bytes == 0 {
+            self.leaves.clear();
         }
     }
 
@@ -172,19 +155,15 @@ impl SortedSet {
         end: Option<&'a [u8]>,
         is_reversed: bool,
     ) -> SortedStrings<'a> {
-        let is_below_end = move |string: &&[u8]| end.is_none_or(|end| *string < end);
-        if is_reversed {
-            let below = (Unbounded, end.map_or(Unbounded, Excluded));
-            let leaves = self.leaves.range::<[u8], _>(below).rev();
-            let all = leaves.flat_map(|(_, leaf)| Vec::from_iter(strings(leaf)).into_iter().rev());
-            let all = all.map(|(_, string)| string).skip_while(move |string| !is_below_end(string));
-            return Box::new(all.take_while(move |string| *string >= first));
+        if end.is_some_and(|end| end <= first) {
+            return Box::new(std::iter::empty());
         }
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Included(first)));
-        let above = self.leaves.range::<[u8], _>((Excluded(first), Unbounded));
+        let above =
+            self.leaves.range::<[u8], _>((Excluded(first), end.map_or(Unbounded, Excluded)));
         let leaves = below.next_back().into_iter().chain(above);
-        let all = leaves.flat_map(|(_, leaf)| strings(leaf)).map(|entry| entry.1);
-        Box::new(all.skip_while(move |string| *string < first).take_while(is_below_end))
+        let strings = leaves.flat_map(move |(_, leaf)| leaf.between(first, end));
+        if is_reversed { Box::new(strings.rev()) } else { Box::new(strings) }
     }
 }
 
@@ -217,7 +196,12 @@ mod tests {
     use super::*;
 
     fn string() -> impl Strategy<Value = Vec<u8>> {
-        let padding = prop_oneof![8 => 0..40_usize, 1 => 240..260_usize, 1 => 1_000..1_100_usize];
+        let padding = prop_oneof![
+            16 => 0..40_usize,
+            4 => 240..260_usize,
+            4 => 4_000..4_020_usize,
+            1 => MAX_LEAF - 20..MAX_LEAF + 10_000,
+        ];
         (any::<u8>(), padding).prop_map(|(first, padding)| vec![first / 4; 1 + padding / 3 * 3])
     }
 
@@ -259,6 +243,8 @@ mod tests {
             }
             let sizes = set.leaves.iter().map(|(bound, leaf)| size(bound, leaf));
             prop_assert_eq!(set.bytes(), sizes.sum::<u64>());
+            let costs = model.iter().map(|string| SortedSet::cost(string.len()));
+            prop_assert_eq!(set.weight(), costs.sum::<u64>());
             model.iter().rev().for_each(|string| set.remove(string));
             prop_assert_eq!(set.bytes(), 0);
         }
@@ -276,6 +262,16 @@ mod tests {
             set.remove(string);
         }
         assert_eq!(set.bytes(), 0);
+    }
+
+    #[test]
+    fn a_set_that_loses_most_strings_all_over_shrinks_with_them() {
+        let string = |number: usize| format!("{:0200}", number * 7_919 % 10_000).into_bytes();
+        let mut set = SortedSet::default();
+        (0..10_000).for_each(|number| set.insert(&string(number)));
+        (1_000..10_000).for_each(|number| set.remove(&string(number)));
+        assert_eq!(set.between(&[], None, false).count(), 1_000);
+        assert!(set.bytes() <= 1_000 * SortedSet::cost(200), "{}", set.bytes());
     }
 
     #[test]
