@@ -18,16 +18,16 @@ mod terminal;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use ramkeep_command_runtime::{Failure, Printer, SignalProbe, exits, panics, spool};
+use ramkeep_command_runtime::{Failure, Printer, exits, panics, spool};
 
-use crate::commands::{Cli, CliCommand};
+use crate::commands::{Cli, CliCommand, Reaper};
 use crate::process::trace;
 use crate::settings::Layers;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
-    if SignalProbe::is_this_process() {
-        return SignalProbe::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if Reaper::is_this_process() {
+        return Reaper::serve();
     }
     process::set_name();
     let layers = Layers::read(Cli::command(), std::env::args_os().collect());

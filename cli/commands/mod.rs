@@ -46,7 +46,7 @@ use self::export::ExportArgs;
 use self::index::IndexArgs;
 use self::inspect::{HotArgs, InspectArgs};
 use self::load::LoadArgs;
-pub(crate) use self::lock::TOKEN_VARIABLE;
+pub(crate) use self::lock::{Reaper, TOKEN_VARIABLE};
 use self::manual::{CompletionsArgs, ManPagesArgs};
 use self::min_replicas::MinReplicasArgs;
 use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};

@@ -18,6 +18,7 @@
 
 mod array;
 mod buffer;
+mod child;
 mod copy;
 mod doorbell;
 #[cfg_attr(loom, path = "epoch_model.rs")]
@@ -39,6 +40,7 @@ mod write_activity;
 
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 pub use buffer::PageBuffer;
+pub use child::kill_with_parent;
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
 pub use fork::{count_forks, fork_generation, run_forked};

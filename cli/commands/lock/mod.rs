@@ -5,11 +5,13 @@
 //!
 //! # Signals and cleanup
 //! - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2 and SIGALRM reach the command and its
-//!   descendants once, whether they were sent to `lock` or to its process group. The signal probe,
-//!   a child named `signal-witness`, tells these cases apart. After a signal, `lock` holds the lock
-//!   until all of them have ended.
+//!   descendants once, whether they were sent to `lock` or to its process group. The reaper
+//!   (`reaper.rs`), a child named `signal-witness`, tells these cases apart. After a signal, `lock`
+//!   holds the lock until all of them have ended.
+//! - If `lock` dies, the reaper kills the command and its descendants, and the lock expires. If the
+//!   reaper dies, the kernel kills the command, but not its descendants.
 //! - A signal that is sent by the path of the binary, as with `killall /usr/bin/ramkeep`, also
-//!   reaches the probe. It then counts as the group's, and the command may not get it. Name the
+//!   reaches the reaper. It then counts as the group's, and the command may not get it. Name the
 //!   process or its group instead.
 //! - If Ctrl-C ends the command, `lock` releases the lock and dies of SIGINT, so a shell leaves its
 //!   loop.
@@ -21,9 +23,9 @@
 //!   lock may stay taken, it warns with `lock_not_released`.
 
 mod process_tree;
+mod reaper;
 
 use std::ffi::OsString;
-use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
@@ -38,7 +40,8 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::objects::{ObjectArgs, OpenedKey};
-use process_tree::ProcessTree;
+
+pub(crate) use reaper::Reaper;
 
 /// The variable in which the command gets its token.
 pub(crate) const TOKEN_VARIABLE: &str = "RAMKEEP_FENCING_TOKEN";
@@ -217,10 +220,10 @@ impl LockArgs {
         signals: &mut RelayedSignals,
         output: Printer,
     ) -> Result<CommandEnd, Failure> {
-        let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).env(TOKEN_VARIABLE, guard.token().to_string());
-        let mut tree = ProcessTree::start(&mut command, output)?;
-        let mut is_signalled = false;
+        let mut reaper =
+            Reaper::start(&self.command, &guard.token().to_string(), output).map_err(|error| {
+                Failure::new(format_args!("cannot start a supervisor from /proc/self/exe: {error}"))
+            })?;
         let mut is_interrupted = false;
         loop {
             let signal = tokio::select! {
@@ -228,20 +231,19 @@ impl LockArgs {
                 // First, so that neither signals nor the end of the command can hide a loss.
                 () = guard.lost() => break,
                 signal = signals.next() => signal,
-                code = tree.wait(is_signalled) => match signals.pending().await {
+                code = reaper.wait() => match signals.pending().await {
                     // A signal to the group can end the command before this process has noticed it.
                     Some(signal) => signal,
-                    None => return Ok(CommandEnd { code, is_interrupted }),
+                    None => return Ok(CommandEnd { code: code?, is_interrupted }),
                 },
             };
-            is_signalled = true;
             is_interrupted |= signal == Signal::INT;
-            tree.relay(forwarded_signal(signal));
+            reaper.relay(forwarded_signal(signal));
         }
-        tree.send(Signal::TERM);
-        // Repeated, because a process can fork between the listing of the tree and the signal.
-        while timeout(self.ttl / GRACE_DIVISOR, tree.wait(true)).await.is_err() {
-            tree.send(Signal::KILL);
+        reaper.relay(Signal::TERM);
+        if timeout(self.ttl / GRACE_DIVISOR, reaper.wait()).await.is_err() {
+            reaper.kill();
+            reaper.wait().await?;
         }
         Err(lost())
     }

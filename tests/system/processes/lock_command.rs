@@ -94,3 +94,59 @@ fn an_inherited_child_is_neither_signalled_nor_awaited_but_an_orphan_of_the_comm
     send(inherited, Signal::KILL);
     await_that("the inherited child ends", || is_gone(inherited));
 }
+
+/// Prints the pids of the reaper, the script, an orphan in a session of its own, and a child.
+const FAMILY: &str = "echo $PPID; echo $$
+    echo $(setsid env -i sleep 600 >/dev/null & echo $!)
+    sh -c 'trap \"\" TERM; echo $$; exec sleep 600'; echo next line";
+
+/// Starts a `lock` that runs [`FAMILY`].
+fn lock_with_family(cluster: &Cluster) -> (Supervised, [i32; 4]) {
+    let holder = lock_after(cluster, "", FAMILY);
+    let pids = [(); 4].map(|()| holder.line().unwrap().parse().unwrap());
+    (holder, pids)
+}
+
+#[test]
+fn a_script_ends_with_all_its_descendants_when_lock_is_killed() {
+    let (cluster, table) = with_table("3");
+    let (mut holder, pids) = lock_with_family(&cluster);
+    holder.end(Signal::KILL).unwrap();
+    await_that("all have ended", || pids.into_iter().all(is_gone));
+    assert!(holder.line().is_err(), "the script has gone on");
+    assert!(table.try_lock("k", LONG).unwrap().is_none(), "the lock has yet to expire");
+}
+
+#[test]
+fn a_child_that_outlives_a_signal_and_its_script_ends_when_lock_is_killed() {
+    let (cluster, table) = with_table("3");
+    let (mut holder, [_, script, orphan, stubborn]) = lock_with_family(&cluster);
+    send(holder.pid() as i32, Signal::TERM);
+    await_that("the others have ended", || is_gone(script) && is_gone(orphan));
+    assert!(!is_gone(stubborn) && table.try_lock("k", LONG).unwrap().is_none());
+    holder.end(Signal::KILL).unwrap();
+    await_that("the child has ended", || is_gone(stubborn));
+}
+
+#[test]
+fn a_command_ends_when_its_reaper_is_killed() {
+    let (cluster, _) = with_table("3");
+    let mut holder = lock_after(&cluster, "", "echo $PPID; echo $$; exec sleep 600");
+    let [reaper, command] = [(); 2].map(|()| holder.line().unwrap().parse().unwrap());
+    send(reaper, Signal::KILL);
+    assert_eq!(exit_status(&mut holder).code(), Some(137));
+    await_that("the command has ended", || is_gone(command));
+}
+
+#[test]
+fn a_command_inherits_input_and_ignored_signals_and_may_leave_a_daemon() {
+    let (cluster, table) = with_table("3");
+    let before = "trap '' HUP; exec <<END\nboarding\nEND";
+    let script = "kill -HUP $$; cat; sleep 600 >/dev/null & echo $!";
+    let mut holder = lock_after(&cluster, before, script);
+    assert_eq!(holder.line().unwrap(), "boarding");
+    let daemon = holder.line().unwrap().parse().unwrap();
+    assert!(exit_status(&mut holder).success());
+    assert!(!is_gone(daemon) && table.scan().count() == 0);
+    send(daemon, Signal::KILL);
+}

@@ -27,7 +27,6 @@ pub mod runtime;
 pub mod save;
 pub mod servers;
 pub mod shortages;
-mod signal_probe;
 mod signals;
 pub mod spool;
 pub mod survey;
@@ -46,8 +45,7 @@ pub use disk::DiskArgs;
 pub use failure::{Failure, FailureKind};
 pub use global::{Global, LogFormat};
 pub use output::{Printer, one_line};
-pub use relay::{RelayedSignals, exit_by_sigint};
-pub use signal_probe::SignalProbe;
+pub use relay::{GroupSignals, RelayedSignals, exit_by_sigint};
 pub use signals::{StopSignal, StopSignals};
 pub use units::Size;
 

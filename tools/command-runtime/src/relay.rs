@@ -1,7 +1,10 @@
 //! The signals that a command passes on to a program that it runs.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use rustix::process::{Signal, getpid};
@@ -10,7 +13,7 @@ use tokio::signal::unix::{self, SignalKind};
 use crate::signals::{SIGNAL_POLL_TIMEOUT, is_ignored};
 
 /// The standard signals that would end this process, and that no fault of its own causes.
-pub(crate) const RELAYED: [Signal; 11] = [
+const RELAYED: [Signal; 11] = [
     Signal::HUP,
     Signal::INT,
     Signal::QUIT,
@@ -52,6 +55,35 @@ impl RelayedSignals {
     /// A signal that has arrived already.
     pub async fn pending(&mut self) -> Option<Signal> {
         tokio::time::timeout(SIGNAL_POLL_TIMEOUT, self.next()).await.ok()
+    }
+}
+
+/// Detects whether a signal was sent to the parent of this process alone, or to their whole process group.
+///
+/// The kernel does not report this, so a child with one thread stays in the group and records its signals.
+/// Linux signals the newest member of a group first, so the child has a signal before its parent can ask.
+pub struct GroupSignals(BTreeMap<i32, Arc<AtomicBool>>);
+
+impl GroupSignals {
+    /// Installs handlers for the same signals as [`RelayedSignals::listen`].
+    pub fn listen() -> io::Result<Self> {
+        signal_hook::flag::register(Signal::XFSZ.as_raw(), Arc::default())?;
+        let mut received = BTreeMap::<i32, Arc<AtomicBool>>::new();
+        for signal in RELAYED.into_iter().filter(|signal| !is_ignored(*signal)).map(Signal::as_raw)
+        {
+            signal_hook::flag::register(signal, received.entry(signal).or_default().clone())?;
+        }
+        Ok(Self(received))
+    }
+
+    /// Whether the group has received this signal since the last call for it.
+    pub fn take(&self, signal: Signal) -> bool {
+        self.0.get(&signal.as_raw()).is_some_and(|flag| flag.swap(false, Ordering::SeqCst))
+    }
+
+    /// Whether no signal is left to take.
+    pub fn is_empty(&self) -> bool {
+        !self.0.values().any(|flag| flag.load(Ordering::SeqCst))
     }
 }
 
