@@ -140,3 +140,28 @@ fn a_value_of_another_type_is_named_and_kept_and_ends_no_stream() -> Result<(), 
     assert!(watch.next().unwrap()?.unwrap().value);
     Ok(())
 }
+
+#[test]
+fn a_typed_update_refuses_a_counter_alone_and_in_a_transaction() -> Result<(), Error> {
+    let (_cluster, client) = connected();
+    let table = client.create_table("t")?;
+    let numbers = table.typed::<i64>();
+    let double = |old: Option<i64>| old.map(|old| 2 * old);
+    table.increment("counter", 21)?;
+    let before = table.read("counter")?;
+    assert_eq!(numbers.update("counter", double), Err(Error::IsACounter));
+    assert_eq!(numbers.update("counter", |_| None), Ok(None));
+    // The transaction commits, so a change beside the error would show.
+    client.transact(|tx| {
+        assert_eq!(tx.typed(&numbers).update("counter", double), Err(Error::IsACounter));
+        assert_eq!(tx.typed(&numbers).update("counter", |_| None), Ok(false));
+        tx.increment(&table, "new", 1)?;
+        assert_eq!(tx.typed(&numbers).update("new", double), Err(Error::IsACounter));
+        tx.typed(&numbers).write("text", &21)?;
+        tx.typed(&numbers).update("text", double)
+    })?;
+    assert_eq!(table.read("counter")?, before);
+    let stored = numbers.multi_read(&["counter", "new", "text"])?.into_iter().flatten();
+    assert_eq!(Vec::from_iter(stored.map(|number| number.value)), [21, 1, 42]);
+    Ok(())
+}

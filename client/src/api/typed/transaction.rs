@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::{TypedObject, TypedTable};
 use crate::{Error, NewValue, Transaction};
 
-/// The reads and changes of a [`Transaction`] in one [`TypedTable`]. After [`Error::Json`] from a change, the
+/// The reads and changes of a [`Transaction`] in one [`TypedTable`]. After an error from a change, the
 /// transaction lacks that change.
 #[derive(Debug)]
 pub struct TypedTransaction<'a, T> {
@@ -75,6 +75,10 @@ impl<T: Serialize> TypedTransaction<'_, T> {
 
     /// Replaces a value by what `change` makes of it, and keeps its time to live. Returns false if `change`
     /// returns `None`, which changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::read`] and [`Self::put_keeping_ttl`]. [`Error::IsACounter`] if `change` returns a value for a
+    /// counter, as in [`TypedTable::update`].
     pub async fn update(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -83,8 +87,13 @@ impl<T: Serialize> TypedTransaction<'_, T> {
     where
         T: DeserializeOwned,
     {
-        let old = self.read(key.as_ref()).await?;
+        let key = key.as_ref();
+        let found = self.transaction.read(&self.view.table, key).await?;
+        let old = self.view.decode_found(key, found.as_ref())?;
         let Some(new) = change(old.map(|old| old.value)) else { return Ok(false) };
+        if found.is_some_and(|found| found.is_counter) {
+            return Err(Error::IsACounter);
+        }
         self.put_keeping_ttl(key, &new).map(|()| true)
     }
 }
