@@ -186,6 +186,12 @@ pub enum Error {
     UnknownTable(String),
 }
 
+/// Whether this item ends a watch, a scan or a range. A permanent error would otherwise repeat without a
+/// pause, and a loop that skips errors would never end.
+pub(crate) fn is_last_item<T>(item: &Result<T, Error>) -> bool {
+    item.as_ref().is_err_and(|error| !error.is_safe_to_repeat())
+}
+
 /// Shortens the key at the end of a text such as `EOF (table "t", key "k")`.
 fn with_short_key(text: &str) -> String {
     const SHOWN_CHARS: usize = 8;

@@ -59,7 +59,7 @@ fn an_inherited_client_fails_at_once_and_leaves_the_parent_unharmed() -> Result<
             assert!(is_refused(table.multi_read(&keys())));
             assert!(table.multi_remove(&keys()).into_iter().all(is_refused));
             assert!(is_refused(table.update("child", |_| Some("v"))));
-            assert!(is_refused(table.scan().next().unwrap()));
+            assert_eq!(Vec::from_iter(table.scan().take(2)), [Err(Error::Forked)]);
             assert!(is_refused(table.sample("k").next().unwrap()));
             assert!(is_refused(table.prefix("").next().unwrap()));
             assert!(is_refused(table.indexes()));

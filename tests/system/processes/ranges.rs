@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use ramkeep_client::blocking::BlockingRange;
+use ramkeep_client::blocking::{BlockingClient, BlockingRange};
 use ramkeep_client::{Error, RangePosition};
+use rustix::process::Signal;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, await_that, send, suspend};
 
 fn keys(range: impl Iterator<Item = <BlockingRange as Iterator>::Item>) -> Vec<String> {
     let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
@@ -41,6 +42,47 @@ fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Re
     assert_eq!(keys(table.range(..)), all);
     table.drop_index("rest")?;
     assert_eq!(table.drop_index("rest"), Err(Error::IndexNotFound));
+    Ok(())
+}
+
+/// The errors among the first few items. A stream that repeats an error has several.
+fn errors<T>(items: impl Iterator<Item = Result<T, Error>>) -> Vec<Error> {
+    items.take(5).filter_map(Result::err).collect()
+}
+
+#[test]
+fn a_permanent_error_is_the_last_item_of_a_scan_or_range() -> Result<(), Error> {
+    let cluster = ramkeep_testkit::Cluster::start_blocking()?;
+    let client = cluster.blocking_client().with_deadline(Duration::from_secs(60));
+    let table = client.create_spread_table("t")?;
+    let typed = table.typed::<u8>();
+    assert_eq!(errors(table.range(..)), [Error::NotOrdered]);
+    assert_eq!(errors(table.find("none", "7")), [Error::IndexNotFound]);
+    assert_eq!(errors(typed.entries(table.prefix("k"))), [Error::NotOrdered]);
+    client.drop_table("t")?;
+    await_that("the table is gone", || table.read("k") == Err(Error::TableNotFound));
+    assert_eq!(errors(table.scan()), [Error::TableNotFound]);
+    assert_eq!(errors(table.sample("k")), [Error::TableNotFound]);
+    assert_eq!(errors(typed.scan()), [Error::TableNotFound]);
+    assert_eq!(errors(table.range(..)), [Error::TableNotFound]);
+    Ok(())
+}
+
+#[test]
+fn a_scan_or_range_goes_on_after_a_timeout() -> Result<(), Error> {
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "3", "--poll", "never"]);
+    let client = BlockingClient::connect(cluster.coordinators.split(','))?;
+    let table = client.create_ordered_table("t")?;
+    table.write("k", "v")?;
+    let hurried = table.with_deadline(Duration::from_millis(100));
+    let mut scan = hurried.scan();
+    let mut range = hurried.range(..);
+    let master = cluster.owners_of("t")[0].pid;
+    suspend(master);
+    let firsts = [scan.next(), range.next()];
+    send(master, Signal::CONT);
+    assert!(firsts.into_iter().all(|first| first.unwrap().unwrap_err().is_safe_to_repeat()));
+    assert_eq!([scan.flatten().count(), range.flatten().count()], [1, 1]);
     Ok(())
 }
 

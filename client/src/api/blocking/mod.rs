@@ -347,16 +347,16 @@ impl BlockingLockGuard {
     }
 }
 
-/// A [`Scan`] as an iterator. After an error it retries the same page, so a loop that skips errors
-/// may never end.
+/// A [`Scan`] as an iterator. After a timeout it retries the same page, so a loop that skips errors
+/// lasts as long as an outage. A permanent error is its last item.
 #[derive(Debug)]
 #[must_use = "iterators do nothing unless consumed"]
 pub struct BlockingScan(Scan);
 
 iterator!(BlockingScan, Result<(Bytes, Object), Error>);
 
-/// A [`Range`] as an iterator. After an error it retries the same page, so a loop that skips errors
-/// may never end.
+/// A [`Range`] as an iterator. After a timeout it retries the same page, so a loop that skips errors
+/// lasts as long as an outage. A permanent error is its last item.
 #[derive(Debug)]
 #[must_use = "iterators do nothing unless consumed"]
 pub struct BlockingRange(Range);

@@ -10,6 +10,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 
 use super::{Group, KeyWatch, Table};
+use crate::error::is_last_item;
 use crate::runtime::call::sleep;
 use crate::waiting::MemberView;
 use crate::{Error, Member, Object};
@@ -116,7 +117,7 @@ impl GroupWatch {
         let lists = unfold(Some(follower), async |follower| {
             let mut follower = follower?;
             let list = follower.next().await;
-            let goes_on = list.as_ref().err().is_none_or(Error::is_safe_to_repeat);
+            let goes_on = !is_last_item(&list);
             Some((list, goes_on.then_some(follower)))
         });
         Self { table: group.table.clone(), lists: lists.fuse().boxed() }

@@ -10,15 +10,19 @@ use ramkeep_wire::indexes::{BY_KEY, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
 use super::{Bounds, IndexBounds, Table};
-use crate::error::Error;
+use crate::error::{Error, is_last_item};
 use crate::range::{RangeOrigin, RangePosition, RangeReader, SortedEntry};
 use crate::runtime::call::run_batch;
 use crate::types::{Object, Outcome};
 
 type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
 
-/// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes on where
-/// it failed. The table's deadline applies to each page separately.
+/// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. The table's deadline applies to each
+/// page separately.
+///
+/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, the range goes on
+/// where it failed. Any other error is its last item. A new range can then begin [after](Range::after) this
+/// one's [position](Range::position).
 ///
 /// A range is no snapshot. Each object is returned as it was at some moment while the range was read,
 /// and no older than any change that had returned before. An object that keeps its place in the order
@@ -35,6 +39,8 @@ pub struct Range {
     /// The error of an invalid setup, which is then the stream's only item.
     refusal: Option<Error>,
     fetching: Option<Pages>,
+    /// Whether the range has returned a permanent error.
+    has_failed: bool,
 }
 
 fn reader_of<Kind, B: IndexBounds<Kind>>(table: &Table, index: &str, bounds: B) -> RangeReader {
@@ -87,6 +93,7 @@ impl Table {
             last: None,
             has_begun: false,
             fetching: None,
+            has_failed: false,
         }
     }
 }
@@ -164,16 +171,11 @@ impl Range {
             (error, _) => error,
         }
     }
-}
 
-impl Stream for Range {
-    type Item = Result<(Bytes, Object), Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_entry(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, Object), Error>>> {
         self.table.shard.check_process()?;
         self.has_begun = true;
         if let Some(error) = self.refusal.take() {
-            self.reader.left = Some(0);
             return Poll::Ready(Some(Err(error)));
         }
         loop {
@@ -192,6 +194,19 @@ impl Stream for Range {
             let entries = self.reader.take(pages);
             self.ready = entries.map_err(|error| self.explain(error))?.into_iter();
         }
+    }
+}
+
+impl Stream for Range {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let entry = ready!(self.poll_entry(cx));
+        self.has_failed = entry.as_ref().is_some_and(is_last_item);
+        Poll::Ready(entry)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::{Micros, TableId};
 
 use super::Table;
-use crate::error::Error;
+use crate::error::{Error, is_last_item};
 use crate::position::ScanPosition;
 use crate::range::lanes::{PageRequest, ScanLanes};
 use crate::runtime::call::run_single;
@@ -27,8 +27,10 @@ const CONSUMER_TIME_DIVISOR: u32 = 8;
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
-/// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes
-/// on where it failed.
+/// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`.
+///
+/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, the scan goes on
+/// where it failed. Any other error is its last item.
 ///
 /// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
 #[must_use = "streams do nothing unless polled"]
@@ -44,6 +46,8 @@ pub struct Scan {
     lanes: ScanLanes,
     /// The requested pages, oldest first.
     pages: Vec<PageInFlight>,
+    /// Whether the scan has returned a permanent error.
+    has_failed: bool,
 }
 
 struct PageInFlight {
@@ -81,6 +85,7 @@ impl Table {
             ready_since: None,
             lanes: ScanLanes::new(from, has_bounds),
             pages: Vec::new(),
+            has_failed: false,
         }
     }
 }
@@ -161,12 +166,8 @@ impl Scan {
             }
         })
     }
-}
 
-impl Stream for Scan {
-    type Item = Result<(Bytes, Object), Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_entry(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, Object), Error>>> {
         self.shards.all[0].check_process()?;
         loop {
             if let Some(object) = self.ready.pop_front() {
@@ -179,6 +180,19 @@ impl Stream for Scan {
                 return if self.pages.is_empty() { Poll::Ready(None) } else { Poll::Pending };
             }
         }
+    }
+}
+
+impl Stream for Scan {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let entry = ready!(self.poll_entry(cx));
+        self.has_failed = entry.as_ref().is_some_and(is_last_item);
+        Poll::Ready(entry)
     }
 }
 

@@ -11,6 +11,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::Micros;
 
 use super::Table;
+use crate::error::is_last_item;
 use crate::runtime::call::run_single;
 use crate::waiting::{KeyFollower, WaitingHost};
 use crate::{AnyOperation, Error, Object, Outcome, TableId};
@@ -118,7 +119,7 @@ impl Stream for KeyWatch {
                 return Poll::Ready(None);
             };
             let (mut follower, state) = ready!(waiting.as_mut().poll(cx));
-            let is_last = matches!(&state, Some(Err(error)) if !error.is_safe_to_repeat());
+            let is_last = state.as_ref().is_some_and(is_last_item);
             if let Some(Err(_)) = state {
                 // The next item tells the caller that the outage is over, so it must come even
                 // without a change.
