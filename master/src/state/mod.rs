@@ -77,7 +77,7 @@ pub(crate) use sorted::{
 };
 pub(crate) use tablets::{are_valid_ranges, first_overlap, overlap, single_hash, whole, width};
 pub(crate) use transactions::{
-    LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey,
+    LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey, Watcher,
 };
 pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox};
 pub(crate) use work::{CountedHashes, SLICE_WORK};

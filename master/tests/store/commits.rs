@@ -85,7 +85,8 @@ fn a_commit_of_one_key_yields_to_locks_and_older_reservations_and_ends_its_own()
     decide(&store, 1, b"k", Decision::Abort);
     let ticket = Priority::ticket(WallTime(NOW.0 - 9_000), 0);
     let priority = Priority { ticket, age: Duration::from_millis(9) };
-    assert_eq!(reserve(&store, b"k", priority).status, Status::Ok);
+    let mut holder = Connection::default();
+    assert_eq!(reserve(&store, &mut holder, b"k", priority).status, Status::Ok);
     assert_eq!(status(3, &young), Status::Rejected);
     assert_eq!(status(4, &Prepare { priority, ..young }), Status::Ok);
     assert_eq!(status(5, &young), Status::Ok);

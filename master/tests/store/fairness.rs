@@ -1,13 +1,12 @@
 //! Nobody starves behind reservations or locks. Times are milliseconds of the store's wall clock.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ramkeep_master::store::{DataSession, Store};
 use ramkeep_wire::access::{Access, AccessChange, Rights, Scope};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::transaction::{Change, Decision, Priority, Shrinks, Watch, WatchPurpose};
-use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, WallTime};
+use ramkeep_wire::{ClientId, KeyHash, RpcId, WallTime};
 
 use super::ranges::{indexed, request, value};
 use super::scan::{EVERYTHING, cursor};
@@ -34,9 +33,9 @@ fn guarded() -> Store {
     store
 }
 
-/// Reserves `k` for as long as it can, for a transaction that began at `began`.
-fn reserve(store: &Store, user: Option<&'static str>, began: WallTime, now: u64) -> Status {
-    static TICKS: AtomicU64 = AtomicU64::new(1_000_000);
+/// Reserves `k` for as long as it can, for a transaction that began at `began`. The reservation lasts while
+/// `client` is open.
+fn reserve(store: &Store, client: &mut Connection, began: WallTime, now: u64) -> Status {
     let watch = Watch {
         priority: Priority {
             ticket: Priority::ticket(began, 0),
@@ -47,11 +46,15 @@ fn reserve(store: &Store, user: Option<&'static str>, began: WallTime, now: u64)
     };
     let mut item = Vec::new();
     watch.write(&mut item);
-    let mut client = Connection { session: DataSession::new(user), user, ..at(now) };
-    let reply = call_or_park(store, &mut client, ask(Op::Watch, b"k", &item));
-    // A reservation that is parked would end with this connection, so a heartbeat wakes it.
-    store.tick_waits(Micros(TICKS.fetch_add(1_000_000, Ordering::Relaxed)));
+    client.wall = wall(now);
+    let reply = call_or_park(store, client, ask(Op::Watch, b"k", &item));
     reply.map_or(Status::RetryLater, |reply| reply.status)
+}
+
+/// The connection of a client that may only read.
+fn reader() -> Connection {
+    let user = Some("reader");
+    Connection { session: DataSession::new(user), user, ..Connection::default() }
 }
 
 /// When a plain write gets through that is sent every 10 ms, each time after `rival`.
@@ -65,21 +68,23 @@ fn first_write(store: &Store, from: u64, mut rival: impl FnMut(u64)) -> Option<u
 #[test]
 fn a_client_that_may_only_read_cannot_renew_a_reservation_for_ever() {
     let store = guarded();
-    let renew = |now| {
-        assert_ne!(reserve(&store, Some("reader"), wall(0), now), Status::Denied);
+    let mut client = reader();
+    let mut renew = |now| {
+        assert_ne!(reserve(&store, &mut client, wall(0), now), Status::Denied);
     };
     renew(0);
-    assert_eq!(first_write(&store, 10, renew), Some(1_500));
+    assert_eq!(first_write(&store, 10, &mut renew), Some(1_500));
     assert_eq!(first_write(&store, 1_600, renew), Some(1_600), "it stays spent");
 }
 
 #[test]
 fn a_client_that_may_only_read_gains_little_by_new_tickets_that_claim_to_be_old() {
     let store = guarded();
+    let mut clients = Vec::new();
     let claim = |now| {
         for made in (0..=now).step_by(100) {
             let began = WallTime(wall(made).0 - 60_000_000);
-            reserve(&store, Some("reader"), began, now);
+            reserve(&store, clients.push_mut(reader()), began, now);
         }
     };
     assert_eq!(first_write(&store, 0, claim), Some(1_900));
@@ -88,18 +93,41 @@ fn a_client_that_may_only_read_gains_little_by_new_tickets_that_claim_to_be_old(
 #[test]
 fn a_writer_has_a_turn_of_seconds_that_no_renewal_extends() {
     let store = guarded();
-    assert_eq!(reserve(&store, None, wall(0), 0), Status::Ok);
-    assert_eq!(reserve(&store, None, wall(1), 3_000), Status::RetryLater);
-    let renew = |now| assert_eq!(reserve(&store, None, wall(0), now), Status::Ok);
+    let mut client = Connection::default();
+    assert_eq!(reserve(&store, &mut client, wall(0), 0), Status::Ok);
+    assert_eq!(reserve(&store, &mut client, wall(1), 3_000), Status::RetryLater);
+    let renew = |now| assert_eq!(reserve(&store, &mut client, wall(0), now), Status::Ok);
     assert_eq!(first_write(&store, 4_000, renew), Some(8_000));
 }
 
 #[test]
-fn a_transaction_that_dies_in_line_is_soon_passed() {
+fn a_transaction_that_stalls_in_line_is_soon_passed() {
     let store = guarded();
-    assert_eq!(reserve(&store, Some("reader"), wall(0), 0), Status::Ok);
-    assert_eq!(reserve(&store, None, wall(1), 1_400), Status::RetryLater);
+    let mut first = reader();
+    let mut stalled = Connection::default();
+    assert_eq!(reserve(&store, &mut first, wall(0), 0), Status::Ok);
+    assert_eq!(reserve(&store, &mut stalled, wall(1), 1_400), Status::RetryLater);
     assert_eq!(first_write(&store, 1_500, drop), Some(1_900));
+}
+
+#[test]
+fn a_reservation_ends_with_its_connection() {
+    let store = guarded();
+    let mut holder = Some(Connection::default());
+    assert_eq!(reserve(&store, holder.as_mut().unwrap(), wall(0), 0), Status::Ok);
+    assert_eq!(first_write(&store, 10, |now| drop(holder.take_if(|_| now == 300))), Some(300));
+}
+
+#[test]
+fn a_new_connection_takes_a_reservation_over_and_does_not_extend_it() {
+    let store = guarded();
+    let mut client = Connection::default();
+    assert_eq!(reserve(&store, &mut client, wall(0), 0), Status::Ok);
+    let reconnect = |now| {
+        client = Connection::default();
+        assert_eq!(reserve(&store, &mut client, wall(0), now), Status::Ok);
+    };
+    assert_eq!(first_write(&store, 4_000, reconnect), Some(8_000));
 }
 
 /// Commits of one key that follow each other without a gap.

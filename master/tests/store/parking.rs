@@ -18,15 +18,14 @@ fn send(store: &Store, connection: &mut Connection, ticket: u64, purpose: WatchP
     connection.send(store, &[ask(Op::Watch, b"k", &item)]);
 }
 
-/// Lets six transactions reserve a key. Returns the connections of the last three, which get no answer.
-fn parked(store: &Store) -> [Connection; 3] {
-    let [_, _, _, last @ ..] = [1, 2, 3, 4, 5, 6].map(|ticket| {
+/// Lets six transactions reserve a key. Returns their connections, of which the last three get no answer.
+fn parked(store: &Store) -> [Connection; 6] {
+    [1, 2, 3, 4, 5, 6].map(|ticket| {
         let mut connection = Connection::default();
         send(store, &mut connection, ticket, WatchPurpose::Read);
         assert_eq!(answers(store, &mut connection).is_empty(), ticket > 3);
         connection
-    });
-    last
+    })
 }
 
 fn retry() -> [Reply; 1] {
@@ -36,7 +35,7 @@ fn retry() -> [Reply; 1] {
 #[test]
 fn the_end_of_a_turn_wakes_one_read_and_passes_closed_connections() {
     let store = store(false, 4_096, 8);
-    let [closed, mut next, mut last] = parked(&store);
+    let [_first, _second, _third, closed, mut next, mut last] = parked(&store);
     drop(closed);
     send(&store, &mut Connection::default(), 1, WatchPurpose::Validate);
     assert_eq!(answers(&store, &mut next), retry());
@@ -54,7 +53,7 @@ fn a_parked_read_ends_with_the_heartbeat_its_tablet_or_its_transaction() {
         let store = store(false, 4_096, 8);
         let mut connections = parked(&store);
         end(&store);
-        assert_eq!(answers(&store, &mut connections[2]), retry());
+        assert_eq!(answers(&store, &mut connections[5]), retry());
     }
 }
 

@@ -67,22 +67,33 @@ fn vote(store: &Store, client: u64, key: &[u8]) -> Option<Vote> {
 }
 
 fn watch(store: &Store, key: &[u8]) -> Reply {
-    reserve(store, key, Priority::default())
+    reserve(store, &mut Connection::default(), key, Priority::default())
 }
 
 pub(crate) const NOW: WallTime = WallTime(10_000_000);
 
-pub(crate) fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
-    reserve_or_park(store, key, priority).unwrap()
+/// Reserves a key while `client` is open.
+pub(crate) fn reserve(
+    store: &Store,
+    client: &mut Connection,
+    key: &[u8],
+    priority: Priority,
+) -> Reply {
+    reserve_or_park(store, client, key, priority).unwrap()
 }
 
 /// `None` if the read is parked, because it is not among the first three in line.
-fn reserve_or_park(store: &Store, key: &[u8], priority: Priority) -> Option<Reply> {
+fn reserve_or_park(
+    store: &Store,
+    client: &mut Connection,
+    key: &[u8],
+    priority: Priority,
+) -> Option<Reply> {
     let watch = Watch { priority, hold: Duration::from_millis(100), purpose: WatchPurpose::Read };
     let mut item = Vec::new();
     watch.write(&mut item);
-    let mut client = Connection { wall: NOW, ..Connection::default() };
-    call_or_park(store, &mut client, ask(Op::Watch, key, &item))
+    client.wall = NOW;
+    call_or_park(store, client, ask(Op::Watch, key, &item))
 }
 
 pub(crate) fn filled() -> Store {
@@ -221,10 +232,12 @@ fn a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile() {
 #[test]
 fn the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_far_off() {
     let store = filled();
-    let place = |claimed: u64, age| {
+    let mut clients = Vec::new();
+    let mut place = |claimed: u64, age| {
         let ticket = Priority::ticket(WallTime(NOW.0 - 1_000 * claimed), 0);
         let age = Duration::from_millis(age);
-        let reply = reserve_or_park(&store, b"k", Priority { ticket, age })?;
+        let client = clients.push_mut(Connection::default());
+        let reply = reserve_or_park(&store, client, b"k", Priority { ticket, age })?;
         Some(if reply.status == Status::Ok { 0 } else { reply.version.0 })
     };
     assert_eq!(place(5, 5), Some(0));
@@ -248,7 +261,9 @@ fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
     decide(&store, 1, b"k", Decision::Commit);
     let ticket = Priority::ticket(WallTime(NOW.0 - 9_000), 0);
     let age = Duration::from_millis(9);
-    assert_eq!(reserve(&store, b"k", Priority { ticket, age }).status, Status::RetryLater);
+    let mut younger = Connection::default();
+    let reply = reserve(&store, &mut younger, b"k", Priority { ticket, age });
+    assert_eq!(reply.status, Status::RetryLater);
     assert_eq!(write(NOW), Status::Ok);
     assert_eq!(write(WallTime(NOW.0 + 11_000)), Status::RetryLater);
 }

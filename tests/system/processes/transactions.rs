@@ -1,10 +1,13 @@
 //! Transactions of the async and the blocking client.
 
+use std::process::Command;
 use std::time::Duration;
 
+use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 use ramkeep_client::{Client, Error, Object, Table};
 use ramkeep_testkit::Cluster;
+use ramkeep_wire::limits::MAX_RESERVATION;
 use tokio::task::JoinSet;
 
 use crate::harness;
@@ -194,4 +197,39 @@ fn a_drop_ends_although_a_transaction_waits_for_a_crashed_server() {
     client.with_deadline(LONG_DEADLINE).drop_table("doomed").unwrap();
     victim.kill();
     assert!(!cluster.run(&["table", "list"]).stdout().contains("doomed"));
+}
+
+/// Tells a child of the test binary where its cluster is.
+const CLUSTER_OF_CHILD: &str = "TEST_CLUSTER_OF_CHILD";
+
+/// Reserves the key `k` for [`MAX_RESERVATION`], and exits in the attempt that has the reservation.
+fn exit_in_a_second_attempt(coordinators: &str) -> Result<(), Error> {
+    let client = BlockingClient::connect(coordinators.split(','))?.with_deadline(LONG_DEADLINE);
+    let table = client.open_table("t")?;
+    client.transact(|tx| {
+        if tx.read(&table, "k")?.is_some() {
+            std::process::exit(42);
+        }
+        tx.write(&table, "k", "never");
+        table.write("k", "a rival's")?;
+        // The next attempt reserves its keys for twice this time.
+        std::thread::sleep(MAX_RESERVATION / 2);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_process_that_exits_in_a_slow_transaction_leaves_no_reservation() -> Result<(), Error> {
+    if let Ok(coordinators) = std::env::var(CLUSTER_OF_CHILD) {
+        return exit_in_a_second_attempt(&coordinators);
+    }
+    let cluster = Cluster::start_blocking()?;
+    let table = cluster.blocking_client().with_deadline(LONG_DEADLINE).create_table("t")?;
+    let child = Command::new(std::env::current_exe().unwrap())
+        .args(["--include-ignored", "--exact", std::thread::current().name().unwrap()])
+        .env(CLUSTER_OF_CHILD, cluster.coordinators().join(","))
+        .output();
+    assert_eq!(child.as_ref().unwrap().status.code(), Some(42), "{child:?}");
+    table.with_deadline(MAX_RESERVATION / 2).write("k", "at once").map(drop)
 }

@@ -9,8 +9,8 @@
 //! - Masters can abort an attempt whose prepares take longer than the lock timeout that it
 //!   requested. So a transaction that needs over 8 s on its link fails at its deadline.
 //! - A master parks 6,144 reads of one connection. Further ones poll, and slow down commits.
-//! - The keys of a dead client stay reserved for twice the time of its attempt, or for up to a
-//!   second if it was parked.
+//! - A client that stalls or loses its machine closes no connection. Its keys stay reserved for twice
+//!   the time of its attempt, or for up to a second if it was parked.
 //! - A full master refuses even a shrinking transaction if its locks are too large or its sort keys
 //!   grow. A restart or a move renews the growth that a lying client can gain.
 
@@ -35,7 +35,7 @@ use validation::Absences;
 pub(crate) use parked::ParkedRead;
 pub(crate) use readers::ReaderKind;
 pub(crate) use records::{LockFilter, Records};
-pub(crate) use validation::WatchedKey;
+pub(crate) use validation::{WatchedKey, Watcher};
 
 /// The unit of locking: a table and a key hash.
 pub(crate) type KeyLocation = (TableId, KeyHash);

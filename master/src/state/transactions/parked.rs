@@ -35,7 +35,7 @@ impl ParkedRead {
         inbox.admit_read().then(|| Self { reply: *reply, id, inbox: Arc::downgrade(inbox) })
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    fn is_connected(&self) -> bool {
         self.inbox.strong_count() > 0
     }
 }
@@ -71,28 +71,22 @@ impl ParkedReads {
         self.all.insert((ticket % PHASES, location, ticket), read);
     }
 
-    pub(super) fn remove(&mut self, location: KeyLocation, ticket: u64) -> Option<ParkedRead> {
-        self.all.remove(&(ticket % PHASES, location, ticket))
+    pub(super) fn remove(&mut self, location: KeyLocation, ticket: u64) {
+        self.all.remove(&(ticket % PHASES, location, ticket));
     }
 
     pub(super) fn clear(&mut self) {
         self.all.clear();
     }
 
-    /// Wakes the reads whose phase has passed since the last call. Returns the keys and tickets of those
-    /// whose connection has closed.
-    pub(super) fn wake_due(&mut self, now: Micros) -> Vec<(KeyLocation, u64)> {
+    /// Wakes the reads whose phase has passed since the last call.
+    pub(super) fn wake_due(&mut self, now: Micros) {
         let elapsed = now.0 / (PARKED_HEARTBEAT.as_micros() as u64).div_ceil(PHASES);
         let passed = std::mem::replace(&mut self.elapsed_phases, elapsed)..elapsed;
         let start_of = |phase| (phase, (TableId(0), KeyHash(0)), 0);
-        let mut closed = Vec::new();
         for phase in passed.take(PHASES as usize).map(|count| count % PHASES) {
-            let due = self.all.extract_if(start_of(phase)..start_of(phase + 1), |_, _| true);
-            for ((_, location, ticket), read) in due {
-                closed.extend((!read.is_connected()).then_some((location, ticket)));
-            }
+            self.all.extract_if(start_of(phase)..start_of(phase + 1), |_, _| true).for_each(drop);
         }
-        closed
     }
 
     /// The key and the ticket of each read.

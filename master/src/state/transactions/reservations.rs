@@ -1,7 +1,8 @@
 //! Reservations: the oldest transaction that waits for a key goes first, so none starves.
 //!
 //! # Invariants
-//! 1. No result depends on a reservation. They are in memory only, and end by the wall clock.
+//! 1. No result depends on a reservation. They are in memory only, and end by the wall clock, or with
+//!    the connection that has last asked for them.
 //! 2. No renewal lets a reservation last longer than [`MAX_RESERVATION`] from the start of its turn.
 //! 3. Clients that may only read delay a write by at most [`MAX_READER_AGE`] and
 //!    [`MAX_READER_RESERVATION`], however many tickets they use.
@@ -16,6 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
+use std::sync::Weak;
 use std::time::Duration;
 
 use ramkeep_wire::data::Status;
@@ -27,6 +29,7 @@ use super::parked::{PARKED_HEARTBEAT, ParkedRead, ParkedReads};
 use super::{KeyLocation, Transactions};
 use crate::state::answer::RefusedOp;
 use crate::state::clock::WallTimer;
+use crate::state::waits::WaitInbox;
 
 /// Maximum number of reservations that a master keeps.
 const MAX_RESERVATIONS: usize = 1 << 16;
@@ -57,7 +60,7 @@ const POLLING_POSITIONS: usize = 3;
 const MANY_AHEAD: usize = 100;
 
 /// A request for a reservation.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct KeyClaim {
     pub(super) priority: Priority,
     pub(super) hold: Duration,
@@ -65,9 +68,12 @@ pub(super) struct KeyClaim {
     pub(super) may_write: bool,
     /// Whether the request must wait even if it is first in the queue.
     pub(super) is_blocked: bool,
+    /// The inbox of its connection, which is dropped when that closes. Plain mutations have none,
+    /// because those of all connections share one reservation.
+    pub(super) connection: Option<Weak<WaitInbox>>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Reservation {
     /// The start time of the holder, which orders the queue.
     since: WallTime,
@@ -75,11 +81,16 @@ struct Reservation {
     /// The hard deadline. After it, the reservation blocks nothing, and stays only to prevent
     /// renewal.
     limit: Option<WallTime>,
+    /// As in [`KeyClaim`]. After it has closed, the reservation blocks nothing. A client that connects
+    /// again and repeats its read regains its place, with the same `limit`.
+    connection: Option<Weak<WaitInbox>>,
 }
 
 impl Reservation {
     fn counts(&self, now: WallTime) -> bool {
-        self.timer.is_active(now) && self.limit.is_none_or(|limit| now < limit)
+        self.timer.is_active(now)
+            && self.limit.is_none_or(|limit| now < limit)
+            && self.connection.as_ref().is_none_or(|inbox| inbox.strong_count() > 0)
     }
 }
 
@@ -112,7 +123,7 @@ impl Reservations {
     }
 
     /// The reservation of a ticket, even if it is past its hard deadline.
-    fn find(&mut self, location: KeyLocation, ticket: u64, now: WallTime) -> Option<Reservation> {
+    fn find(&mut self, location: KeyLocation, ticket: u64, now: WallTime) -> Option<&Reservation> {
         if !self.pruned.is_active(now) {
             let ended = self.by_ticket.iter().filter(|(_, other)| !other.timer.is_active(now));
             for (location, ticket) in Vec::from_iter(ended.map(|(id, _)| *id)) {
@@ -120,8 +131,7 @@ impl Reservations {
             }
             self.pruned = WallTimer::new(now, PRUNE_INTERVAL);
         }
-        let own = self.by_ticket.get(&(location, ticket)).copied();
-        own.filter(|own| own.timer.is_active(now))
+        self.by_ticket.get(&(location, ticket)).filter(|own| own.timer.is_active(now))
     }
 
     fn remove(&mut self, location: KeyLocation, ticket: u64) {
@@ -145,10 +155,8 @@ impl Reservations {
             && let Some(&entry) = self.lines.range((from, to)).next()
         {
             let (_, since, ticket) = entry;
-            let woken = self.parked.remove(location, ticket);
-            if woken.is_none_or(|read| read.is_connected())
-                && self.by_ticket[&(location, ticket)].counts(now)
-            {
+            self.parked.remove(location, ticket);
+            if self.by_ticket[&(location, ticket)].counts(now) {
                 first[filled] = Some((since, ticket));
                 filled += 1;
             } else {
@@ -183,12 +191,15 @@ impl Reservations {
         now: WallTime,
     ) -> usize {
         let ticket = claim.priority.ticket;
-        let known = self.find(location, ticket, now);
+        let known = self.find(location, ticket, now).cloned();
+        let is_known = known.is_some();
         let mut own = known.unwrap_or_else(|| Reservation {
             since: began(claim.priority, claim.may_write, now),
             timer: WallTimer::default(),
             limit: (!claim.may_write).then(|| now + MAX_READER_RESERVATION),
+            connection: None,
         });
+        own.connection = claim.connection;
         let ahead = self.ahead(location, ticket, own.since, now);
         let has_turn = ahead == 0 && !claim.is_blocked;
         let longest = if has_turn { MAX_RESERVATION } else { MAX_WAITING_HOLD };
@@ -198,13 +209,14 @@ impl Reservations {
         }
         planted::hook!(RESERVE_FOR_EVER => own.limit = None);
         let limit = if claim.may_write { MAX_RESERVATIONS } else { MAX_READER_RESERVATIONS };
-        let is_maintained = known.is_some() || self.by_ticket.len() < limit;
+        let is_maintained = is_known || self.by_ticket.len() < limit;
         planted::hook!(RESERVE_NOTHING => let is_maintained = false);
         if is_maintained {
+            let since = own.since;
             if let Some(replaced) = self.by_ticket.insert((location, ticket), own) {
                 self.lines.remove(&(location, replaced.since, ticket));
             }
-            self.lines.insert((location, own.since, ticket));
+            self.lines.insert((location, since, ticket));
         }
         ahead
     }
@@ -234,11 +246,9 @@ impl Reservations {
         false
     }
 
-    /// Wakes the parked reads whose heartbeat is due, and ends the reservations of closed connections.
+    /// Wakes the parked reads whose heartbeat is due.
     pub(crate) fn handle_tick(&mut self, now: Micros) {
-        for (location, ticket) in self.parked.wake_due(now) {
-            self.remove(location, ticket);
-        }
+        self.parked.wake_due(now);
     }
 
     /// Lets the clients of all parked reads retry.
@@ -261,9 +271,9 @@ impl Reservations {
             ticket => ticket,
         };
         let own = self.find(location, ticket, now).filter(|own| own.counts(now));
-        let since = own.map_or(by_age, |own| own.since);
-        let is_first = self.ahead(location, ticket, since, now) == 0;
-        if is_first || own.is_none() {
+        let since = own.map(|own| own.since);
+        let is_first = self.ahead(location, ticket, since.unwrap_or(by_age), now) == 0;
+        if is_first || since.is_none() {
             self.end(location, ticket, now);
         }
         is_first
@@ -307,6 +317,7 @@ impl Transactions {
                 hold: PLAIN_HOLD,
                 may_write: true,
                 is_blocked: true,
+                connection: None,
             };
             reservations.reserve(location, claim, now);
             return Err(RefusedOp(Status::RetryLater));

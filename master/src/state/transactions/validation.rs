@@ -5,6 +5,8 @@
 //! 2. The clock of dated reads is the log's position plus the number of takeovers. So each change
 //!    and each takeover is later than every time reported before it (SAFETY 104).
 
+use std::sync::Arc;
+
 use ramkeep_wire::data::{Attributes, ReadDates, Status};
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, LogPosition};
@@ -17,6 +19,7 @@ use crate::state::answer::{MutationAnswer, RefusedOp};
 use crate::state::clock::WallClock;
 use crate::state::entries::LocatedObject;
 use crate::state::tablets::Owned;
+use crate::state::waits::WaitInbox;
 
 /// Number of removal counters. A removal fails the validation of all misses that share its counter.
 const STRIPES: usize = 4_096;
@@ -86,12 +89,21 @@ pub(crate) enum WatchedKey<'g> {
     Absent([u8; 16]),
 }
 
+/// The client that has sent a watch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Watcher<'c> {
+    /// Whether it has the right to change the key.
+    pub(crate) may_write: bool,
+    /// The inbox of its connection.
+    pub(crate) connection: &'c Arc<WaitInbox>,
+}
+
 impl Transactions {
     pub(crate) fn admit_watch(
         &mut self,
         owned: Owned<'_>,
         watch: Watch,
-        may_write: bool,
+        watcher: Watcher<'_>,
         wall: WallClock<'_>,
     ) -> Result<(), MutationAnswer> {
         let location = owned.location();
@@ -116,15 +128,17 @@ impl Transactions {
                 self.blocks_read(location, ReaderKind::Watch, wall)
             }
             WatchPurpose::Read => {
+                let is_blocked =
+                    self.records.is_locked(location) || self.readers.pause(location, wall);
                 let claim = KeyClaim {
                     priority: watch.priority,
                     hold: watch.hold,
-                    may_write,
-                    is_blocked: self.records.is_locked(location)
-                        || self.readers.pause(location, wall),
+                    may_write: watcher.may_write,
+                    connection: Some(Arc::downgrade(watcher.connection)),
+                    is_blocked,
                 };
                 ahead = self.reservations.reserve(location, claim, wall.now());
-                ahead > 0 || claim.is_blocked
+                ahead > 0 || is_blocked
             }
         };
         if waits { Err(MutationAnswer::queued_behind(ahead)) } else { Ok(()) }

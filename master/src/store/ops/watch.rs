@@ -4,21 +4,21 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 
 use crate::log::Visibility;
-use crate::state::{MutationAnswer, Owned, WallClock, WatchedKey};
+use crate::state::{MutationAnswer, Owned, WallClock, WatchedKey, Watcher};
 use crate::store::engine::{Store, Writer, uncopied};
 use crate::store::expiry;
 
-/// Reads a key for a transaction. `may_write`: its client has the right to change the key.
+/// Reads a key for a transaction.
 pub(crate) fn watch<'g>(
     writer: &mut Writer,
     store: &'g Store,
     guard: &'g Guard,
     owned: Owned<'_>,
     watch: Watch,
-    may_write: bool,
+    watcher: Watcher<'_>,
     wall: WallClock<'_>,
 ) -> Result<(WatchedKey<'g>, Visibility), MutationAnswer> {
-    writer.transactions.admit_watch(owned, watch, may_write, wall)?;
+    writer.transactions.admit_watch(owned, watch, watcher, wall)?;
     // The lookup below sees only the log. `expire_for_reader` copies an adopted object there, whether
     // or not it is overdue.
     if uncopied(writer, guard, owned)?.is_some() {

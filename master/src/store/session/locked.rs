@@ -9,7 +9,7 @@ use ramkeep_wire::{KeyHash, Version};
 use super::batch::OperationBatch;
 use super::replies::{object_response, response};
 use crate::log::Visibility;
-use crate::state::{ParkedRead, ReaderKind, RefusedOp, WatchedKey};
+use crate::state::{ParkedRead, ReaderKind, RefusedOp, WatchedKey, Watcher};
 use crate::store::ops;
 use crate::store::ranges::range_page;
 
@@ -47,9 +47,10 @@ impl OperationBatch<'_> {
         }
         let writer = self.writer.as_mut().expect("it is locked");
         let may_write = self.peer.may(Op::Write, item.table);
+        let watcher = Watcher { may_write, connection: self.waits };
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
             Some(owned) => {
-                ops::watch(writer, self.store, &self.guard, owned, watch, may_write, self.wall)
+                ops::watch(writer, self.store, &self.guard, owned, watch, watcher, self.wall)
             }
             None => Err(self.tablets.refusal(item.table, hash)),
         };

@@ -8,7 +8,7 @@ use ramkeep_wire::{KeyHash, Version};
 
 use super::batch::{OperationBatch, exceeds_budget};
 use super::replies::{object_response, response};
-use crate::state::{EndedWait, MutationAnswer, OpenWait, RefusedOp, WatchedKey};
+use crate::state::{EndedWait, MutationAnswer, OpenWait, RefusedOp, WatchedKey, Watcher};
 use crate::store::ops;
 
 /// Maximum number of ended waits that one batch answers.
@@ -70,9 +70,10 @@ impl OperationBatch<'_> {
     fn answer_wait(&mut self, open: &OpenWait, has_ended: bool) -> bool {
         let writer = self.writer.as_mut().expect("it is locked");
         let peek = Watch { purpose: WatchPurpose::Peek, ..Watch::default() };
+        let watcher = Watcher { may_write: false, connection: self.waits };
         let watched = match self.tablets.owned_at(open.table, &open.key, open.hash) {
             Some(owned) => {
-                ops::watch(writer, self.store, &self.guard, owned, peek, false, self.wall)
+                ops::watch(writer, self.store, &self.guard, owned, peek, watcher, self.wall)
             }
             None => Err(self.tablets.refusal(open.table, open.hash)),
         };
