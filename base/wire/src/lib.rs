@@ -31,6 +31,7 @@ pub mod hello;
 pub mod ids;
 pub mod indexes;
 pub mod inspect;
+pub mod large;
 pub mod last_copy;
 pub mod lease;
 pub mod limits;

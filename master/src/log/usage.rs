@@ -8,8 +8,7 @@
 //!    written, so its other pages take no RAM.
 
 use ramkeep_memory::Slot;
-
-use super::large::{LargeObjects, SizeClasses};
+use ramkeep_wire::large::{LargeObjects, SizeClasses};
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotUsage {

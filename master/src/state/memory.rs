@@ -19,9 +19,10 @@
 
 use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
+use ramkeep_wire::large::LargeObjects;
 use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
 
-use crate::log::{LargeObjects, Log};
+use crate::log::Log;
 
 /// Maximum bytes that one insert adds to the index: two splits, their overflow buckets, and one
 /// more.

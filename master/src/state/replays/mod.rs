@@ -9,10 +9,11 @@ mod error;
 
 use std::collections::BTreeSet;
 
+use ramkeep_wire::large::SizeClasses;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
-use crate::log::{Log, SizeClasses};
+use crate::log::Log;
 use crate::state::memory::{Account, MemoryNeed};
 use crate::state::tablets::{Overlap, first_overlap, single_hash};
 

@@ -9,12 +9,12 @@ use std::ops::RangeInclusive;
 
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{object_len, tombstone_len};
+use ramkeep_wire::large::SizeClasses;
 use ramkeep_wire::limits::MIN_KEY;
 use ramkeep_wire::{LogPosition, SegmentId, Version};
 
 use super::calls;
 use crate::index;
-use crate::log::SizeClasses;
 use crate::state::MemoryNeed;
 
 /// The memory of a key in the tree, whose nodes are two thirds full.

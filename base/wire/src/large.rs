@@ -11,13 +11,13 @@ const CLASSES: usize = CLASSES_PER_OCTAVE * SMALL.ilog2() as usize;
 
 /// The size classes for one segment size.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SizeClasses {
+pub struct SizeClasses {
     /// The longest entry that is small.
     small: u64,
 }
 
 impl SizeClasses {
-    pub(crate) fn of_segments(size: usize) -> Self {
+    pub fn of_segments(size: usize) -> Self {
         Self { small: (size / SMALL).max(1) as u64 }
     }
 
@@ -39,14 +39,14 @@ impl SizeClasses {
     }
 
     #[inline]
-    pub(crate) fn is_large(self, len: u64) -> bool {
+    pub fn is_large(self, len: u64) -> bool {
         len > self.small
     }
 }
 
 /// A histogram of large objects by size class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LargeObjects {
+pub struct LargeObjects {
     count: u64,
     counts: [u32; CLASSES],
     bytes: [u64; CLASSES],
@@ -54,13 +54,13 @@ pub(crate) struct LargeObjects {
 
 impl LargeObjects {
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Counts an object, unless it is small.
     #[inline]
-    pub(crate) fn add(&mut self, scale: SizeClasses, len: u64) {
+    pub fn add(&mut self, scale: SizeClasses, len: u64) {
         if let Some(class) = scale.class(len) {
             self.count += 1;
             self.counts[class] += 1;
@@ -70,7 +70,7 @@ impl LargeObjects {
 
     /// Stops counting an object. Returns false if it is small or its class is empty.
     #[inline]
-    pub(crate) fn remove(&mut self, scale: SizeClasses, len: u64) -> bool {
+    pub fn remove(&mut self, scale: SizeClasses, len: u64) -> bool {
         let class = scale.class(len).filter(|class| self.counts[*class] > 0);
         if let Some(class) = class {
             self.count -= 1;
@@ -82,7 +82,7 @@ impl LargeObjects {
 
     /// The sum of two histograms.
     #[inline]
-    pub(crate) fn and(mut self, others: &Self) -> Self {
+    pub fn and(mut self, others: &Self) -> Self {
         if others.count > 0 {
             self.count += others.count;
             let counts = self.counts.iter_mut().zip(others.counts);
@@ -96,7 +96,7 @@ impl LargeObjects {
     /// Bounds the unused bytes at the ends of `segments` segments, given the longest `small`
     /// object.
     #[inline]
-    pub(super) fn waste(&self, scale: SizeClasses, segments: usize, small: u64) -> u64 {
+    pub fn waste(&self, scale: SizeClasses, segments: usize, small: u64) -> u64 {
         let mut left = segments as u64;
         let mut waste = 0;
         if self.count > 0 {
