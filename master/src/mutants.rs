@@ -69,6 +69,8 @@ planted::mutants! {
     SNAPSHOT_HOLDS_FOR_EVER = "snapshot-holds-for-ever",
     /// Master: restores an absent key at a version that a tombstone in the log kills.
     RESTORE_BELOW_REMOVAL = "restore-below-removal",
+    /// A restored table does not use the versions that were reserved for it.
+    RESTORE_REPEATS_VERSIONS = "restore-repeats-versions",
     /// Master: writes are answered at once, not when they are durable.
     ACK_EARLY = "ack-early",
     /// Master: reads answer what is not durable yet.

@@ -26,6 +26,9 @@ pub const MIN_KEY: usize = 1;
 pub const MAX_VALUE: usize = 1 << 20;
 /// Highest version that a restore may set. Masters never use up the versions above it.
 pub const MAX_RESTORED_VERSION: u64 = 1 << 62;
+/// After a loss or a restore, versions jump to a multiple of this. It exceeds the versions that a log can use up.
+/// A master gives no key a version below the multiple that its safe version has reached.
+pub const VERSION_STEP: u64 = 1 << 40;
 /// Removed keys of restored tables that a master remembers one by one.
 pub const MAX_REMOVED_KEYS: usize = 1 << 16;
 /// Longest entry group: an object with optional fields, the tombstone of the one it replaces and a

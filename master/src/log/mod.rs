@@ -62,7 +62,7 @@ use segment::ClosedSegment;
 use usage::Usage;
 
 pub use config::LogConfig;
-pub(crate) use config::{CLEANER_RESERVE, LOST_VERSIONS, MIN_SEGMENTS};
+pub(crate) use config::{CLEANER_RESERVE, MIN_SEGMENTS};
 pub use durability::{Durability, Durable, Visibility};
 pub(crate) use export::ExportedBytes;
 pub(crate) use frames::FrameBudget;

@@ -209,4 +209,5 @@ fn a_version_that_a_restore_skipped_over_stays_dead_through_cleaning() {
 
 planted::caught! {
     ramkeep_master::mutants::RESTORE_BELOW_REMOVAL => no_restore_is_acknowledged_that_a_tombstone_would_kill,
+    ramkeep_master::mutants::RESTORE_REPEATS_VERSIONS => reserved_versions_wait_for_a_write_to_their_table_and_outlive_a_crash,
 }

@@ -18,11 +18,7 @@ use ramkeep_client::{
 use ramkeep_command_runtime::{CoordinatorClient, Failure};
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
-use ramkeep_wire::limits::MAX_RESTORED_VERSION;
-
-/// A master gives no key a version below the multiple of this that its safe version has reached. It is
-/// the master's `LOST_VERSIONS`.
-const VERSION_STEP: u64 = 1 << 40;
+use ramkeep_wire::limits::{MAX_RESTORED_VERSION, VERSION_STEP};
 
 /// Maximum number of times that markers are sent, while tablets keep moving.
 const MAX_ROUNDS: usize = 32;

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. No ordinary write to a table gets a version below its reservation.
+//! 1. No ordinary write to a table gets a version below its reservation (SAFETY 139).
 //! 2. The log records a reservation as a safe version. So after a recovery or a move, the next owner
 //!    uses it at once, for all its tables.
 
@@ -45,6 +45,7 @@ impl Writer {
     /// Raises the safe version to the table's reservation, if it has one.
     #[inline]
     pub(crate) fn use_reserved_versions(&mut self, table: TableId) {
+        planted::hook!(RESTORE_REPEATS_VERSIONS => return);
         if !self.reserved_versions.is_empty()
             && let Some(first) = self.reserved_versions.remove(&table)
         {

@@ -10,11 +10,11 @@
 use ramkeep_wire::Version;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{NewEntry, Object};
-use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
+use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY, VERSION_STEP};
 use ramkeep_wire::transaction::Shrinks;
 
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::log::{FrameBudget, LOST_VERSIONS, Log};
+use crate::log::{FrameBudget, Log};
 use crate::state::{MutationAnswer, RefusedOp};
 use crate::store::engine::{PendingObject, admit_value};
 
@@ -142,7 +142,7 @@ impl Mutation<'_> {
 fn version_after(log: &Log, old: Version) -> Version {
     let safe = log.safe_version().0;
     planted::hook!(REUSE_LOST_VERSION => return old.next());
-    old.next().max(Version(safe - safe % LOST_VERSIONS))
+    old.next().max(Version(safe - safe % VERSION_STEP))
 }
 
 fn first_version(log: &Log) -> Version {

@@ -46,12 +46,12 @@ mod tombstones;
 mod winners;
 
 use ramkeep_wire::entry::NewEntry;
+use ramkeep_wire::limits::VERSION_STEP;
 use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{LogPosition, Version};
 
-use crate::log::LOST_VERSIONS;
 use crate::state::{
     Completions, MemoryNeed, Removals, ReplayError, ReplayId, ReplayPhase, retry_or_fail,
 };
@@ -198,8 +198,8 @@ impl Replay {
             return Ok(None);
         }
         let mut safe = if self.has_lost {
-            let next = self.safe.0.div_ceil(LOST_VERSIONS) + 1;
-            Version(next.saturating_mul(LOST_VERSIONS))
+            let next = self.safe.0.div_ceil(VERSION_STEP) + 1;
+            Version(next.saturating_mul(VERSION_STEP))
         } else {
             self.safe
         };
