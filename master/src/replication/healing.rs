@@ -204,7 +204,7 @@ pub(super) fn begin_copies(
     // The backups open their reserve during a recovery, which needs it more.
     let leaves_frames =
         map.runs_short_of_frames() && map.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
-    if !map.does_healing_wait() && !leaves_frames && !reattaching.is_offering() {
+    if !map.does_healing_wait() && !leaves_frames && !reattaching.delays_healing(map) {
         begin(now, map, damaged, spreading, false, MAX_PACED.saturating_sub(paced));
     }
 }

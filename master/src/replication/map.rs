@@ -55,6 +55,9 @@ pub(crate) struct ReplicaMap {
     /// The newest backup that has been listed, and whether one of another machine has joined during that recovery.
     newest_backup: ServerId,
     has_successor: bool,
+    /// The number of backups in the last list without a recovery, and whether the present list has fewer.
+    usual_backups: usize,
+    lacks_backups: bool,
 }
 
 impl ReplicaMap {
@@ -73,6 +76,8 @@ impl ReplicaMap {
             recovering_since: None,
             newest_backup: ServerId(0),
             has_successor: false,
+            usual_backups: 0,
+            lacks_backups: false,
         }
     }
 
@@ -281,8 +286,13 @@ impl ReplicaMap {
         self.backups.copyset.share_a_domain(self.config.me, server)
     }
 
-    /// Takes the highest id among the backups of a new server list.
-    pub(super) fn set_newest_backup(&mut self, newest: ServerId) {
+    /// Takes the other servers with backups from a new server list.
+    pub(super) fn set_listed_backups(&mut self, listed: &[ServerId]) {
+        if !self.awaits_recovery() {
+            self.usual_backups = listed.len();
+        }
+        self.lacks_backups = listed.len() < self.usual_backups;
+        let newest = listed.iter().copied().max().unwrap_or(ServerId(0));
         self.has_successor |=
             newest > self.newest_backup && self.awaits_recovery() && !self.may_share_cores(newest);
         self.newest_backup = self.newest_backup.max(newest);
@@ -291,8 +301,11 @@ impl ReplicaMap {
     /// Whether paced copies wait for a recovery, or for the crashed server to return with its replicas. Once
     /// a server of another machine has come in its place, they do not: the recovery then lasts until that one
     /// has its tablets.
+    ///
+    /// The servers of a machine return one after the other, and all are awaited. Otherwise the first one would get
+    /// copies of the replicas that the others are about to bring back, and would later pass those copies on.
     pub(super) fn does_healing_wait(&self) -> bool {
-        self.is_recovering() && !self.has_successor
+        self.is_recovering() && (!self.has_successor || self.lacks_backups)
     }
 
     /// Whether backups keep the replicas of a crashed master.

@@ -13,11 +13,14 @@ impl Replication {
         self.map.target.take_list(self.map.config.me, list);
         self.links.copyset_changed();
         let backups = Vec::from_iter(backups);
-        let newest = backups.iter().copied().max().unwrap_or(ServerId(0));
-        if self.map.backups.copyset.take_list(backups.into_iter(), &list.domains, &list.draining) {
+        if self.map.backups.copyset.take_list(
+            backups.iter().copied(),
+            &list.domains,
+            &list.draining,
+        ) {
             self.spreading.examine_all(&self.map);
         }
-        self.map.set_newest_backup(newest);
+        self.map.set_listed_backups(&backups);
         self.newcomers.take_members(&mut self.map, list.is_balancing);
     }
 

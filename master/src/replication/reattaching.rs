@@ -28,9 +28,21 @@ pub(crate) struct Reattaching {
 }
 
 impl Reattaching {
-    /// Whether offers are still to be made. Healing waits for them.
+    /// Whether offers are still to be made.
     pub(super) fn is_offering(&self) -> bool {
         !self.heirs.is_empty()
+    }
+
+    /// Whether healing should wait for offers. An heir that has yet to connect may be unreachable, so it is
+    /// awaited only while a recovery has priority.
+    pub(super) fn delays_healing(&self, map: &ReplicaMap) -> bool {
+        let is_about_to_connect = |server: &ServerId| {
+            !map.backups.is_connected(*server)
+                && self.by_frames.contains_key(&map.backups.frames(*server))
+        };
+        self.is_offering()
+            || (map.is_recovering()
+                && map.backups.copyset.members().iter().any(is_about_to_connect))
     }
 
     /// Forgets a segment that has left the log.

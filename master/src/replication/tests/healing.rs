@@ -139,6 +139,24 @@ fn segments_without_any_copy_left_come_first_even_while_a_master_is_recovered() 
 }
 
 #[test]
+fn healing_waits_for_all_servers_of_a_machine_that_returns() {
+    let mut world = World::new(2, 8);
+    fill(&mut world, 40);
+    let list = |world: &mut World, backups: u64, newest: u64| {
+        let ids = Vec::from_iter((newest + 1 - backups..=newest).map(ServerId));
+        world.replication.map.set_listed_backups(&ids);
+        world.pump();
+        world.replication.map.copies().any(ReplicatedSegment::is_paced)
+    };
+    assert!(!list(&mut world, 8, 8));
+    world.replication.map.set_recovering(true);
+    kill_one_without_heads(&mut world);
+    assert!(!list(&mut world, 6, 8), "two have crashed");
+    assert!(!list(&mut world, 7, 9), "one has returned");
+    assert!(list(&mut world, 8, 10), "both have returned");
+}
+
+#[test]
 fn a_backup_that_answers_no_copy_holds_up_copies_to_it_only() {
     let mut world = World::new(2, 5);
     fill(&mut world, 3 * MAX_COPIES);
