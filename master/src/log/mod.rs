@@ -416,8 +416,17 @@ impl Log {
 
     /// Bytes that may be unused at the ends of the segments that hold `objects` bytes of objects.
     pub(crate) fn unused_ends(&self, objects: u64) -> u64 {
-        let segments = objects as usize / self.segment_size() + 1;
-        self.usage.waste(segments)
+        // The unused ends need segments too, which have unused ends in turn. Each round adds segments, and the
+        // ends of large objects are at most as long as those objects.
+        let segments_for = |bytes: u64| (bytes as usize / self.segment_size()) + 1;
+        let mut segments = segments_for(objects);
+        loop {
+            let ends = self.usage.waste(segments);
+            if segments_for(objects + ends) <= segments {
+                return ends;
+            }
+            segments = segments_for(objects + ends);
+        }
     }
 
     #[must_use]

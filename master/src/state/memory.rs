@@ -84,6 +84,13 @@ impl Account {
         usable.saturating_sub(log.usage.waste_with(segments, large, *small, next))
     }
 
+    /// By how much the capacity falls because objects of the sizes in `need` leave ends of segments unused.
+    pub(crate) fn further_ends(&self, log: &Log, index_bytes: u64, need: &MemoryNeed) -> u64 {
+        let with_need = Self { promised: self.promised.and(need), ..*self };
+        let index_bytes = index_bytes + self.promised.off_log;
+        self.capacity(log, index_bytes, 0).saturating_sub(with_need.capacity(log, index_bytes, 0))
+    }
+
     /// How many results may be saved. Their completions fill three quarters of the free margin.
     pub(crate) fn results(&self) -> usize {
         let part = self.budget / HEADROOM_DIVISOR * 3 / 4;
@@ -133,11 +140,6 @@ impl MemoryNeed {
     /// The total in bytes, for messages and for the coordinator's choice of a recovery master.
     pub(crate) fn total(&self) -> u64 {
         self.bytes + self.ends + self.off_log
-    }
-
-    /// The same need without its log bytes.
-    pub(crate) fn overhead(self) -> Self {
-        Self { bytes: 0, ends: 0, ..self }
     }
 
     /// The sum of two needs.

@@ -48,12 +48,16 @@ impl Writer {
         if !self.replays.has(id) {
             return Err(ReplayError::Ended);
         }
-        // Reserve only the overhead (object sizes, index), to see how much log space remains.
-        self.replays.promise(&mut self.account, id, need.overhead());
+        // Reserve only the index, to see how much log space remains.
+        let index_only = MemoryNeed { off_log: need.off_log, ..MemoryNeed::default() };
+        self.replays.promise(&mut self.account, id, index_only);
+        // The ends that its objects leave unused are a need of the replay, and no lack of this master. Otherwise the
+        // leader would offer 9 objects of 1 MiB to one master after the other that has room for 7, and never split them.
+        let ends = self.account.further_ends(&self.log, self.index.index().bytes(), &need);
         // Capacity falls by whole segments, so a smaller overhead may cost nothing. Reporting it
         // would make the leader give up on a log that the masters together can hold.
         let rounding = need.off_log.min(self.log.segment_size() as u64);
-        let needs = need.total() - rounding + kept;
+        let needs = need.total() + ends - rounding + kept;
         let room = room(self, 0) + need.off_log - rounding;
         self.replays.promise(&mut self.account, id, MemoryNeed::default());
         planted::hook!(ADMIT_UNMEASURED => return Ok(()));
