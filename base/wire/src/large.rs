@@ -3,6 +3,8 @@
 //! An entry that does not fit at the end of a segment begins the next one. So what is unused at the
 //! ends of all segments is less than the largest objects together, one for each segment.
 
+use serde::{Deserialize, Serialize};
+
 /// An entry of at most `1 / SMALL` of a segment is small: it wastes little where it does not fit.
 const SMALL: usize = 64;
 /// Size classes per power of two.
@@ -45,7 +47,7 @@ impl SizeClasses {
 }
 
 /// A histogram of large objects by size class.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeObjects {
     count: u64,
     counts: [u32; CLASSES],
@@ -80,15 +82,15 @@ impl LargeObjects {
         class.is_some()
     }
 
-    /// The sum of two histograms.
+    /// The sum of two histograms. It saturates, because they may come from peers.
     #[inline]
     pub fn and(mut self, others: &Self) -> Self {
         if others.count > 0 {
-            self.count += others.count;
+            self.count = self.count.saturating_add(others.count);
             let counts = self.counts.iter_mut().zip(others.counts);
-            counts.for_each(|(count, more)| *count += more);
+            counts.for_each(|(count, more)| *count = count.saturating_add(more));
             let bytes = self.bytes.iter_mut().zip(others.bytes);
-            bytes.for_each(|(bytes, more)| *bytes += more);
+            bytes.for_each(|(bytes, more)| *bytes = bytes.saturating_add(more));
         }
         self
     }

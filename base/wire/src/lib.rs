@@ -35,6 +35,7 @@ pub mod large;
 pub mod last_copy;
 pub mod lease;
 pub mod limits;
+pub mod memory;
 pub mod mirror;
 pub mod moves;
 pub mod mutants;

@@ -157,7 +157,7 @@ pub enum OrderCommand {
     ChangeServers(ListChanges),
     /// To the source and the target of a move. The leader repeats the order to ask for progress.
     Move(Move),
-    /// Propose ranges that hold about `bytes` bytes. Nothing changes.
+    /// Propose ranges that take about `bytes` bytes of memory. Nothing changes.
     Offer {
         /// `u64::MAX` asks for all tablets, also the empty ones.
         bytes: u64,
@@ -214,6 +214,9 @@ pub enum OrderCommand {
     ReportLoad,
     /// Follow these limits until the next such order. One that slows inserts must be repeated. Needs cluster version 17.
     LimitGrowth(GrowthLimits),
+    /// Estimate the memory that these tables take, as the [account](crate::memory::MemoryAccount) counts it.
+    /// Nothing changes. Needs cluster version 19.
+    WeighMemory(Vec<TableId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -319,6 +322,13 @@ pub enum OrderReply {
     VitalsWithFaults(Box<Vitals>, Vec<(ServerId, String)>),
     /// The same, with or without faults, from a backup whose directory is lost. Since version 18.
     VitalsWithoutDirectory(Box<Vitals>, Vec<(ServerId, String)>),
+    /// To `WeighMemory`.
+    WeighedMemory {
+        /// The bytes of each table.
+        tables: Vec<u64>,
+        /// What all objects took at that time. A heartbeat with another figure outdates the answer.
+        taken: u64,
+    },
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

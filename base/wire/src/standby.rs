@@ -23,7 +23,7 @@ pub const MAX_FOLLOWED: usize = 2;
 pub const RESTART_GRACE: Duration = Duration::from_secs(6);
 
 /// Moves need `1 / FREE_FOR_MOVES` of each master's memory beside the data.
-const FREE_FOR_MOVES: u64 = 8;
+pub const FREE_FOR_MOVES: u64 = 8;
 /// Hashes cut data unevenly, so `1 / UNEVEN_PART` is added to it.
 const UNEVEN_PART: u64 = 16;
 

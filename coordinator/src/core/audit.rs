@@ -70,10 +70,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::ChangeAccess { change, .. } => access(change, state),
         Request::Block { who, blocked: true } => format!("block {who}"),
         Request::Block { who, .. } => format!("unblock {who}"),
-        Request::SetQuota { table, bytes } => {
-            let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
-            format!("set the quota of {} to {quota}", table_name(*table, state))
-        }
+        Request::SetQuota { table, bytes } => quota(*bytes, &table_name(*table, state)),
         Request::SetEviction { table, policy } => {
             format!("set the eviction of {} to {policy}", table_name(*table, state))
         }
@@ -110,6 +107,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Moves
         | Request::Indexes
         | Request::Heartbeat(_)
+        | Request::HeartbeatWithAccount(..)
         | Request::RecordEpoch { .. }
         | Request::Suspect { .. }
         | Request::OpenClientLease { .. }
@@ -134,6 +132,11 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::SetDomain { .. }
         | Request::Counters => return None,
     })
+}
+
+fn quota(bytes: Option<u64>, table: &str) -> String {
+    let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
+    format!("set the quota of {table} to {quota}")
 }
 
 fn access(change: &AccessChange, state: &State) -> String {

@@ -29,6 +29,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{CRASH_HOLD, Heartbeat, ServerState, SuspicionCounts};
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
 
 use crate::limits::{
@@ -85,8 +86,16 @@ impl FailureDetector {
         true
     }
 
-    pub(super) fn record_heartbeat(&mut self, report: Heartbeat, version: ProtocolVersion) {
+    pub(super) fn record_heartbeat(
+        &mut self,
+        report: Heartbeat,
+        account: Option<MemoryAccount>,
+        version: ProtocolVersion,
+    ) {
         if let Some(watch) = self.watch(report.server) {
+            watch.account = report
+                .master
+                .map(|stats| account.unwrap_or_else(|| MemoryAccount::from_stats(&stats)));
             watch.heartbeat = Some(report);
             watch.version = Some(version);
         }
@@ -198,6 +207,11 @@ impl FailureDetector {
         self.watches.get(&server)?.heartbeat.as_ref()
     }
 
+    /// The account of a master's memory, from its last heartbeat.
+    pub(super) fn account(&self, server: ServerId) -> Option<&MemoryAccount> {
+        self.watches.get(&server)?.account.as_ref()
+    }
+
     pub(super) fn version(&self, server: ServerId) -> Option<ProtocolVersion> {
         self.watches.get(&server)?.version
     }
@@ -269,6 +283,8 @@ pub(super) struct Liveness {
     counts: SuspicionCounts,
     /// The last report.
     heartbeat: Option<Heartbeat>,
+    /// The memory of its master in that report.
+    account: Option<MemoryAccount>,
     /// The newest version that it speaks, once it has reported.
     version: Option<ProtocolVersion>,
     /// The newest server list that it is known to have.

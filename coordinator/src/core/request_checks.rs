@@ -46,7 +46,7 @@ pub(crate) fn check_sender(
     request: &Request,
 ) -> Result<(), Refused> {
     let sender = match request {
-        Request::Heartbeat(report) => report.server,
+        Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) => report.server,
         Request::RecordEpoch { master, .. } => *master,
         Request::Suspect { by, .. }
         | Request::SilentPeers { by, .. }

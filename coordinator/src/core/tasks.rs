@@ -64,6 +64,7 @@ impl OrderTask {
             | OrderCommand::Merge(_)
             | OrderCommand::NextMove(_)
             | OrderCommand::Weigh(_)
+            | OrderCommand::WeighMemory(_)
             | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted
             | OrderCommand::Mirror(_)

@@ -268,7 +268,7 @@ impl Gateway {
             return Err(Refusal::Malformed(why));
         }
         // The end of this session will make the server a suspect, so the sender must be that server.
-        if let Request::Heartbeat(report) = &request
+        if let Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) = &request
             && check_sender(self.core.state(), header.from, &proved, &request).is_ok()
         {
             self.callers.set_server(session, report.server);

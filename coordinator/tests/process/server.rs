@@ -70,6 +70,7 @@ impl Session for Orders {
                 | OrderCommand::Recall(_)
                 | OrderCommand::NextMove(_)
                 | OrderCommand::Weigh(_)
+                | OrderCommand::WeighMemory(_)
                 | OrderCommand::OfferExcept { .. }
                 | OrderCommand::Mirror(_)
                 | OrderCommand::OfferAdopted => OrderReply::NotReady,

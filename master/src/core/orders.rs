@@ -11,7 +11,7 @@ use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
-use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh};
+use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh, weigh_memory};
 use crate::recovery::AttemptInputs;
 use crate::replication::count_copies;
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
@@ -68,6 +68,7 @@ impl Master {
                 OrderReply::Offered(offer(&self.store, bytes, may_split, &kept))
             }
             OrderCommand::Weigh(tables) => weigh(&self.store, &tables),
+            OrderCommand::WeighMemory(tables) => weigh_memory(&self.store, &tables),
             OrderCommand::OfferHot { per_mille, bytes } => {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }

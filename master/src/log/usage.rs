@@ -51,6 +51,11 @@ impl Usage {
         self.scale
     }
 
+    /// All live large objects.
+    pub(crate) fn large(&self) -> LargeObjects {
+        self.large
+    }
+
     fn row(&self, slot: Slot) -> std::ops::Range<usize> {
         let first = slot.0 as usize * self.slots.len();
         first..first + self.slots.len()

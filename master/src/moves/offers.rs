@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::entry::{OPTIONAL_LEN, object_len};
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{LastReport, OrderReply, TabletGrant};
@@ -19,8 +20,14 @@ const LARGE_TABLE: u64 = 16;
 /// No range moves for less than `1 / MIN_MOVE_DIVISOR` of the operations.
 const MIN_MOVE_DIVISOR: usize = 16;
 
-/// A tablet's estimated bytes and its range.
+/// The memory that a tablet is estimated to take, and its range.
 type SizedTablet = (u64, TabletGrant);
+
+/// The served part of a table's figure. The `whole` includes objects that are replayed, or wait for the sweep.
+fn served_part(writer: &Writer, table: TableId, whole: u64) -> u64 {
+    let part = u128::from(whole) * u128::from(writer.quotas().served(table));
+    (part / u128::from(writer.quotas().counts(table).bytes.max(1))) as u64
+}
 
 /// The live bytes and the objects of a table in the ranges that this master serves. They follow from its own
 /// objects, so a table weighs the same wherever it lies.
@@ -31,38 +38,43 @@ fn served_size(writer: &Writer, table: TableId) -> (u64, u64) {
     let adopted = adopted.unwrap_or_default();
     let objects = counts.keys + counts.parts + adopted.keys + adopted.parts;
     let expiries = (counts.expiring + adopted.expiring) * OPTIONAL_LEN as u64;
-    let served = |whole: u64| {
-        let part = u128::from(whole) * u128::from(writer.quotas().served(table));
-        (part / u128::from(counts.bytes.max(1))) as u64
-    };
+    let served = |whole: u64| served_part(writer, table, whole);
     (served(counts.bytes + objects * object_len(0, 0) as u64 + expiries), served(objects))
 }
 
-/// For each table, its live bytes and its objects per owned hash value.
-fn densities(store: &Store) -> BTreeMap<TableId, (f64, f64)> {
+/// The memory that a table takes in the ranges that this master serves: its entries, its places in the hash
+/// index, its sort keys, and the ends of segments that objects of its mean size leave unused.
+fn served_memory(writer: &Writer, table: TableId) -> u64 {
+    let (entries, objects) = served_size(writer, table);
+    let segment = writer.log().segment_size() as u64;
+    let mean = (entries / objects.max(1)).min(segment / 2);
+    let ends = u128::from(entries) * u128::from(mean) / u128::from(segment - mean);
+    let sort_keys = served_part(writer, table, writer.sort_keys_of(table));
+    MasterStats { live: entries, objects, ..MasterStats::default() }.takes()
+        + sort_keys
+        + ends as u64
+}
+
+/// A `figure` of each table, for each of its hash values that this master owns.
+fn densities(store: &Store, figure: impl Fn(&Writer, TableId) -> u64) -> BTreeMap<TableId, f64> {
     let mut widths = BTreeMap::<TableId, f64>::new();
     for tablet in store.tablets().iter() {
         *widths.entry(tablet.range.table).or_default() += width(&tablet.range) as f64;
     }
     let writer = store.writer();
-    let density = |(table, hashes): (TableId, f64)| {
-        let (bytes, objects) = served_size(&writer, table);
-        (table, (bytes as f64 / hashes, objects as f64 / hashes))
-    };
+    let density = |(table, hashes): (TableId, f64)| (table, figure(&writer, table) as f64 / hashes);
     widths.into_iter().map(density).collect()
 }
 
 /// Estimates the entry bytes and the overhead of these owned ranges.
 pub(crate) fn estimate(store: &Store, ranges: &[TabletGrant]) -> (u64, LastReport) {
-    let densities = densities(store);
+    let in_ranges = |densities: BTreeMap<TableId, f64>| -> f64 {
+        let density = |range: &TabletGrant| densities.get(&range.table).copied().unwrap_or(0.0);
+        ranges.iter().map(|range| density(range) * width(range) as f64).sum()
+    };
+    let bytes = in_ranges(densities(store, |writer, table| served_size(writer, table).0));
+    let objects = in_ranges(densities(store, |writer, table| served_size(writer, table).1));
     let stats = store.stats();
-    let mut bytes = 0.0;
-    let mut objects = 0.0;
-    for range in ranges {
-        let (of_bytes, of_objects) = densities.get(&range.table).copied().unwrap_or_default();
-        bytes += of_bytes * width(range) as f64;
-        objects += of_objects * width(range) as f64;
-    }
     let part = |whole: u64, some: f64, all: u64| {
         (whole as f64 * (some / all.max(1) as f64).min(1.0)) as u64
     };
@@ -81,6 +93,13 @@ pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
     OrderReply::Weighed { rest: writer.stats().live.saturating_sub(tables.iter().sum()), tables }
 }
 
+/// The memory that these tables take.
+pub(crate) fn weigh_memory(store: &Store, tables: &[TableId]) -> OrderReply {
+    let writer = store.writer();
+    let tables = Vec::from_iter(tables.iter().map(|table| served_memory(&writer, *table)));
+    OrderReply::WeighedMemory { tables, taken: writer.memory_account().taken() }
+}
+
 /// The master's latest sampled operations, by table.
 pub(crate) fn sampled_tables(store: &Store) -> Vec<TableSamples> {
     let mut samples = store.samples.lock().locations();
@@ -95,15 +114,15 @@ pub(crate) fn sampled_tables(store: &Store) -> Vec<TableSamples> {
 }
 
 fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
-    let densities = densities(store);
+    let densities = densities(store, served_memory);
     let sized = |range: TabletGrant| {
-        let (density, _) = densities.get(&range.table).copied().unwrap_or_default();
+        let density = densities.get(&range.table).copied().unwrap_or_default();
         ((density * width(&range) as f64) as u64, range)
     };
     store.tablets().iter().map(|tablet| sized(tablet.range)).collect()
 }
 
-/// Chooses ranges with about `bytes` of entries. Only a request for all includes empty tablets.
+/// Chooses ranges that take about `bytes` of memory. Only a request for all includes empty tablets.
 pub(crate) fn offer(
     store: &Store,
     bytes: u64,

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerReport};
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::standby::{
     FailoverReport, FollowProgress, Readiness, StandbyState, moves_can_spread,
 };
@@ -167,7 +168,7 @@ fn could_be_replayed(master: &ServerReport, status: &ClusterStatus) -> bool {
     let room = others
         .map(|server| stats(server).map_or(u64::MAX, |stats| stats.room))
         .fold(0, u64::saturating_add);
-    stats(master).is_none_or(|stats| stats.takes() <= room)
+    stats(master).is_none_or(|stats| MemoryAccount::from_stats(&stats).taken() <= room)
 }
 
 /// Whether another master would still have enough backups after the crash of this one.
@@ -236,6 +237,6 @@ fn all_follow(status: &ClusterStatus) -> bool {
 /// Whether the other masters have room for this one's data, and for moving it.
 fn fits_elsewhere(master: &ServerReport, status: &ClusterStatus) -> bool {
     let others = up_servers(status).filter(|server| server.entry.server != master.entry.server);
-    let takes = stats(master).map_or(0, |own| own.takes());
+    let takes = stats(master).map_or(0, |own| MemoryAccount::from_stats(&own).taken());
     moves_can_spread(takes, others.filter_map(stats).map(|stats| (stats.room, stats.memory)))
 }

@@ -10,6 +10,7 @@ use crate::ids::{
 };
 use crate::indexes::SortedBy;
 use crate::lease::ClientLease;
+use crate::memory::MemoryAccount;
 use crate::mirror::DecisionId;
 use crate::order::TabletGrant;
 use crate::standby::Readiness;
@@ -242,6 +243,8 @@ pub enum Request {
     Recheck,
     /// Which tables lie on one master, and why others do not.
     Placements,
+    /// [`Request::Heartbeat`] of a master, with the account of its memory.
+    HeartbeatWithAccount(Heartbeat, Box<MemoryAccount>),
 }
 
 impl Request {
@@ -277,6 +280,7 @@ impl Request {
             | Self::Together => ProtocolVersion::V15,
             Self::EnlistAfter { .. } | Self::Checkups | Self::Recheck => ProtocolVersion::V16,
             Self::Placements => ProtocolVersion::V17,
+            Self::HeartbeatWithAccount(..) => ProtocolVersion::V19,
             _ => ProtocolVersion::V12,
         }
     }
@@ -290,6 +294,7 @@ impl Request {
             Self::Enlist(_)
             | Self::EnlistAfter { .. }
             | Self::Heartbeat(_)
+            | Self::HeartbeatWithAccount(..)
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }
             | Self::SilentPeers { .. }

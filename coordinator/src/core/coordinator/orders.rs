@@ -12,7 +12,7 @@ use super::{Coordinator, LeaderState};
 use crate::command::Command;
 use crate::core::cuts::LinkWatch;
 use crate::core::effects::Origin;
-use crate::core::moves::{Handbacks, merged};
+use crate::core::moves::{Handbacks, merged, weighs_memory};
 use crate::core::tasks::{self, OrderTask};
 use crate::limits::RECOVERY_BACKOFF;
 
@@ -246,8 +246,16 @@ impl Coordinator {
                 effects.extend(Handbacks::offered(&self.view(), server, ranges));
             }
             (OrderCommand::Weigh(asked), OrderReply::Weighed { tables, rest }) => {
+                if !weighs_memory(&self.state) {
+                    let live = tables.iter().copied().fold(rest, u64::saturating_add);
+                    let growth =
+                        self.leader.sizes.record(now, &self.state, server, asked, &tables, live);
+                    self.dirty |= self.leader.planner.weighed(now, growth);
+                }
+            }
+            (OrderCommand::WeighMemory(asked), OrderReply::WeighedMemory { tables, taken }) => {
                 let growth =
-                    self.leader.sizes.record(now, &self.state, server, asked, &tables, rest);
+                    self.leader.sizes.record(now, &self.state, server, asked, &tables, taken);
                 self.dirty |= self.leader.planner.weighed(now, growth);
             }
             (OrderCommand::Count, OrderReply::Counted(served)) => {

@@ -4,11 +4,14 @@ use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::checkup::CheckupDetails;
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Heartbeat, Refused, Request, Symptom};
 use ramkeep_wire::limits::MAX_HELD_ATTEMPTS;
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::mirror::DecisionId;
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::standby::Readiness;
-use ramkeep_wire::{ClientId, ListVersion, Micros, Party, PeerId, ProtocolVersion, ServerId};
+use ramkeep_wire::{
+    ClientId, ListVersion, MapVersion, Micros, Party, PeerId, ProtocolVersion, ServerId,
+};
 
 use super::Coordinator;
 use crate::command::{Command, Principal};
@@ -64,7 +67,10 @@ impl Coordinator {
     ) {
         let user = caller.user().map(str::to_owned);
         match request {
-            Request::Heartbeat(report) => self.heartbeat(token, report, version),
+            Request::Heartbeat(report) => self.heartbeat(token, report, None, version),
+            Request::HeartbeatWithAccount(report, account) => {
+                self.heartbeat(token, report, Some(*account), version);
+            }
             Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
             Request::SilentPeers { by, peers, needed } => {
                 self.silent_peers(token, by, &peers, needed);
@@ -75,10 +81,7 @@ impl Coordinator {
             Request::CreateTable { name, once } => {
                 self.create_table(token, name, Principal { user, once });
             }
-            Request::Map { known } if known != self.state.map_version() => {
-                self.reply_map(token, known);
-            }
-            Request::Map { .. } => self.reply(token, Answer::Map(None)),
+            Request::Map { known } => self.map(token, known),
             Request::Servers { known } => self.servers(token, user, known),
             Request::Status => self.answer_status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
@@ -227,7 +230,21 @@ impl Coordinator {
         }
     }
 
-    fn heartbeat(&mut self, token: u64, report: Heartbeat, version: ProtocolVersion) {
+    fn map(&mut self, token: u64, known: MapVersion) {
+        if known == self.state.map_version() {
+            self.reply(token, Answer::Map(None));
+        } else {
+            self.reply_map(token, known);
+        }
+    }
+
+    fn heartbeat(
+        &mut self,
+        token: u64,
+        report: Heartbeat,
+        account: Option<MemoryAccount>,
+        version: ProtocolVersion,
+    ) {
         let server = report.server;
         let found = match self.state.live_server(server) {
             Ok(found) => found,
@@ -269,7 +286,7 @@ impl Coordinator {
             if self.leader.checkups.disks.has_fault(server) {
                 self.dirty |= self.leader.cuts.start_checks(now, &self.state);
             }
-            self.leader.detector.record_heartbeat(report, version);
+            self.leader.detector.record_heartbeat(report, account, version);
         }
         for command in commands {
             self.propose(&command, Origin::Report(server));

@@ -36,7 +36,7 @@ impl ServerAbsence {
     /// Whether no move should even out these masters. A drain goes on.
     pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &Fills) -> bool {
         let can_wait = |master: &MasterFill| {
-            !master.drains && master.room >= master.live.saturating_add(master.room) / ROOM_DIVISOR
+            !master.drains && master.room >= master.taken.saturating_add(master.room) / ROOM_DIVISOR
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)

@@ -8,6 +8,7 @@ use ramkeep_wire::ServerId;
 
 use super::fills::{Fills, MasterFill};
 use crate::core::standbys::Standbys;
+use crate::core::view::LeaderView;
 use crate::limits::MAX_OPEN_MOVES;
 
 /// No move of a standby gives a master less than `1 / MIN_MOVE_DIVISOR` of its capacity.
@@ -28,26 +29,34 @@ pub(super) struct WantedMove {
 ///
 /// # Errors
 /// Why no master can take anything.
-pub(super) fn next_moves(
-    fills: &Fills,
-    standbys: &Standbys,
-    segment_size: u32,
-) -> Result<Vec<WantedMove>, String> {
-    match standbys.overfull() {
-        Some(from) => Ok(vec![relief(from, fills, standbys)?]),
-        None => drains(fills, segment_size),
+pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<WantedMove>, String> {
+    match view.standbys.overfull() {
+        Some(from) => Ok(vec![relief(from, fills, view.standbys)?]),
+        None => {
+            // A master that is too small is emptied only for the sake of balance.
+            let moves = view.state.moves();
+            let must_leave = |master| moves.is_balancing() || moves.draining().contains(&master);
+            drains(fills, must_leave, view.state.segment_size())
+        }
     }
 }
 
 /// Each draining master fills another one up to its *share*: the same part of its memory for all that stay.
 /// That leaves the most room for a recovery.
-fn drains(fills: &Fills, segment_size: u32) -> Result<Vec<WantedMove>, String> {
-    let sources = fills.masters.iter().filter(|master| master.drains && master.has_tablets);
-    let size = |master: &MasterFill| u128::from(master.live) + u128::from(master.room);
-    let live: u128 = fills.masters.iter().map(|master| u128::from(master.live)).sum();
+fn drains(
+    fills: &Fills,
+    must_leave: impl Fn(ServerId) -> bool,
+    segment_size: u32,
+) -> Result<Vec<WantedMove>, String> {
+    let sources = fills
+        .masters
+        .iter()
+        .filter(|master| master.drains && master.has_tablets && must_leave(master.server));
+    let size = |master: &MasterFill| u128::from(master.taken) + u128::from(master.room);
+    let taken: u128 = fills.masters.iter().map(|master| u128::from(master.taken)).sum();
     let all = fills.staying().map(size).sum::<u128>().max(1);
-    let share = |master: &MasterFill| (live.saturating_mul(size(master)) / all) as u64;
-    let deficit = |master: &MasterFill| share(master).saturating_sub(master.live);
+    let share = |master: &MasterFill| (taken.saturating_mul(size(master)) / all) as u64;
+    let deficit = |master: &MasterFill| share(master).saturating_sub(master.taken);
     let surplus = |master| (share(master) / SURPLUS_DIVISOR).max(u64::from(segment_size) / 2);
     let mut targets = Vec::from_iter(fills.staying());
     targets.sort_by_key(|it| Reverse((!it.has_failed, deficit(it), it.room, it.server)));
@@ -63,35 +72,47 @@ fn drains(fills: &Fills, segment_size: u32) -> Result<Vec<WantedMove>, String> {
     let pairs = sources.zip(targets).take(MAX_OPEN_MOVES).enumerate();
     let due = pairs.take_while(|(at, (_, target))| *at == 0 || needs_data(*target));
     let wanted = |(_, (source, target)): (usize, (&MasterFill, _))| {
-        let takes_all = source.live <= deficit(target).saturating_add(surplus(target));
+        let takes_all = source.taken <= deficit(target).saturating_add(surplus(target));
         let bytes = if takes_all { u64::MAX } else { deficit(target).max(surplus(target)) };
         WantedMove { from: source.server, to: target.server, bytes }
     };
     Ok(due.map(wanted).collect())
 }
 
-/// The next move from the standby `from`. It goes to the master with the most room, and leaves that
-/// one as much as all masters will have on average.
+/// The next move from the standby `from`. Data that lacks a copy comes before sorted indexes, so those are evicted
+/// if no master has room beside them.
 fn relief(from: ServerId, fills: &Fills, standbys: &Standbys) -> Result<WantedMove, String> {
-    let room = fills.staying().fold(0, |sum: u64, fill| sum.saturating_add(fill.room));
-    // These standbys have reserved nothing yet, so their room is not free.
-    let overfull = || standbys.absorbing().filter(|(_, progress)| progress.excess > 0);
-    let mean = overfull().fold(room, |room, (_, progress)| room.saturating_sub(progress.left))
-        / fills.staying().count().max(1) as u64;
-    let min_bytes = |fill: &MasterFill| fill.capacity / MIN_MOVE_DIVISOR;
-    let targets = fills.staying().filter(|fill| {
-        overfull().all(|(by, _)| by != fill.server) && fill.room > 4 * min_bytes(fill)
-    });
-    let Some(target) = targets.max_by_key(|fill| (!fill.has_failed, fill.room)) else {
-        return Err(format!(
+    let beside_indexes = relief_within(from, fills, standbys, |fill| fill.room);
+    let wanted =
+        beside_indexes.or_else(|| relief_within(from, fills, standbys, |fill| fill.room_for_data));
+    wanted.ok_or_else(|| {
+        format!(
             "server {from} serves more data of a crashed master than fits in its memory, and no \
              other master has room: add a server"
-        ));
-    };
-    let max_bytes = target.room - 3 * min_bytes(target);
-    let bytes = target.room.saturating_sub(mean).clamp(min_bytes(target), max_bytes);
-    // Bytes of entries also need room in the index.
-    Ok(WantedMove { from, to: target.server, bytes: bytes - bytes / 8 })
+        )
+    })
+}
+
+/// A move to the master with the most `room`, which leaves that one as much as all masters will have on average.
+fn relief_within(
+    from: ServerId,
+    fills: &Fills,
+    standbys: &Standbys,
+    room: fn(&MasterFill) -> u64,
+) -> Option<WantedMove> {
+    let overfull = || standbys.absorbing().filter(|(_, progress)| progress.excess > 0);
+    let others = || fills.staying().filter(|fill| overfull().all(|(by, _)| by != fill.server));
+    let all_room = others().map(room).fold(0, u64::saturating_add);
+    let mean = overfull()
+        .fold(all_room, |room, (_, progress)| room.saturating_sub(progress.excess))
+        / fills.staying().count().max(1) as u64;
+    let min_bytes = |fill: &MasterFill| fill.capacity / MIN_MOVE_DIVISOR;
+    let targets = others().filter(|fill| room(fill) > 4 * min_bytes(fill));
+    let target = targets.max_by_key(|fill| (!fill.has_failed, room(fill)))?;
+    let max_bytes = room(target) - 3 * min_bytes(target);
+    let bytes = room(target).saturating_sub(mean).clamp(min_bytes(target), max_bytes);
+    // The offer is an estimate, and the target must not refuse it.
+    Some(WantedMove { from, to: target.server, bytes: bytes - bytes / 8 })
 }
 
 #[cfg(test)]
@@ -110,7 +131,7 @@ mod tests {
                 ..master(id, GIB, mib << 20)
             };
             let all = fills((0..).zip([400, 300, 202, 198, 100, 0]).map(fill));
-            let moves = drains(&all, SEGMENT).unwrap();
+            let moves = drains(&all, |_| true, SEGMENT).unwrap();
             Vec::from_iter(moves.iter().map(|it| (it.from.0, it.to.0, it.bytes == u64::MAX)))
         };
         assert_eq!(round(&[]), []);
@@ -122,7 +143,7 @@ mod tests {
     #[test]
     fn a_drain_without_another_master_says_so() {
         let alone = MasterFill { drains: true, ..master(7, GIB, GIB / 2) };
-        let why = drains(&fills([alone]), SEGMENT).unwrap_err();
+        let why = drains(&fills([alone]), |_| true, SEGMENT).unwrap_err();
         assert!(why.contains("`ramkeep undrain 7`"), "{why}");
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
 
 use crate::core::view::LeaderView;
@@ -23,10 +22,14 @@ pub(super) struct MasterFill {
     pub(super) memory: u64,
     /// The bytes for objects and indexes. They follow from its memory alone, so no move changes them.
     pub(super) capacity: u64,
-    pub(super) live: u64,
-    /// What its objects take besides their entries.
-    pub(super) overhead: u64,
+    /// The part of that capacity which moves may fill. A master's share of a table follows from it.
+    pub(super) fillable: u64,
+    /// What its objects take, and what is left, by its account.
+    pub(super) taken: u64,
     pub(super) room: u64,
+    /// The room if its sorted indexes are evicted.
+    pub(super) room_for_data: u64,
+    /// Whether it should have no tablets, because it drains or [is too small](Fills::retire_small).
     pub(super) drains: bool,
     pub(super) has_tablets: bool,
     /// Whether the master was the target of the last move and that failed, or cannot reach a
@@ -35,15 +38,16 @@ pub(super) struct MasterFill {
 }
 
 impl MasterFill {
-    /// The live bytes that balancing may add. Their index and tombstones may take as much again.
+    /// The bytes that one move may add. A range's size is an estimate, and clients write meanwhile. So a move
+    /// gets only half of the room that balancing may use.
     pub(super) fn headroom(&self) -> u64 {
-        let kept = self.live.saturating_add(self.room) / HEADROOM_DIVISOR;
+        let kept = self.taken.saturating_add(self.room) / HEADROOM_DIVISOR;
         self.room.saturating_sub(kept.max(self.memory / REQUIRED_DIVISOR)) / 2
     }
 
     /// Whether it would soon refuse the moves that spread a table.
     pub(super) fn is_tight(&self) -> bool {
-        self.room < self.live.saturating_add(self.room) / TIGHT_DIVISOR
+        self.room < self.taken.saturating_add(self.room) / TIGHT_DIVISOR
     }
 }
 
@@ -89,15 +93,16 @@ impl Fills {
         let draining = state.moves().draining();
         let last = state.moves().reports().last();
         let fill = |(server, record): (ServerId, &Server)| {
-            let MasterStats { live, room, index, reserved, unused, .. } =
-                view.detector.heartbeat(server)?.master?;
+            let account = view.detector.account(server)?;
+            let capacity = capacity(state, record);
             Some(MasterFill {
                 server,
                 memory: record.memory,
-                capacity: capacity(state, record),
-                live,
-                overhead: index.saturating_add(reserved).saturating_add(unused),
-                room,
+                capacity,
+                fillable: fillable(record.memory, capacity, state.segment_size()),
+                taken: account.taken(),
+                room: account.free,
+                room_for_data: view.detector.heartbeat(server)?.master?.room,
                 drains: draining.contains(&server),
                 has_tablets: owners.contains(&server),
                 has_failed: last.is_some_and(|last| last.why.is_some() && last.what.to == server)
@@ -106,7 +111,18 @@ impl Fills {
         };
         let ready = state.servers().iter().filter(|(_, server)| server.is_ready_master());
         let masters = ready.filter_map(fill).collect();
-        Self { masters, absent: absent_capacities(state), avoided: None }
+        let mut fills = Self { masters, absent: absent_capacities(state), avoided: None };
+        fills.retire_small(state.segment_size());
+        fills
+    }
+
+    /// Treats the masters that are too small for any move like draining ones, if there is a larger one. They
+    /// cannot get a share of a table, and a table that began there would soon fill them.
+    pub(super) fn retire_small(&mut self, segment_size: u32) {
+        let is_small = |master: &MasterFill| master.fillable < segment_size.into();
+        if !self.staying().all(is_small) {
+            self.masters.iter_mut().for_each(|master| master.drains |= is_small(master));
+        }
     }
 
     /// Counts the masters that keep failing as absent, unless they are full or a drain needs their room.
@@ -115,7 +131,7 @@ impl Fills {
             .partition(|it| !it.drains && it.headroom() > 0 && keeps_failing(it.server));
         let staying = healthy.iter().filter(|master| !master.drains);
         let room = staying.map(MasterFill::headroom).fold(0, u64::saturating_add);
-        if !healthy.iter().any(|master| master.drains && master.has_tablets && master.live >= room)
+        if !healthy.iter().any(|master| master.drains && master.has_tablets && master.taken >= room)
         {
             self.masters = healthy;
             self.absent.extend(failing.iter().map(|master| master.capacity));
@@ -132,14 +148,20 @@ impl Fills {
     pub(super) fn is_whole_cluster_tight(&self) -> bool {
         let absent: u128 = self.absent.iter().copied().map(u128::from).sum();
         let room = absent + self.masters.iter().map(|it| u128::from(it.room)).sum::<u128>();
-        let live: u128 = self.masters.iter().map(|master| u128::from(master.live)).sum();
-        room < (live + room) / u128::from(TIGHT_DIVISOR)
+        let taken: u128 = self.masters.iter().map(|master| u128::from(master.taken)).sum();
+        room < (taken + room) / u128::from(TIGHT_DIVISOR)
     }
 }
 
 fn capacity(state: &State, server: &Server) -> u64 {
     let overhead = OVERHEAD_SEGMENTS as u64 * u64::from(state.segment_size());
     server.memory.saturating_sub(overhead).max(1)
+}
+
+/// The part of a master's `capacity` that moves may fill. The hash index costs the log a whole segment, and a
+/// target keeps a margin. With segments of 2 MiB, that leaves 98 of 128 MiB, and nothing of 16 MiB.
+pub(super) fn fillable(memory: u64, capacity: u64, segment_size: u32) -> u64 {
+    capacity.saturating_sub(u64::from(segment_size) + memory / REQUIRED_DIVISOR).max(1)
 }
 
 /// The capacities of all masters, whether they are present or absent.
@@ -172,14 +194,15 @@ pub(super) mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    pub(crate) fn master(id: u64, capacity: u64, live: u64) -> MasterFill {
+    pub(crate) fn master(id: u64, capacity: u64, taken: u64) -> MasterFill {
         MasterFill {
             server: ServerId(id),
             memory: capacity,
             capacity,
-            live,
-            overhead: 0,
-            room: capacity.saturating_sub(live),
+            fillable: fillable(capacity, capacity, 2 << 20),
+            taken,
+            room: capacity.saturating_sub(taken),
+            room_for_data: capacity.saturating_sub(taken),
             drains: false,
             has_tablets: true,
             has_failed: false,

@@ -162,7 +162,7 @@ impl Traffic {
         let all_of_source = self.counts.get(&source.server)?.rate?;
         let per_mille =
             u128::from((max_rate - mean).min(mean - min_rate)) * 1_000 / u128::from(all_of_source);
-        let bytes = (source.live / HOT_RANGE_DIVISOR).max(min_bytes).min(target.headroom());
+        let bytes = (source.taken / HOT_RANGE_DIVISOR).max(min_bytes).min(target.headroom());
         let wanted = WantedMove { from: source.server, to: target.server, bytes };
         self.hot_master().map(|_| (wanted, per_mille as u16))
     }

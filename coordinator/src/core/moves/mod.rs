@@ -43,7 +43,7 @@ pub(super) use self::handback::Handbacks;
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;
 pub(super) use self::search::MoveSearch;
-pub(super) use self::sizes::TableSizes;
+pub(super) use self::sizes::{TableSizes, weighs_memory};
 use super::effects::{LeaderEffect, Origin};
 use super::view::LeaderView;
 use crate::command::Command;

@@ -62,7 +62,7 @@ impl Priorities {
             last_goal: MoveGoal::Spread,
             hold,
         };
-        let evacuations = match evacuation::next_moves(fills, view.standbys, state.segment_size()) {
+        let evacuations = match evacuation::next_moves(view, fills) {
             Ok(wanted) => wanted,
             Err(why) => return spreads_only(Some(why), Vec::new()),
         };

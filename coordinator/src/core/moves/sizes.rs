@@ -1,4 +1,5 @@
-//! The sizes of tables, from what their masters report.
+//! The sizes of tables, from what their masters report. A size is the memory that the table takes, with its
+//! indexes and the ends of segments that its objects leave unused.
 //!
 //! # Invariants
 //! 1. A size belongs to its table. It changes only when each owner has weighed just the hashes that it
@@ -8,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Tablet;
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::{MapVersion, Micros, ProtocolVersion, ServerId, TableId};
@@ -35,14 +37,14 @@ pub(super) enum Growth {
 pub(super) struct TablePart {
     /// The number of its key hashes.
     pub(super) width: u128,
-    /// Its live bytes, once it has been weighed with that width.
+    /// Its bytes, once it has been weighed with that width.
     pub(super) bytes: Option<u64>,
 }
 
 /// What is known of one table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableSize {
-    /// Its live bytes. `None` until they are first reported.
+    /// Its bytes. `None` until they are first reported.
     pub(super) bytes: Option<u64>,
     pub(super) parts: BTreeMap<ServerId, TablePart>,
     /// The sum of all changes that writes have made to its parts.
@@ -89,9 +91,11 @@ impl TableSize {
 pub(in crate::core) struct TableSizes {
     /// The map that `tables` follows.
     map: MapVersion,
+    /// What [`weighs_memory`] was when the sizes were asked for.
+    weighs_memory: bool,
     tables: BTreeMap<TableId, TableSize>,
     by_owner: BTreeMap<ServerId, Vec<TableId>>,
-    /// The masters that have answered, each with the live bytes and the map of its last whole answer.
+    /// The masters that have answered, each with its total and the map of its last whole answer.
     answers: BTreeMap<ServerId, Option<(u64, MapVersion)>>,
     /// Counts the changes, and those that the sizes include.
     changes: u64,
@@ -103,7 +107,7 @@ impl TableSizes {
         self.tables.get(&table)
     }
 
-    /// A table's live bytes, if they were ever reported.
+    /// A table's bytes, if they were ever reported.
     pub(in crate::core) fn bytes(&self, table: TableId) -> Option<u64> {
         self.of(table)?.bytes
     }
@@ -121,6 +125,10 @@ impl TableSizes {
 
     /// Takes in the changes of the map and the latest answers.
     pub(in crate::core) fn refresh(&mut self, state: &State) {
+        // Parts that were weighed in different ways would look uneven.
+        if self.weighs_memory != weighs_memory(state) {
+            *self = Self { weighs_memory: weighs_memory(state), ..Self::default() };
+        }
         if self.map != state.map_version() {
             // A table that appears later is new, and weighs nothing until it is reported.
             let is_empty = self.revision > 0 || !can_weigh(state);
@@ -150,17 +158,22 @@ impl TableSizes {
     /// Asks the masters whose data or tablets have changed.
     pub(super) fn request(&self, view: &LeaderView<'_>, effects: &mut Vec<LeaderEffect>) {
         for (&server, tables) in self.by_owner.iter().filter(|_| can_weigh(view.state)) {
-            let reported = view.detector.heartbeat(server).and_then(|report| report.master);
+            let stats = view.detector.heartbeat(server).and_then(|report| report.master);
+            let (total, order): (_, fn(_) -> _) = if self.weighs_memory {
+                (view.detector.account(server).map(MemoryAccount::taken), OrderCommand::WeighMemory)
+            } else {
+                (stats.map(|stats| stats.live), OrderCommand::Weigh)
+            };
             let answered = self.answers.get(&server).copied().flatten();
             if view.state.live_server(server).is_ok()
-                && reported.is_some_and(|stats| answered != Some((stats.live, self.map)))
+                && total.is_some_and(|total| answered != Some((total, self.map)))
             {
-                effects.push(LeaderEffect::Order(server, OrderCommand::Weigh(tables.clone())));
+                effects.push(LeaderEffect::Order(server, order(tables.clone())));
             }
         }
     }
 
-    /// Records a master's answer: the live bytes of the `asked` tables, and of the `rest`. Returns by how
+    /// Records a master's answer: the `bytes` of the `asked` tables, and its `total`. Returns by how
     /// much its fast growing tables have grown since its last one.
     pub(in crate::core) fn record(
         &mut self,
@@ -169,7 +182,7 @@ impl TableSizes {
         server: ServerId,
         asked: &[TableId],
         bytes: &[u64],
-        rest: u64,
+        total: u64,
     ) -> u64 {
         let until = now + state.heartbeat_interval() * GROWTH_HEARTBEATS;
         // The masters of a move may be ahead of the map, or behind it.
@@ -195,8 +208,7 @@ impl TableSizes {
                 growth = growth.saturating_add(bytes - before);
             }
         }
-        let live = bytes.iter().copied().fold(rest, u64::saturating_add);
-        self.answers.insert(server, is_whole.then_some((live, self.map)));
+        self.answers.insert(server, is_whole.then_some((total, self.map)));
         self.changes += 1;
         growth
     }
@@ -205,4 +217,9 @@ impl TableSizes {
 /// Below this version, all tables weigh nothing.
 fn can_weigh(state: &State) -> bool {
     state.cluster_version() >= ProtocolVersion::V15
+}
+
+/// Below this version, masters weigh only the entries of a table.
+pub(in crate::core) fn weighs_memory(state: &State) -> bool {
+    state.cluster_version() >= ProtocolVersion::V19
 }

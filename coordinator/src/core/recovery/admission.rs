@@ -170,7 +170,9 @@ impl RecoveryProgress {
         let part = self.rough_size(master, report, view) as f64 / budget.all_logs.max(1) as f64;
         let idle = partitions::idle_masters(&candidates, part);
         let bytes = self.with_margin(takes, candidates.first().filter(|_| idle == 1));
-        let standby = self.standby(master, known, &candidates, view);
+        // A measured size has the unused ends of segments already.
+        let reported = stats.filter(|_| self.measured.is_none()).unwrap_or_default();
+        let standby = self.standby(master, known.map(|it| it + reported.unused), &candidates, view);
         // After a cold start, the first master that is ready would otherwise get all tablets.
         if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_TIMEOUT {
             return self.wait(view, "waiting for servers that are joining".into());
@@ -178,8 +180,10 @@ impl RecoveryProgress {
         if candidates.is_empty() {
             return self.mark_stuck(view.now, master, no_master(view));
         }
-        let scatter =
-            || partitions::choose(&candidates, idle, bytes, objects, view.partition_bytes());
+        let scatter = || {
+            let (candidates, bytes) = view.sparing_indexes(&candidates, bytes, &reported);
+            partitions::choose(&candidates, idle, bytes, objects, view.partition_bytes())
+        };
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|candidate| candidate.free).sum();
         if known.is_some() && is_exact && free < takes {

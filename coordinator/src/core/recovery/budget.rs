@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::ServerState;
+use ramkeep_wire::coordinator::{MasterStats, ServerState};
 
 use super::partitions::{self, Candidate};
 use super::view::RecoveryView;
@@ -111,6 +111,27 @@ impl RecoveryView<'_> {
         let machine = |id| Some(self.state.servers().by_id(id)?.boot);
         partitions::share_machines(&mut all, self.partitioning.cores, machine);
         all
+    }
+
+    /// The `candidates` and the `bytes` by which a log is divided. They count the unused ends of segments and all
+    /// sorted indexes, if the masters have room for those. Otherwise the data comes first, and evicts indexes.
+    pub(super) fn sparing_indexes(
+        &self,
+        candidates: &[Candidate],
+        bytes: u64,
+        crashed: &MasterStats,
+    ) -> (Vec<Candidate>, u64) {
+        let beside_own_indexes = |candidate: &Candidate| {
+            let free = self.detector.account(candidate.server).map(|account| account.free);
+            Candidate { free: candidate.free.min(free.unwrap_or(u64::MAX)), ..*candidate }
+        };
+        let spared = Vec::from_iter(candidates.iter().map(beside_own_indexes));
+        let room = spared.iter().map(|candidate| candidate.free).fold(0, u64::saturating_add);
+        // `bytes` has a part of the index already.
+        let entries_and_index = crashed.live + crashed.reserved + crashed.index;
+        let with_ends = bytes + crashed.unused;
+        let with_indexes = with_ends + entries_and_index.saturating_sub(crashed.takes());
+        if with_indexes <= room { (spared, with_indexes) } else { (candidates.to_vec(), with_ends) }
     }
 
     pub(super) fn is_joined(&self) -> bool {

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MasterStats, Shortage, ShortageKind};
-use ramkeep_wire::standby::lack_for_moves;
+use ramkeep_wire::memory::MemoryAccount;
+use ramkeep_wire::standby::{FREE_FOR_MOVES, lack_for_moves};
 
 use super::capacity::{UNKNOWN_CAPACITY, placeable};
 use super::text::{listed, size};
@@ -124,6 +125,7 @@ struct AfterLoss<'a> {
     gone: &'a [ServerId],
     /// The data of the lost masters.
     data: MasterStats,
+    account: MemoryAccount,
     /// The masters among which it would be divided.
     masters: Vec<ServerId>,
     /// The backups that a write needs once the servers have restarted.
@@ -135,6 +137,8 @@ impl<'a> AfterLoss<'a> {
     fn of(view: &RecoveryView<'a>, gone: &'a [ServerId]) -> Option<Self> {
         let data =
             gone.iter().filter_map(|server| view.master_stats(*server)).reduce(MasterStats::and)?;
+        let accounts = gone.iter().filter_map(|server| view.detector.account(*server));
+        let account = accounts.copied().reduce(MemoryAccount::and)?;
         let copies_at_restart = view.copies;
         let mut view = view.clone();
         view.backups.retain(|server, _| !gone.contains(server));
@@ -142,11 +146,24 @@ impl<'a> AfterLoss<'a> {
         let servers = view.state.servers().iter();
         let ready = servers.filter(|(id, server)| server.is_ready_master() && !gone.contains(id));
         let masters = view.staying(ready.map(|(id, _)| id).collect(), 1);
-        Some(Self { view, gone, data, masters, copies_at_restart })
+        Some(Self { view, gone, data, account, masters, copies_at_restart })
     }
 
     fn free_memory(&self, master: ServerId) -> u64 {
-        self.view.free_memory(master).unwrap_or(UNKNOWN_CAPACITY)
+        self.view.detector.account(master).map_or(UNKNOWN_CAPACITY, |account| account.free)
+    }
+
+    fn memory_of(&self, master: ServerId) -> u64 {
+        self.view.master_stats(master).map_or(0, |stats| stats.memory)
+    }
+
+    /// The free memory that the lost data needs on the remaining masters, with its sorted indexes.
+    fn takes(&self) -> u64 {
+        let heir = |master: &ServerId| {
+            Some((*self.view.detector.account(*master)?, self.memory_of(*master)))
+        };
+        self.account
+            .taken_among(self.masters.iter().filter_map(heir), self.view.state.segment_size())
     }
 
     fn total_free_memory(&self) -> u64 {
@@ -155,10 +172,9 @@ impl<'a> AfterLoss<'a> {
 
     /// The room that standbys would lack to take over, and to pass the data on.
     fn lack_for_takeover(&self) -> u64 {
-        let memory = |master| self.view.master_stats(master).map_or(0, |stats| stats.memory);
         let masters =
-            self.masters.iter().map(|master| (self.free_memory(*master), memory(*master)));
-        lack_for_moves(self.data.takes() + self.data.unused, masters)
+            self.masters.iter().map(|master| (self.free_memory(*master), self.memory_of(*master)));
+        lack_for_moves(self.takes(), masters)
     }
 
     /// A shortage of memory with this effect, and how to end it.
@@ -173,10 +189,22 @@ impl<'a> AfterLoss<'a> {
         (lacking, text + &self.view.memory_advice(&[&self.masters, self.gone].concat()))
     }
 
+    /// The part of the others' room that the lost data cannot count on.
+    fn unusable_room(&self) -> u64 {
+        // Each master can lose up to a segment: to its growing hash index, or because the next object is too large.
+        let segments = self.masters.len() as u64 * self.view.segment_layout().0;
+        // A master that gets too much evicts sorted indexes. Moves make room for them again, if the others have some.
+        let for_indexes = self.account.sorted;
+        // The room that moves need is enough for both.
+        let memory: u64 = self.masters.iter().map(|master| self.memory_of(*master)).sum();
+        segments.min(self.account.data).saturating_add(for_indexes).min(memory / FREE_FOR_MOVES)
+    }
+
     fn memory(&self) -> Lack {
         let room = self.total_free_memory();
         // A sixteenth is the margin with which a recovery is planned.
-        let takes = self.data.takes() + self.data.takes() / 16 + self.data.unused;
+        let takes = self.takes();
+        let takes = takes.saturating_add(takes / 16).saturating_add(self.unusable_room());
         (takes > room).then(|| {
             self.lack_of_memory(&format!(
                 "its data needs {} of memory, but the others have room for {}",

@@ -29,7 +29,7 @@ const BURST: Duration = Duration::from_millis(100);
 /// Debt beyond this is forgiven. So it must cover one turn of each connection that fills a table.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// A token bucket for the growth of the live bytes.
+/// A token bucket for the growth of the data: its entries, and its keys in sorted indexes.
 #[derive(Debug)]
 pub(crate) struct InflowLimit {
     /// Bytes a second.

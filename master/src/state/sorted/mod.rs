@@ -7,7 +7,6 @@
 //!    data needs the memory (`memory.rs`).
 //!
 //! # Limits
-//! - Balancing counts the memory of indexes as free, so a target may refuse a move.
 //! - A page waits while its table's locks on one master hold over 5 MiB of values.
 
 mod build;
@@ -79,6 +78,12 @@ impl SortedIndexes {
     #[inline]
     pub(crate) fn unused_bytes(&self) -> u64 {
         self.unused_bytes
+    }
+
+    /// The memory that a table's sort keys take on any master. Unlike `bytes`, it does not depend on how full the
+    /// leaves happen to be, so half of the keys weigh half as much.
+    pub(crate) fn weight_of(&self, table: TableId) -> u64 {
+        self.tables.get(&table).into_iter().flatten().map(|index| index.set.weight()).sum()
     }
 
     /// Whether a table has an index.

@@ -60,7 +60,6 @@ impl SortedSet {
 
     /// The sum of the [costs](Self::cost) of the strings. Unlike [`Self::bytes`], it does not depend on how
     /// full the leaves are, so it is the same on any master.
-    #[allow(dead_code)]
     pub(crate) fn weight(&self) -> u64 {
         self.weight
     }

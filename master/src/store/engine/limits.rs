@@ -5,6 +5,7 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::order::TabletGrant;
 
 use super::Writer;
@@ -36,6 +37,33 @@ impl Writer {
             adoption.remainder.add_to(&mut stats);
         }
         stats
+    }
+
+    /// The sums of this master's account, for the leader. Adopted data counts as if it were copied.
+    pub(crate) fn memory_account(&self) -> MemoryAccount {
+        let stats = self.stats();
+        let adopted = self.adoptions.served(&self.replays);
+        let adopted_sorted = adopted.map_or(0, |adoption| adoption.remainder.sorted());
+        let sorted = self.indexes.bytes.saturating_add(adopted_sorted);
+        MemoryAccount {
+            data: stats.takes().saturating_add(sorted),
+            sorted,
+            ends: stats.unused,
+            free: self.room_for_replays(0),
+            large: self.log.usage.large(),
+        }
+    }
+
+    /// The memory that the sort keys of a table's objects take on any master.
+    pub(crate) fn sort_keys_of(&self, table: TableId) -> u64 {
+        let adopted = self.adoptions.active.as_ref().map(|it| it.replicas.sorted.weight_of(table));
+        self.indexes.weight_of(table) + adopted.unwrap_or(0)
+    }
+
+    /// The bytes by which the growth of the data is measured while a table may have to spread.
+    #[inline]
+    pub(crate) fn entries_and_sort_keys(&self) -> u64 {
+        self.account.live + self.indexes.bytes
     }
 
     /// Number of times that a mutation had to wait for the cleaner.

@@ -8,6 +8,7 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::{Guard, Slot};
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::indexes::Indexes;
+use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::report::IndexReport;
 use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId};
 
@@ -111,6 +112,11 @@ impl Store {
             self.builds.store(true, Ordering::Release);
         }
         self.builds.load(Ordering::Acquire)
+    }
+
+    /// What this master's objects take, and what is left.
+    pub fn memory_account(&self) -> MemoryAccount {
+        self.writer().memory_account()
     }
 
     /// The status report of this master's sorted indexes.

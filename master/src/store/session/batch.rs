@@ -61,7 +61,7 @@ pub struct OperationBatch<'s> {
     work: u64,
     /// [`OperationBatch::work_meter`] when the current hold began.
     locked_at: u64,
-    live_at_lock: u64,
+    bytes_at_lock: u64,
     turn: &'s mut TurnReport,
     scans: &'s mut Scans,
     pub(super) waits: &'s Arc<WaitInbox>,
@@ -286,7 +286,7 @@ impl<'s> OperationBatch<'s> {
         if self.writer.is_none() {
             let writer = self.store.writer();
             self.locked_at = self.work_meter(&writer);
-            self.live_at_lock = writer.account().live;
+            self.bytes_at_lock = writer.entries_and_sort_keys();
             self.writer = Some(writer);
             // Tablets and rights may have changed since the batch began (invariant 2).
             self.tablets = self.store.tablets();
@@ -302,7 +302,8 @@ impl<'s> OperationBatch<'s> {
                 eviction::evict(&mut writer, self.store, &self.guard, budget, self.wall.now());
             }
             if writer.moves_mut().inflow_mut().is_some() {
-                self.turn.inflow += writer.account().live as i64 - self.live_at_lock as i64;
+                self.turn.inflow +=
+                    writer.entries_and_sort_keys() as i64 - self.bytes_at_lock as i64;
             }
             self.work = self.work_with_hold(&writer);
             self.assist_bytes =
@@ -364,7 +365,7 @@ impl DataSession {
             assist_bytes: None,
             work: 0,
             locked_at: 0,
-            live_at_lock: 0,
+            bytes_at_lock: 0,
             turn: &mut self.turn,
             scans: &mut self.scans,
             waits: &self.waits,

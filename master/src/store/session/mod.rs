@@ -48,7 +48,7 @@ pub struct TurnReport {
     pub has_cleaned: bool,
     /// Whether the worker has slept for a lock.
     pub has_parked: bool,
-    /// By how much it has changed the live bytes while a table spreads from this master.
+    /// By how much it has changed the bytes of entries and sort keys while a table spreads from this master.
     pub inflow: i64,
 }
 

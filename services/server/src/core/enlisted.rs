@@ -379,7 +379,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         self.next_report = now + self.report_interval;
         self.claim_standbys(now, outbox);
-        let request = Request::Heartbeat(self.heartbeat(resident));
+        let report = self.heartbeat(resident);
+        let request = match self.master().filter(|_| outbox.has_version(ProtocolVersion::V19)) {
+            Some(master) => {
+                Request::HeartbeatWithAccount(report, Box::new(master.store().memory_account()))
+            }
+            None => Request::Heartbeat(report),
+        };
         let until = Some(now + REQUEST_TIMEOUT);
         let asked = outbox.leader.ask(now, RequestPurpose::Report, request, until);
         self.is_reporting = asked.is_ok();

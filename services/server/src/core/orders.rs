@@ -316,6 +316,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Recall(_)
         | OrderCommand::NextMove(_)
         | OrderCommand::Weigh(_)
+        | OrderCommand::WeighMemory(_)
         | OrderCommand::OfferExcept { .. }
         | OrderCommand::OfferAdopted
         | OrderCommand::Mirror(_)

@@ -53,8 +53,7 @@ impl SizeLimits {
         planted::hook!(SPREAD_WHILE_AWAY => absent = &[]);
         let masters = (present.len() + absent.len()).max(1) as u64;
         let capacity = sum(present.iter().map(|it| it.capacity).chain(absent.iter().copied()));
-        let overheads = present.iter().map(|master| master.overhead);
-        let taken = sum(layout.tables.iter().map(PlannedTable::bytes).chain(overheads));
+        let taken = sum(layout.tables.iter().map(PlannedTable::bytes));
         let of_frames = layout.backup_bytes.map_or(u64::MAX, |bytes| bytes / FRAMES_DIVISOR);
         let small = of_frames.min(capacity / masters / CAPACITY_DIVISOR);
         Self { masters, free: capacity.saturating_sub(taken), small, of_frames }
@@ -86,10 +85,10 @@ pub(super) fn tables_to_spread(
             growth: tables.iter().map(|table| layout.growth(table)).max()?,
         })
     }));
-    groups.retain(|group| group.bytes > limits.small);
     groups.sort_by_key(|group| Reverse(group.bytes));
 
-    let mut for_size = too_large(&groups, &limits);
+    let large = groups.partition_point(|group| group.bytes > limits.small);
+    let mut for_size = too_large(&groups[..large], &limits);
     for_size.extend(filling_their_masters(layout, draft, &groups, &limits));
     let by_cause = [
         (large_caches(layout, &limits), SpreadCause::Eviction),
@@ -111,15 +110,22 @@ fn too_large(large: &[KeptGroup], limits: &SizeLimits) -> BTreeSet<TableId> {
     exceeding.map(|group| group.largest).collect()
 }
 
-/// The `large` tables on masters whose memory would run out before whole tables have moved away.
+/// The large tables on masters whose memory would run out before whole tables have moved away. On a small
+/// master, a table can be large that is small for the cluster. The largest of `all` comes first.
 fn filling_their_masters(
     layout: &Layout<'_>,
     draft: &PlanDraft,
-    large: &[KeptGroup],
+    all: &[KeptGroup],
     limits: &SizeLimits,
 ) -> Vec<TableId> {
+    let is_large = |group: &&KeptGroup| {
+        let owner = layout.index_of(group.owner).map(|at| &layout.fills.masters[at]);
+        owner.is_some_and(|it| group.bytes > limits.small.min(it.capacity / CAPACITY_DIVISOR))
+    };
     let mut by_owner = BTreeMap::<_, Vec<_>>::new();
-    large.iter().for_each(|group| by_owner.entry(group.owner).or_default().push(group));
+    all.iter()
+        .filter(is_large)
+        .for_each(|group| by_owner.entry(group.owner).or_default().push(group));
     let growing = layout.tables.iter().filter(|table| layout.growth(table) > Growth::None);
     let filling = BTreeSet::from_iter(growing.flat_map(|table| table.size.parts.keys()));
     let mut tables = Vec::new();

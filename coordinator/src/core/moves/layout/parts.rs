@@ -3,7 +3,7 @@
 //! Masters differ in memory, so equal parts would fill the small ones first. With a table of 400 MiB:
 //!
 //! ```text
-//! master   capacity   part   share   slack
+//! master   fillable   part   share   slack
 //! 1         400 MiB    200     100       5     100 too much
 //! 2         400 MiB    100     100       5     even
 //! 3         800 MiB    100     200      10     100 too little
@@ -50,6 +50,12 @@ const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
 /// A range may be `1 / TOLERANCE_DIVISOR` wider or narrower than planned, if that saves a cut.
 const TOLERANCE_DIVISOR: u128 = 8;
 
+/// The reason why a table lacks an owner, while other masters have room.
+const TOO_FULL_FOR_PART: &str = "a master is too full to take its part of a table: remove some of its data, or raise its --memory";
+/// The reason of a relief that the trails bar.
+pub(super) const RELIEF_WOULD_RETURN: &str = "a master is nearly full, and the masters with room have given its \
+     ranges away before, as they hold much under few keys: add a server, or use `ramkeep move`";
+
 /// What is made even among the parts of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartMeasure {
@@ -77,8 +83,8 @@ struct PartPlanner<'a> {
     draft: &'a mut PlanDraft,
     /// The masters that stay, the best target first.
     targets: Vec<&'a MasterFill>,
-    /// The sum of their capacities.
-    capacity: f64,
+    /// The bytes that moves may fill on all of those that have headroom.
+    fillable: f64,
     spare_tablets: usize,
 }
 
@@ -90,9 +96,10 @@ pub(super) fn share_out<'a>(
 ) -> Vec<&'a PlannedTable<'a>> {
     let mut targets = Vec::from_iter(layout.fills.staying());
     targets.sort_by_key(|it| Reverse((it.headroom() > 0, !it.has_failed, it.room, it.server)));
-    let capacity = targets.iter().map(|master| master.capacity as f64).sum();
+    let roomy = targets.iter().filter(|master| master.headroom() > 0);
+    let fillable = roomy.map(|master| master.fillable as f64).sum();
     let mut planner =
-        PartPlanner { layout, draft, targets, capacity, spare_tablets: layout.spare_tablets };
+        PartPlanner { layout, draft, targets, fillable, spare_tablets: layout.spare_tablets };
     let mut spread =
         Vec::from_iter(layout.tables.iter().filter(|it| it.is_served && !it.is_kept()));
     // If tablets are scarce, they go to the tables that are spreading, and then to the largest.
@@ -105,13 +112,20 @@ pub(super) fn share_out<'a>(
             Some(cause) if !(lacks_owner && can_cut) => {
                 planner.draft.spread.push((table.id, cause));
             }
-            Some(_) => planner.even_out(table, MoveGoal::Spread),
+            Some(_) => {
+                // The masters that lack a part may be full for long. The other parts get even meanwhile.
+                if !planner.pair(table, MoveGoal::Spread, PartMeasure::FirstParts) {
+                    planner.note_full_masters(table, MoveGoal::Spread);
+                    planner.even_out(table);
+                }
+            }
             None if lacks_owner && layout.spare_tablets <= planner.reserved_from(table) => {
                 uncut.push(*table);
             }
             None => {
                 planted::hook!(SPREAD_LOSES_OWNERS if lacks_owner => continue);
-                planner.even_out(table, MoveGoal::Even);
+                planner.note_full_masters(table, MoveGoal::Even);
+                planner.even_out(table);
             }
         }
     }
@@ -151,6 +165,17 @@ impl<'a> PartPlanner<'a> {
         self.targets.iter().copied().filter(|master| !table.size.parts.contains_key(&master.server))
     }
 
+    /// Gives the reason if a master lacks a part of a table, and is too full to get one.
+    fn note_full_masters(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
+        // The full masters are the last targets.
+        let mut full = self.targets.iter().rev().take_while(|master| master.headroom() == 0);
+        if !is_moved(table) && full.any(|master| !table.size.parts.contains_key(&master.server)) {
+            self.draft
+                .waits
+                .insert(goal, if self.fillable > 0.0 { TOO_FULL_FOR_PART } else { NO_ROOM });
+        }
+    }
+
     /// The parts of a table's owners, and of the first masters that have none. The fullest comes first.
     fn measure(&self, table: &PlannedTable<'_>, in_bytes: bool) -> Vec<MeasuredPart<'a>> {
         let masters = &self.layout.fills.masters;
@@ -162,10 +187,14 @@ impl<'a> PartPlanner<'a> {
         let mut parts = Vec::from_iter(owners);
         let (all_width, all) =
             parts.iter().fold((0.0, 0.0), |sum, it| (sum.0 + it.1, sum.1 + it.2));
+        // A full master without a part may stay so for long, and the others share the table meanwhile.
+        let full_owners = parts.iter().map(|it| it.0).filter(|it| !it.drains && it.headroom() == 0);
+        let fillable =
+            (self.fillable + full_owners.map(|it| it.fillable as f64).sum::<f64>()).max(1.0);
         parts
             .extend(self.without_part(table).take(MAX_OPEN_MOVES).map(|master| (master, 0.0, 0.0)));
         let mut measured = Vec::from_iter(parts.into_iter().map(|(master, width, amount)| {
-            let fraction = if master.drains { 0.0 } else { master.capacity as f64 / self.capacity };
+            let fraction = if master.drains { 0.0 } else { master.fillable as f64 / fillable };
             let share = all * fraction;
             let slack = if in_bytes {
                 (share * BYTES_SLACK).max(self.layout.min_slack() as f64)
@@ -180,10 +209,9 @@ impl<'a> PartPlanner<'a> {
     }
 
     /// Plans the moves that even out a table's parts.
-    fn even_out(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
-        let measure = if goal == MoveGoal::Spread {
-            PartMeasure::FirstParts
-        } else if self.is_large(table) || is_moved(table) {
+    fn even_out(&mut self, table: &PlannedTable<'_>) {
+        let goal = MoveGoal::Even;
+        let measure = if self.is_large(table) || is_moved(table) {
             PartMeasure::Bytes
         } else if self.layout.trails.has_hot_range(table.id) {
             PartMeasure::FirstParts
@@ -312,26 +340,63 @@ impl<'a> PartPlanner<'a> {
 
     /// Moves parts from nearly full masters to those with the most room, whatever has filled them.
     fn relieve_full_masters(&mut self, spread: &[&PlannedTable<'_>]) {
-        let portion =
-            |master: &MasterFill| master.live.saturating_add(master.room) / NEARLY_FULL_DIVISOR;
         let mut roomy = self.targets.clone();
         roomy.retain(|master| master.headroom() > 0);
-        let full = self.layout.fills.staying().filter(|master| master.room < portion(master));
-        for (from, to) in full.zip(roomy.iter().cycle()).take(MAX_OPEN_MOVES) {
-            let mut left = portion(from).min(to.headroom());
-            // Less would not be worth a move, and ever smaller ones would follow.
-            let least = portion(from) / NEARLY_FULL_DIVISOR;
-            for table in spread.iter().filter(|table| spreading(table).is_none()) {
-                let Some(part) = table.size.parts.get(&from.server) else { continue };
-                let bytes = left.min(table.bytes_in(part.width) / 2);
-                if bytes > least {
-                    let wanted = (u128::from(bytes) << u64::BITS) / u128::from(table.bytes());
-                    let tablets = table.tablets.len();
-                    let moved =
-                        self.add_ranges(table, MoveGoal::Relieve, from, to.server, wanted, tablets);
-                    left = left.saturating_sub(moved);
-                }
+        roomy.truncate(MAX_OPEN_MOVES);
+        let full = self.layout.fills.staying().filter(|master| master.room < relief_of(master));
+        for from in full.take(MAX_OPEN_MOVES) {
+            // The target goes to the back, so that the moves of several full masters can run side by side.
+            if let Some(at) = roomy.iter().position(|to| self.relieve(from, to, spread)) {
+                roomy[at..].rotate_left(1);
+            } else if roomy.iter().any(|to| self.is_relief_barred(from, to, spread)) {
+                self.draft.waits.insert(MoveGoal::Relieve, RELIEF_WOULD_RETURN);
             }
         }
     }
+
+    /// Plans the move that relieves a nearly full master. Returns whether there is one.
+    fn relieve(
+        &mut self,
+        from: &MasterFill,
+        to: &MasterFill,
+        spread: &[&PlannedTable<'_>],
+    ) -> bool {
+        let most = relief_of(from).min(to.headroom());
+        let mut left = most;
+        for table in spread {
+            if let Some(bytes) = spare_part(from, table, left) {
+                let wanted = (u128::from(bytes) << u64::BITS) / u128::from(table.bytes());
+                let tablets = table.tablets.len();
+                let moved =
+                    self.add_ranges(table, MoveGoal::Relieve, from, to.server, wanted, tablets);
+                left = left.saturating_sub(moved);
+            }
+        }
+        left < most
+    }
+
+    /// Whether a nearly full master has a part to spare, which the target has given away.
+    fn is_relief_barred(
+        &self,
+        from: &MasterFill,
+        to: &MasterFill,
+        spread: &[&PlannedTable<'_>],
+    ) -> bool {
+        let spare = spread.iter().filter(|table| spare_part(from, table, to.headroom()).is_some());
+        let mut own = spare.flat_map(|table| table.tablets).filter(|it| it.owner == from.server);
+        own.any(|tablet| self.layout.trails.bars(to.server, &grant(tablet)))
+    }
+}
+
+/// The bytes that a nearly full master gives away in one move.
+fn relief_of(master: &MasterFill) -> u64 {
+    master.taken.saturating_add(master.room) / NEARLY_FULL_DIVISOR
+}
+
+/// The bytes of a table that a nearly full master can give away, up to `most`.
+fn spare_part(from: &MasterFill, table: &PlannedTable<'_>, most: u64) -> Option<u64> {
+    let part = table.size.parts.get(&from.server)?;
+    let bytes = most.min(table.bytes_in(part.width) / 2);
+    // Less would not be worth a move, and ever smaller ones would follow.
+    (bytes > relief_of(from) / NEARLY_FULL_DIVISOR).then_some(bytes)
 }

@@ -236,6 +236,52 @@ fn a_master_that_indexes_have_filled_is_relieved_and_stays_so() {
 }
 
 #[test]
+fn a_master_that_is_too_small_for_a_move_gets_no_part() {
+    let mut cluster = ModelCluster::new([GIB, GIB, 4 * MIB]);
+    let table = cluster.create(ONE_MASTER, 600 * MIB);
+    cluster.settle();
+    assert_eq!(cluster.place_of(table), spread(SpreadCause::Size, 2));
+    assert!(cluster.plan().is_at_rest());
+}
+
+#[test]
+fn a_spread_that_waits_for_a_full_master_is_evened_among_the_others() {
+    let mut cluster = ModelCluster::new([GIB; 4]);
+    cluster.masters[3].overhead = GIB / 8 * 7;
+    let table = cluster.create(ONE_MASTER, 960 * MIB);
+    cluster.settle();
+    cluster.tables[table].bytes = 2_000 * MIB;
+    cluster.settle();
+    assert_eq!(cluster.place_of(table), (Some(Placement::Spreading(SpreadCause::Size)), 3));
+    assert!(cluster.mebibytes().iter().all(|mib| *mib < 720), "{:?}", cluster.mebibytes());
+}
+
+#[test]
+fn a_table_that_is_small_for_the_cluster_spreads_before_it_fills_a_small_master() {
+    let mut cluster = ModelCluster::new([64 * MIB, 64 * GIB, 64 * GIB]);
+    let table = cluster.create(ONE_MASTER, 20 * MIB);
+    cluster.tables[table].growth = Growth::Fast;
+    cluster.settle();
+    assert_eq!(cluster.place_of(table), spread(SpreadCause::Size, 3));
+}
+
+#[test]
+fn relief_tries_each_target_and_says_so_if_all_have_given_the_ranges_away() {
+    let mut cluster = ModelCluster::new([GIB; 3]);
+    let table = cluster.create(REQUESTED, GIB);
+    cluster.masters[0].overhead = 680 * MIB;
+    let range = crate::state::grant(&cluster.tables[table].tablets[0]);
+    let mut bar = |target| {
+        cluster.trails.record(ServerId(target), range, &TableSize::default(), false);
+        let plan = cluster.plan();
+        let relief = plan.moves.iter().find(|it| it.goal == MoveGoal::Relieve);
+        (relief.map(|it| it.to), plan.waits.get(&MoveGoal::Relieve).copied())
+    };
+    assert_eq!(bar(2), (Some(ServerId(1)), None));
+    assert_eq!(bar(1), (None, Some(parts::RELIEF_WOULD_RETURN)));
+}
+
+#[test]
 fn a_cluster_without_room_for_a_move_says_so() {
     let mut cluster = ModelCluster::new([GIB; 2]);
     let table = cluster.create(REQUESTED, GIB / 10 * 17);

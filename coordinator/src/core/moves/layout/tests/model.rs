@@ -5,7 +5,6 @@ use ramkeep_wire::limits::MAX_TABLETS;
 use ramkeep_wire::{KeyHash, LogPosition};
 
 use super::super::*;
-use crate::core::moves::fills::MasterFill;
 use crate::core::moves::fills::tests::master;
 use crate::state::{grant, width};
 
@@ -13,6 +12,7 @@ use crate::state::{grant, width};
 type Measure = fn(&ModelTable) -> u64;
 
 pub(super) const MIB: u64 = 1 << 20;
+const SEGMENT_SIZE: u32 = 2 << 20;
 pub(super) const ONE_MASTER: Option<Placement> = Some(Placement::OneMaster);
 
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub(super) struct ModelCluster {
     pub(super) backup_bytes: Option<u64>,
     pub(super) max_tablets: usize,
     pub(super) balances: bool,
-    trails: Trails,
+    pub(super) trails: Trails,
 }
 
 impl ModelCluster {
@@ -184,10 +184,10 @@ impl ModelCluster {
             if it.is_absent {
                 fills.absent.push(it.capacity);
             } else {
-                let fill = master(id, it.capacity, live + it.overhead);
-                fills.masters.push(MasterFill { live, overhead: it.overhead, ..fill });
+                fills.masters.push(master(id, it.capacity, live + it.overhead));
             }
         }
+        fills.retire_small(SEGMENT_SIZE);
         let sizes = Vec::from_iter(self.tables.iter().map(ModelTable::size));
         let tables = self.tables.iter().zip(&sizes).map(|(table, size)| PlannedTable {
             id: table.tablets[0].table,
@@ -209,7 +209,7 @@ impl ModelCluster {
             is_fresh: true,
             last_goal: if self.balances { MoveGoal::Even } else { MoveGoal::Spread },
             spare_tablets: self.max_tablets.saturating_sub(tablets),
-            segment_size: 2 << 20,
+            segment_size: SEGMENT_SIZE,
             backup_bytes: self.backup_bytes,
         })
     }
@@ -292,8 +292,9 @@ impl ModelCluster {
 
     /// Checks that spread tables lie on all masters, and that no master keeps far more than its share.
     pub(super) fn assert_shared_out(&self) {
-        let capacity: u64 = self.masters.iter().map(|master| master.capacity).sum();
-        let fraction = |master: usize| self.masters[master].capacity as f64 / capacity as f64;
+        let fillable = |it: &ModelMaster| master(0, it.capacity, 0).fillable as f64;
+        let all: f64 = self.masters.iter().map(fillable).sum();
+        let fraction = |master: usize| fillable(&self.masters[master]) / all;
         let count = self.masters.len();
         for table in &self.tables {
             let parts = table.size().parts;
