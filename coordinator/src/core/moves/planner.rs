@@ -41,6 +41,23 @@ use crate::limits::{COUNT_HEARTBEATS, MAX_PLAN_PAUSE, PLAN_HEARTBEATS};
 /// The bytes by which tables grow between two checks if they are filled at full speed.
 const FAST_GROWTH: u64 = 8 << 20;
 
+/// A plan, and what it was made from.
+#[derive(Clone, Debug)]
+struct DatedPlan {
+    plan: LayoutPlan,
+    /// The last decision that it knows.
+    applied: Slot,
+    /// Whether all masters had reported their room and their tables since the last move.
+    is_informed: bool,
+}
+
+impl DatedPlan {
+    fn new(plan: LayoutPlan, view: &LeaderView<'_>, is_fresh: bool) -> Self {
+        let is_informed = is_fresh && view.sizes.silent_owner(view.state).is_none();
+        Self { plan, applied: view.applied, is_informed }
+    }
+}
+
 /// The leader's state between two checks of the layout.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Planner {
@@ -54,6 +71,8 @@ pub(in crate::core) struct Planner {
     lagging: Option<String>,
     /// The decision, the revision of the sizes and the masters for which the last plan had nothing to do.
     rests_at: Option<(Slot, u64, Fills)>,
+    /// The plan of the last check, which reports show.
+    last_plan: Option<DatedPlan>,
     /// The masters that have kept tables, and those from which a table is about to spread.
     keepers: BTreeSet<ServerId>,
     spreaders: BTreeSet<ServerId>,
@@ -114,6 +133,7 @@ impl Planner {
         // Followers of a busy leader always lack the newest slot, so ask for that of the last check.
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
+        self.last_plan = None;
         let Ok(fills) = self.fills(view) else {
             // A recovery may wait for long, and nothing moves meanwhile. No client must be slowed for that.
             return self.spreaders.clear();
@@ -122,6 +142,7 @@ impl Planner {
         let last_goal = priorities.last_goal;
         let plan = self.plan_unless_resting(view, &fills, last_goal);
         let is_fresh = self.rounds.is_fresh(view, &fills);
+        self.last_plan = Some(DatedPlan::new(plan.clone(), view, is_fresh));
         let may_move = self.rounds.is_free(view) && self.lagging.is_none();
         match priorities.next_work(plan, |source| self.rounds.retries.backoff(view.now, source)) {
             NextWork::Place(tables, placement) => {
@@ -303,11 +324,14 @@ impl Planner {
     /// Whether the masters are even, and why a move that is due does not begin.
     fn verdict(&self, view: &LeaderView<'_>, fills: &Fills) -> (bool, Option<String>) {
         let priorities = Priorities::of(view, fills, &self.absence, &self.rounds);
-        let plan = self.layout(view, fills, priorities.last_goal).plan();
-        let is_placed = plan.is_at_rest()
-            && self.rounds.is_fresh(view, fills)
-            && view.state.adoptions().next().is_none()
-            && view.sizes.silent_owner(view.state).is_none();
+        // A plan walks through all tables, so reports share that of the last check. But an operator who has just
+        // changed something must not be told that the masters are still even.
+        let last = self.last_plan.as_ref().filter(|last| last.applied == view.applied);
+        let DatedPlan { plan, is_informed, .. } = last.cloned().unwrap_or_else(|| {
+            let plan = self.layout(view, fills, priorities.last_goal).plan();
+            DatedPlan::new(plan, view, self.rounds.is_fresh(view, fills))
+        });
+        let is_placed = plan.is_at_rest() && is_informed && view.state.adoptions().next().is_none();
         let stays_hot = || self.rounds.hot_retries.why(self.traffic.hot_master()?);
         match priorities.next_work(plan, |source| self.rounds.retries.why(source)) {
             NextWork::Nothing => (is_placed, stays_hot()),

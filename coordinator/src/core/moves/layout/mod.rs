@@ -105,7 +105,7 @@ pub(super) struct PlannedMove {
 }
 
 /// The difference between where the tables lie and where they should.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LayoutPlan {
     /// Tables that begin or end their spread. The moves are outdated once that is decided.
     pub(super) placed: Option<(Vec<TableId>, Placement)>,
