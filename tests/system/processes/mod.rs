@@ -42,6 +42,7 @@ mod renewal;
 mod rescue;
 mod restoring;
 mod rights;
+mod room;
 mod serving;
 mod settings;
 mod smallest_drills;

@@ -1,0 +1,191 @@
+//! The planner and the forecast of a crash count all that data takes: its entries, its indexes, and the ends of
+//! segments that it leaves unused.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use ramkeep_client::blocking::{BlockingClient, BlockingTable};
+use ramkeep_client::{Client, PollMode};
+use serde_json::Value;
+
+use crate::harness::{Cluster, await_that};
+use crate::support::add_server;
+
+const MIB: u64 = 1 << 20;
+const FIELDS: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
+/// The bytes of one `multi_write`.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The objects with which a test fills its cluster.
+#[derive(Clone, Copy)]
+enum Shape {
+    /// Plain values of so many bytes.
+    Values(usize),
+    /// Rows with keys of so many bytes, in an ordered table with seven indexes. Each index has the key again.
+    Indexed(usize),
+}
+
+impl Shape {
+    fn key(self, number: usize) -> String {
+        match self {
+            Self::Values(_) => number.to_string(),
+            Self::Indexed(len) => format!("{number:0len$}"),
+        }
+    }
+
+    fn value(self, number: usize) -> Vec<u8> {
+        match self {
+            Self::Values(len) => vec![number as u8; len],
+            Self::Indexed(_) => {
+                let fields = FIELDS.map(|field| format!(r#""{field}":{}"#, number % 1_000));
+                format!("{{{}}}", fields.join(",")).into_bytes()
+            }
+        }
+    }
+
+    fn create(self, cluster: &Cluster, client: &BlockingClient) -> BlockingTable {
+        if let Self::Values(_) = self {
+            return client.create_table("t").unwrap();
+        }
+        let table = client.create_ordered_table("t").unwrap();
+        for field in FIELDS {
+            cluster.json(&["index", "create", "t", field]);
+        }
+        table
+    }
+
+    fn write(self, table: &BlockingTable, numbers: Range<usize>) {
+        let batch = (BATCH_BYTES / (self.key(0).len() + self.value(0).len())).max(1);
+        for numbers in Vec::from_iter(numbers).chunks(batch) {
+            let items = Vec::from_iter(numbers.iter().map(|at| (self.key(*at), self.value(*at))));
+            table.multi_write(&items).into_iter().for_each(|written| _ = written.unwrap());
+        }
+    }
+
+    /// Checks that the table has exactly the first `count` objects, and that its indexes have them too.
+    fn assert_served(self, table: &BlockingTable, count: usize) {
+        let number = |key: &[u8]| str::from_utf8(key).unwrap().parse::<usize>().unwrap();
+        let mut found = Vec::from_iter(table.scan().map(|item| {
+            let (key, object) = item.unwrap();
+            assert!(object.value == self.value(number(&key)));
+            number(&key)
+        }));
+        found.sort_unstable();
+        assert!(found.into_iter().eq(0..count));
+        if let Self::Indexed(_) = self {
+            for field in FIELDS {
+                await_that("the index answers", || {
+                    let found = table.find(field, "0").collect::<Result<Vec<_>, _>>();
+                    found.is_ok_and(|found| found.len() == count.div_ceil(1_000))
+                });
+            }
+        }
+    }
+}
+
+fn start(memory: u64, servers: usize) -> (Cluster, BlockingClient) {
+    let servers = format!("--servers={servers}");
+    let flags = ["--coordinators=1", "--workers=1", "--poll=never", &servers];
+    let cluster = Cluster::start_with(memory, &flags);
+    let builder = Client::builder().coordinators(cluster.addresses.clone());
+    let builder = builder.poll_mode(PollMode::Never).deadline(Duration::from_secs(60));
+    (cluster, BlockingClient::connect_with(builder).unwrap())
+}
+
+fn masters(status: &Value) -> impl Iterator<Item = &Value> {
+    status["servers"].as_array().unwrap().iter().filter(|server| server["memory"].is_object())
+}
+
+/// Waits until the leader has heard of `count` objects, and returns its status.
+fn status_with(cluster: &Cluster, count: usize) -> Value {
+    let mut status = Value::Null;
+    await_that("the leader has heard of all objects", || {
+        let moves = cluster.json(&["balance", "status"]);
+        status = cluster.json(&["status"]);
+        let rests = moves["even"] == true || moves["obstacle"].is_string();
+        rests && status["memory"]["objects"] == count
+    });
+    status
+}
+
+/// Adds `step` objects at a time up to the first warning, and takes the last of them back. Then the fullest
+/// server is killed.
+fn survives_a_kill_just_below_the_first_warning(shape: Shape, memory: u64, step: usize) {
+    let (cluster, client) = start(memory, 4);
+    let table = shape.create(&cluster, &client);
+    let warns = |count| !status_with(&cluster, count)["shortages"].as_array().unwrap().is_empty();
+    let mut count = 0;
+    while !warns(count) {
+        shape.write(&table, count..count + step);
+        count += step;
+    }
+    while warns(count) {
+        let last = count - step.div_ceil(4)..count;
+        count = last.start;
+        let keys = Vec::from_iter(last.map(|number| shape.key(number)));
+        table.multi_remove(&keys).into_iter().for_each(|removed| _ = removed.unwrap());
+    }
+    let status = cluster.json(&["status", "--wait-whole", "--deadline=60s"]);
+    let used: u64 = masters(&status).map(|it| it["memory"]["used"].as_u64().unwrap()).sum();
+    assert!(used > 4 * memory * 2 / 5, "the warning comes far too early: {status:#}");
+
+    let fullest = masters(&status).max_by_key(|it| it["memory"]["objects"].as_u64()).unwrap();
+    let servers = cluster.of_role("server");
+    servers.iter().find(|server| fullest["id"] == server.id).unwrap().kill();
+    shape.assert_served(&table, count);
+}
+
+#[test]
+#[ignore = "long"]
+fn small_objects_up_to_the_first_warning_survive_a_kill() {
+    survives_a_kill_just_below_the_first_warning(Shape::Values(300), 48 * MIB, 20_000);
+}
+
+#[test]
+#[ignore = "long"]
+fn values_of_a_mebibyte_up_to_the_first_warning_survive_a_kill() {
+    survives_a_kill_just_below_the_first_warning(Shape::Values(1 << 20), 128 * MIB, 8);
+}
+
+#[test]
+#[ignore = "long"]
+fn indexed_rows_up_to_the_first_warning_survive_a_kill() {
+    survives_a_kill_just_below_the_first_warning(Shape::Indexed(600), 64 * MIB, 2_000);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_table_that_is_mostly_indexes_spreads_before_its_master_is_full() {
+    // The entries would fit in a quarter of one master. With their indexes they need more than all of it.
+    const ROWS: usize = 12_000;
+    let shape = Shape::Indexed(600);
+    let (cluster, client) = start(64 * MIB, 4);
+    let table = shape.create(&cluster, &client);
+    shape.write(&table, 0..ROWS);
+    let status = status_with(&cluster, ROWS);
+    let objects = |master: &Value| master["memory"]["objects"].as_u64().unwrap() as usize;
+    assert!(masters(&status).all(|master| objects(master) > ROWS / 5), "{status:#}");
+    shape.assert_served(&table, ROWS);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_master_that_is_too_small_for_a_part_holds_up_no_spread() {
+    const STEP: usize = 6_000;
+    let shape = Shape::Values(10_000);
+    let (cluster, client) = start(64 * MIB, 3);
+    let directory = tempfile::tempdir().unwrap();
+    let join = |name, flags| add_server(&cluster, &directory.path().join(name), flags);
+    let _small = join("small", "--memory 16MiB");
+    cluster.up.until_whole(4).unwrap();
+    let table = shape.create(&cluster, &client);
+    shape.write(&table, 0..STEP);
+    let _joined = ["fifth", "sixth"].map(|name| join(name, "--memory 64MiB"));
+    shape.write(&table, STEP..3 * STEP);
+
+    await_that("the masters are even", || cluster.json(&["balance", "status"])["even"] == true);
+    let listed = cluster.listed_table("t");
+    assert_eq!(listed["placement"], "spread", "{listed}");
+    assert_eq!(listed["servers"].as_array().unwrap().len(), 5, "{listed}");
+    shape.assert_served(&table, 3 * STEP);
+}
