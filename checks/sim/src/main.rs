@@ -79,6 +79,9 @@ struct Arguments {
     /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
     #[arg(long)]
     standbys: bool,
+    /// As --standbys and --moves, and a table has large indexes, and masters differ tenfold in memory.
+    #[arg(long, conflicts_with_all = ["network", "sick", "chain", "stops", "machines"])]
+    uneven: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
     #[arg(long, conflicts_with_all = ["liar", "network"])]
     machines: bool,
@@ -234,7 +237,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         mixed: arguments.mixed,
         snapshots: arguments.snapshots,
         transactions: arguments.transactions,
-        moves: arguments.moves,
+        moves: arguments.moves || arguments.uneven,
         fronts: arguments.fronts,
         waits: arguments.waits,
         power: arguments.power,
@@ -243,7 +246,8 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         sickness: None,
         chain: arguments.chain,
         stops: arguments.stops,
-        standbys: arguments.standbys,
+        standbys: arguments.standbys || arguments.uneven,
+        uneven: arguments.uneven,
         machines: arguments.machines,
         rescue: arguments.rescue,
         lines: lines(arguments),

@@ -7,10 +7,10 @@ use std::time::Duration;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{Micros, MoveId, ServerId};
+use ramkeep_wire::{Micros, MoveId, ProtocolVersion, ServerId};
 
-use crate::inspect;
 use crate::world::World;
+use crate::{inspect, promise};
 
 /// How long no move must be committed while the masters are even, and while moves wait for a reason.
 const EVEN_FOR: Duration = Duration::from_millis(500);
@@ -47,11 +47,33 @@ impl LayoutWatch {
         let report = leader.ok_or("nobody leads")?.core().moves_report();
         match report.obstacle {
             _ if report.is_even && now.since(since) >= EVEN_FOR => {
+                check_indexes(world, &state)?;
                 check_owners(&state).map(|()| Some(LayoutEnd::Even))
             }
             Some(_) if now.since(since) >= WAITING_FOR => Ok(Some(LayoutEnd::Waits)),
             _ => Err(format!("the moves do not rest: {:?}", report.moves.last())),
         }
+    }
+}
+
+/// Checks that no table stays on one master whose indexes take over a third of the largest master.
+fn check_indexes(world: &World, state: &State) -> Result<(), String> {
+    let largest = state.servers().iter().map(|(_, server)| server.memory).max().unwrap_or(0);
+    // Only the cold objects have large indexes, and all in one table.
+    let has_large_indexes = |table| state.indexes().of(table).any(|(name, _)| name == "text0");
+    let tables = state.tables().iter().map(|record| &record.table);
+    let mut kept =
+        tables.filter(|it| state.placements().of(it.table) == Some(Placement::OneMaster));
+    let Some(table) = kept.find(|it| has_large_indexes(it.table)) else {
+        return Ok(());
+    };
+    let machine = promise::machine_of(world, state, table.tablets[0].owner);
+    let master = machine.and_then(|machine| world.master(machine));
+    match master.map_or(0, |master| master.store().index_report().bytes) {
+        bytes if bytes > largest / 3 && state.cluster_version() >= ProtocolVersion::V19 => {
+            Err(format!("table {} has {bytes} bytes of indexes, and does not spread", table.name))
+        }
+        _ => Ok(()),
     }
 }
 

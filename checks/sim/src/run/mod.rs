@@ -94,6 +94,8 @@ pub struct Options {
     pub stops: bool,
     /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
     pub standbys: bool,
+    /// With `standbys` and `moves`: a table has large indexes, and masters differ tenfold in memory.
+    pub uneven: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
     pub machines: bool,
     /// A coordinator is away, the others are lost, and the cluster is rescued from the first.
@@ -124,6 +126,7 @@ impl Options {
             chain: false,
             stops: false,
             standbys: false,
+            uneven: false,
             machines: false,
             rescue: false,
             lines: Lines::No,

@@ -116,7 +116,10 @@ impl Run {
                 self.report.joins += 1;
                 None
             }
-            false => draw(rng, &state),
+            false => {
+                let index = self.standbys.as_ref().and_then(|plan| plan.next_index(world, &state));
+                index.or_else(|| draw(rng, &state))
+            }
         });
         if let Some(request) = request {
             let add = |world: &mut World| world.add_admin(AdminConfig::default());

@@ -58,6 +58,8 @@ pub(super) const INDEX: u64 = 72 << 10;
 
 /// The sizes of a master's memory that a seed chooses from, in segments.
 const MEMORY_SIZES: [u64; 4] = [SEGMENTS, 24, 12, 12];
+/// The same for each master of an uneven seed. The smallest has no room for any move.
+const UNEVEN_SIZES: [u64; 5] = [SEGMENTS, SEGMENTS, SEGMENTS, 24, 8];
 
 /// The share of seeds in which the cluster is upgraded.
 const MIXED_PERCENT: u64 = 15;
@@ -104,7 +106,7 @@ impl Run {
         } else {
             add_coordinators(&mut rng, &mut world, options);
             // Where only coordinators may be harmed, no server is replaced.
-            add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only)
+            add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only, options.uneven)
         };
         let mut client_pool = RunClients::new(rng.fork(7), is_gentle, options.mixed);
         if kind == Some(PowerKind::Sudden) {
@@ -303,10 +305,10 @@ fn add_coordinators(rng: &mut Rng, world: &mut World, options: Options) {
 
 /// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each
 /// backup.
-fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> u32 {
+fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool, uneven: bool) -> u32 {
     let seed = world.config.seed;
     let replicas = u64::from(world.config.settings.replicas);
-    let segments = *Rng::new(seed).fork(79).choose(&MEMORY_SIZES);
+    let segments = if uneven { SEGMENTS } else { *Rng::new(seed).fork(79).choose(&MEMORY_SIZES) };
     // Only a server with both roles can be a standby.
     let has_standbys = world.standby_from.is_some();
     let masters = match crowded {
@@ -334,9 +336,15 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> 
     let frames = if is_cut { 2 * frames + 16 } else { frames };
     let masters = both.into_iter().map(|backup| (true, backup));
     let mut releases = Rng::new(seed).fork(87);
-    let is_uneven = has_standbys && rng.percent(UNEVEN_PERCENT);
+    let differ_for_relief = has_standbys && rng.percent(UNEVEN_PERCENT);
     for (master, backup) in masters.chain((0..spare).map(|_| (false, true))) {
-        let segments = if is_uneven { *rng.choose(&MEMORY_SIZES) } else { segments };
+        let segments = if uneven {
+            *rng.choose(&UNEVEN_SIZES)
+        } else if differ_for_relief {
+            *rng.choose(&MEMORY_SIZES)
+        } else {
+            segments
+        };
         let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
         world.releases.draw(&mut releases, if mixed { 70 } else { 0 });
         world.add_server(Roles { master, backup }, frames, memory);

@@ -28,6 +28,7 @@ use std::fmt;
 
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::standby::StandbyState;
 use ramkeep_wire::{KeyHash, MoveId, SegmentId, ServerId};
@@ -53,6 +54,8 @@ const COLD_OBJECTS: [u64; 4] = [30, 60, 100, 200];
 const COLD_VALUE: usize = 700;
 /// The cold objects take at most `1 / COLD_PART` of the masters' memory.
 const COLD_PART: u64 = 6;
+/// The numbers of indexes that an uneven seed chooses from. Each has the text of every cold object.
+const COLD_INDEXES: [u64; 3] = [2, 5, 7];
 /// Operations on cold objects at each moment of a takeover.
 const COLD_STEPS: u64 = 8;
 /// A master has room for a relief if this many segments are free.
@@ -126,6 +129,8 @@ pub(super) struct RunStandbys {
     /// The machine of the client with the cold objects, and their number.
     cold: Option<(usize, u64)>,
     cold_writes: u64,
+    /// The number of indexes that the table of the cold objects gets.
+    cold_indexes: u64,
     /// The last machine that was added for a standby without memory.
     added: Option<usize>,
     stages: BTreeMap<ServerId, TakeoverStage>,
@@ -147,6 +152,7 @@ impl RunStandbys {
             second_crashes_left: MAX_SECOND_CRASHES,
             cold: None,
             cold_writes: 0,
+            cold_indexes: if options.uneven { *rng.choose(&COLD_INDEXES) } else { 0 },
             added: None,
             stages: BTreeMap::new(),
             adoptions: BTreeMap::new(),
@@ -163,7 +169,9 @@ impl RunStandbys {
             MachineRole::Server(config) if config.roles.master => Some(config.memory),
             _ => None,
         });
+        // An index takes about one and a half times the text. With their indexes, the objects may take twice as much.
         let most = memory.sum::<u64>() / COLD_PART / COLD_VALUE as u64;
+        let most = most.min(2 * most / (1 + self.cold_indexes * 3 / 2));
         let objects = most.min(*self.rng.choose(&COLD_OBJECTS));
         let machine = add_scripted_client(world, COLD_CLIENT);
         self.cold = Some((machine, objects));
@@ -173,7 +181,26 @@ impl RunStandbys {
 
     fn cold_write(&mut self) -> Invocation {
         self.cold_writes += 1;
-        Invocation::write(format!("{:.<COLD_VALUE$}", self.cold_writes))
+        let text = format!("{:.<COLD_VALUE$}", self.cold_writes);
+        Invocation::write(if self.cold_indexes > 0 {
+            format!(r#"{{"text":"{text}"}}"#)
+        } else {
+            text
+        })
+    }
+
+    /// The request for the next index that the table of the cold objects lacks.
+    pub(super) fn next_index(&self, world: &World, state: &State) -> Option<Request> {
+        let table = *world.client(self.cold?.0)?.tables().first()?;
+        let count = state.indexes().of(table).count() as u64;
+        let by = SortedBy::Field { name: "text".to_owned(), is_numeric: false };
+        let name = format!("text{count}");
+        (count < self.cold_indexes).then_some(Request::SetIndex {
+            table,
+            name,
+            by: Some(by),
+            once: None,
+        })
     }
 
     /// Reads, overwrites and removes some cold objects.
