@@ -188,6 +188,7 @@ pub enum Error {
 
 /// Whether this item ends a watch, a scan or a range. A permanent error would otherwise repeat without a
 /// pause, and a loop that skips errors would never end.
+#[cfg(feature = "shell")]
 pub(crate) fn is_last_item<T>(item: &Result<T, Error>) -> bool {
     item.as_ref().is_err_and(|error| !error.is_safe_to_repeat())
 }
