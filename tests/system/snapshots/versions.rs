@@ -68,6 +68,24 @@ fn versions_rise_across_replacements_drops_and_loads() {
 }
 
 #[test]
+fn versions_rise_after_a_load_whose_rows_have_all_expired() {
+    let cluster = cluster(1, 0);
+    let client = client(&cluster);
+    client.create_table("t").unwrap();
+    let mut highest = Version(0);
+    assert_above(&client, &mut highest);
+    let mut row: serde_json::Value =
+        serde_json::from_str(cluster.run(&["export", "t"]).stdout().lines().next().unwrap())
+            .unwrap();
+    row["ttl_ms"] = 1.into();
+    row["expires_at_ms"] = 1.into();
+    client.drop_table("t").unwrap();
+    let load = ["load", "-", "--table", "t", "--keep-versions", "--json"];
+    assert_eq!(cluster.run_with(&load, format!("{row}\n").as_bytes()).json()["expired"], 1);
+    assert_above(&client, &mut highest);
+}
+
+#[test]
 fn the_last_writes_to_the_old_table_are_below_the_first_to_the_new_one() {
     let cluster = cluster(2, 1);
     let place = Place::new();

@@ -166,7 +166,7 @@ impl LoadOptions {
         if let Some((kind, message)) = warning {
             observer.warn(kind, &message);
         }
-        if self.keep_versions && totals.rows > 0 {
+        if self.keep_versions {
             let reserved = reserve_versions(connect, &client, &table).await;
             let what = "all rows are stored, but later writes may repeat versions";
             reserved.map_err(|failure| failure.within(what).because("load the file again"))?;
