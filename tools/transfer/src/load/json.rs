@@ -207,7 +207,10 @@ impl JsonValues {
 
 /// The advice for rows that are nested in a file. `filter` must have no single quote.
 pub(super) fn jq_advice(filter: &str) -> String {
-    format!("run `jq -c '{filter}' FILE | ramkeep load - --format jsonl --table NAME`")
+    format!(
+        "run `jq -c '{filter}' FILE | ramkeep load - --format jsonl --table NAME`, with jq 1.7 or later, \
+ because earlier ones round long numbers"
+    )
 }
 
 fn is_space(byte: u8) -> bool {
