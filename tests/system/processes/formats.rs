@@ -329,6 +329,8 @@ fn a_heading_that_looks_like_a_row_in_any_column_is_named_unless_it_has_years() 
         ("apple,17\n", "column 2"),
         ("apple,$5\npear,$7.50\n", "column 2"),
         ("ada,2024-01-05\nbo,2023-11-30\n", "column 2"),
+        ("apple,$5\npear,7\n", "column 2"),
+        ("ada,2024-01-05T10:00:00Z\nbo,2023-11-30T08:15:00Z\n", "column 2"),
         ("ada,1990,2020\nbo,1985,2015\n", "column 2"),
         ("2023,apple\n7,pear\n", "begins with a number"),
         ("country,2023\nNorway,5.5\n", ""),

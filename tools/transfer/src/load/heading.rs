@@ -124,8 +124,9 @@ pub(super) fn check_numbers(
 enum FieldShape {
     Text,
     Year,
+    /// Also with a unit, as in `$5` or `12%`.
     Number,
-    /// Digits with signs and without letters, such as `$5`, `12%`, `10:30` or `2024-01`.
+    /// Digits with signs, such as `10:30`, `2024-01` or `2024-01-05T10:00:00Z`.
     Figure,
 }
 
@@ -134,14 +135,20 @@ impl FieldShape {
         let text = field.text.trim();
         if text.len() == 4 && text.parse().is_ok_and(|year| YEARS.contains(&year)) {
             Self::Year
-        } else if is_number(text) {
+        } else if is_number(text.trim_matches(['$', '€', '£', '%'])) {
             Self::Number
-        } else if text.contains(char::is_numeric) && !text.contains(char::is_alphabetic) {
+        } else if text.contains(char::is_numeric) && !has_letters(text) {
             Self::Figure
         } else {
             Self::Text
         }
     }
+}
+
+/// Whether a text has letters. The `T` and the `Z` of a timestamp do not count.
+fn has_letters(text: &str) -> bool {
+    let is_timestamp = text.starts_with(char::is_numeric) && text.contains(':');
+    text.contains(|ch: char| ch.is_alphabetic() && !(is_timestamp && matches!(ch, 'T' | 'Z')))
 }
 
 /// The first column in which the heading looks like a row.
