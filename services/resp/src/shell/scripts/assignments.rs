@@ -8,7 +8,8 @@
 //!  a, b = __values( 2, f())
 //! ```
 //!
-//! A list of values has no closing token. It ends where a word or a `;` follows a complete operand.
+//! A list of values has no closing token. It ends where a word or a `;` follows a complete operand, or where
+//! a `(` follows one that cannot be called, such as `nil` or `{}`.
 
 use super::dialect::{is_of_name, tokens};
 
@@ -23,6 +24,8 @@ const OPEN_KEYWORDS: [&str; 17] = [
 struct NestingLevel {
     /// In a table constructor, `=` assigns nothing.
     is_table: bool,
+    /// Whether it follows an operand that can be called. A table constructor is then that call's argument.
+    follows_callable: bool,
     /// The offset of the values of the assignment that is being read.
     values_at: Option<usize>,
     has_several_values: bool,
@@ -59,6 +62,17 @@ fn ends_statement(token: &[u8]) -> bool {
     token == b";" || (is_of_name(token[0]) && token != b"and" && token != b"or")
 }
 
+/// Whether the operand that this token ends can be called. A string or a table can, if it is itself the argument
+/// of a call, as in `f"x"(1)`.
+fn is_callable(token: &[u8], is_argument: bool) -> bool {
+    match token {
+        b")" | b"]" => true,
+        b"}" | [b'"' | b'\'' | b'[', _, ..] => is_argument,
+        b"..." | b"nil" | b"true" | b"false" | b"end" => false,
+        word => ends_operand(word) && !word[0].is_ascii_digit(),
+    }
+}
+
 /// The insertions that wrap the values of each such assignment: their offsets and their texts.
 fn insertions(text: &[u8]) -> Vec<(usize, &'static str)> {
     let mut all = Vec::new();
@@ -72,22 +86,29 @@ fn insertions(text: &[u8]) -> Vec<(usize, &'static str)> {
     let mut names = NameList::Outside;
     // The offset behind the previous token, if that token has completed an operand.
     let mut operand_end = None;
+    let mut follows_callable = false;
     let mut offset = 0;
     for token in tokens(text) {
         offset += token.len();
         if token.starts_with(b"--") || matches!(token, [b' ' | b'\t'..=b'\r']) {
             continue;
         }
-        if let Some(end) = operand_end.filter(|_| ends_statement(token)) {
+        let begins_statement = ends_statement(token) || (token == b"(" && !follows_callable);
+        if let Some(end) = operand_end.filter(|_| begins_statement) {
             end_values(&mut level, end);
         }
+        let is_argument = if token == b"}" { level.follows_callable } else { follows_callable };
         match token {
             b"=" if !level.is_table && names != NameList::AfterName => {
                 level = NestingLevel { values_at: Some(offset), ..NestingLevel::default() };
             }
             b"," => level.has_several_values = true,
             b"(" | b"[" | b"{" | b"do" | b"function" | b"if" => {
-                let inner = NestingLevel { is_table: token == b"{", ..NestingLevel::default() };
+                let inner = NestingLevel {
+                    is_table: token == b"{",
+                    follows_callable,
+                    ..NestingLevel::default()
+                };
                 outer_levels.push(std::mem::replace(&mut level, inner));
             }
             b")" | b"]" | b"}" | b"end" => level = outer_levels.pop().unwrap_or_default(),
@@ -95,6 +116,7 @@ fn insertions(text: &[u8]) -> Vec<(usize, &'static str)> {
         }
         names = names.after(token);
         operand_end = ends_operand(token).then_some(offset);
+        follows_callable = is_callable(token, is_argument);
     }
     if let Some(end) = operand_end {
         end_values(&mut level, end);
@@ -128,6 +150,7 @@ fn only_assignments_of_several_values_are_rewritten() {
         "a, b =« x == 1 or f(y, z), not t[i, j] and -1e-5» return a, b",
         "if c then a, b =« {x = 1, y; z}, f'x'» else a =« ..., o:m{}» end",
         "a, b =« function(x, y) if x then x, y =« y, x» end end, nil» function f() end",
+        "a, b =« {}, {}»\n(f)() a, b =« 1, nil» (f)() a, b =« 1, 'x'» (f)() a, b =« 1, f'x'(y){}(z)»",
         "repeat t.a, t[b] =« b --[[,]] , a» until a >= b",
         "local a, b\nc, d =« 1, 2» local function f() a, b =« b, a» end",
         "local a, b = 1, 2 for i = 1, 2 do a, b = f(1, 2) end t = {a = 1, 2; 3} a = 1 b, c = f()",
