@@ -204,4 +204,5 @@ fn a_setting_is_refused_if_its_effect_would_be_missing() {
     }
     let harmless = "CONFIG SET timeout 0 proto-max-bulk-len 67108864 list-max-listpack-size -2";
     assert_eq!(redis.ask(harmless), "+OK");
+    assert_eq!(redis.ask("CONFIG SET hash-max-listpack-value 1kb"), "+OK");
 }

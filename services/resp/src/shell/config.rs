@@ -138,7 +138,7 @@ impl RespSession<'_> {
                     let table = table_name(self.db);
                     return Err(format!("{refusal}; use `ramkeep table quota {table} SIZE`").into());
                 }
-                name if ENCODING_SETTINGS.contains(&name) && integer(value).is_some() => {}
+                name if ENCODING_SETTINGS.contains(&name) && is_size(value) => {}
                 _ => return Err(refusal.into()),
             }
         }
@@ -177,4 +177,12 @@ impl RespSession<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a value is a number, with or without one of Redis's units, such as `1kb`.
+fn is_size(value: &[u8]) -> bool {
+    let value = value.to_ascii_lowercase();
+    let units: [&[u8]; 7] = [b"kb", b"mb", b"gb", b"k", b"m", b"g", b"b"];
+    let digits = units.iter().find_map(|unit| value.strip_suffix(*unit));
+    integer(digits.unwrap_or(&value)).is_some()
 }
