@@ -33,9 +33,13 @@ pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<Wan
     match view.standbys.overfull() {
         Some(from) => Ok(vec![relief(from, fills, view.standbys)?]),
         None => {
-            // A master that is too small is emptied only for the sake of balance.
+            // A master that is too small is emptied only for the sake of balance, and if that is sure to succeed.
             let moves = view.state.moves();
-            let must_leave = |master| moves.is_balancing() || moves.draining().contains(&master);
+            let headroom = fills.staying().map(MasterFill::headroom).max().unwrap_or(0);
+            let must_leave = |master: &MasterFill| {
+                moves.draining().contains(&master.server)
+                    || (moves.is_balancing() && master.taken < headroom)
+            };
             drains(fills, must_leave, view.state.segment_size())
         }
     }
@@ -45,13 +49,13 @@ pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<Wan
 /// That leaves the most room for a recovery.
 fn drains(
     fills: &Fills,
-    must_leave: impl Fn(ServerId) -> bool,
+    must_leave: impl Fn(&MasterFill) -> bool,
     segment_size: u32,
 ) -> Result<Vec<WantedMove>, String> {
     let sources = fills
         .masters
         .iter()
-        .filter(|master| master.drains && master.has_tablets && must_leave(master.server));
+        .filter(|master| master.drains && master.has_tablets && must_leave(master));
     let size = |master: &MasterFill| u128::from(master.taken) + u128::from(master.room);
     let taken: u128 = fills.masters.iter().map(|master| u128::from(master.taken)).sum();
     let all = fills.staying().map(size).sum::<u128>().max(1);

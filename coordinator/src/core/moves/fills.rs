@@ -14,6 +14,8 @@ const HEADROOM_DIVISOR: u64 = 7;
 const REQUIRED_DIVISOR: u64 = 8;
 /// Memory is *tight* if less than `1 / TIGHT_DIVISOR` of it is free.
 const TIGHT_DIVISOR: u64 = 3;
+/// The cluster does without masters that together have `1 / NEGLIGIBLE_DIVISOR` of what the others can take.
+const NEGLIGIBLE_DIVISOR: u64 = 8;
 
 /// A master that is ready, with its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,12 +118,21 @@ impl Fills {
         fills
     }
 
-    /// Treats the masters that are too small for any move like draining ones, if there is a larger one. They
+    /// Treats the masters that are too small for any move like draining ones, if the others are far larger. They
     /// cannot get a share of a table, and a table that began there would soon fill them.
     pub(super) fn retire_small(&mut self, segment_size: u32) {
         let is_small = |master: &MasterFill| master.fillable < segment_size.into();
-        if !self.staying().all(is_small) {
-            self.masters.iter_mut().for_each(|master| master.drains |= is_small(master));
+        let (small, large): (Vec<&MasterFill>, Vec<_>) =
+            self.staying().partition(|master| is_small(master));
+        let of_small = small.iter().map(|master| master.capacity).fold(0, u64::saturating_add);
+        let of_large = large.iter().map(|master| master.fillable).fold(0, u64::saturating_add);
+        for master in &mut self.masters {
+            if of_small <= of_large / NEGLIGIBLE_DIVISOR {
+                master.drains |= is_small(master);
+            } else {
+                // The cluster needs their memory, so they keep their shares.
+                master.fillable = master.capacity;
+            }
         }
     }
 
@@ -211,6 +222,17 @@ pub(super) mod tests {
 
     pub(crate) fn fills(masters: impl IntoIterator<Item = MasterFill>) -> Fills {
         Fills { masters: masters.into_iter().collect(), ..Fills::default() }
+    }
+
+    #[test]
+    fn small_masters_are_retired_only_beside_far_larger_ones() {
+        let retired = |large: u64| {
+            let small = (1..5).map(|id| master(id, 4 << 20, 0));
+            let mut all = fills(small.chain([master(5, large, 0)]));
+            all.retire_small(2 << 20);
+            all.masters.iter().filter(|master| master.drains).count()
+        };
+        assert_eq!([retired(4 << 20), retired(12 << 20), retired(GIB)], [0, 0, 4]);
     }
 
     #[test]
