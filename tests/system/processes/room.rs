@@ -189,3 +189,19 @@ fn a_master_that_is_too_small_for_a_part_holds_up_no_spread() {
     assert_eq!(listed["servers"].as_array().unwrap().len(), 5, "{listed}");
     shape.assert_served(&table, 3 * STEP);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_small_backup_that_must_hold_all_logs_after_a_crash_is_warned_of() {
+    let shape = Shape::Values(10_000);
+    let (cluster, client) = start(128 * MIB, 3);
+    let directory = tempfile::tempdir().unwrap();
+    let _small = add_server(&cluster, &directory.path().join("small"), "--memory 16MiB");
+    cluster.up.until_whole(4).unwrap();
+    let table = client.create_spread_table("t").unwrap();
+    let shortages = |count| status_with(&cluster, count)["shortages"].to_string();
+    shape.write(&table, 0..1_500);
+    assert_eq!(shortages(1_500), "[]");
+    shape.write(&table, 1_500..6_000);
+    assert!(shortages(6_000).contains("too few for the logs"), "{}", shortages(6_000));
+}

@@ -271,6 +271,40 @@ impl<'a> AfterLoss<'a> {
         })
     }
 
+    /// The smallest backup, if the small backups lack the frames for the copies that cannot avoid them.
+    ///
+    /// A segment needs k different backups beside its master. Say that k is 2, and that two large servers and a small
+    /// one are left. Each large master has only one large backup, so the small one must hold both their logs. The free
+    /// frames of the large backups do not help.
+    fn outgrown_small_backups(&self, recovered_segments: u64) -> Option<ServerId> {
+        let view = &self.view;
+        let (segment, copies) = view.segment_layout();
+        let frames_of = |backup| Some((u64::from(view.backup_stats(backup)?.frames), backup));
+        let mut backups = Vec::from_iter(view.shared_backups().into_iter().filter_map(frames_of));
+        backups.sort_unstable_by(|one, other| other.cmp(one));
+        let &(fewest, smallest) = backups.last()?;
+        let is_outgrown = |count: usize| {
+            let (large, small) = backups.split_at(count);
+            let on_small = |master: ServerId| {
+                let on_large = large.iter().filter(|(_, backup)| *backup != master).count();
+                copies.saturating_sub(on_large as u64)
+            };
+            let of_log = |master: &ServerId| {
+                let stats = view.master_stats(*master).unwrap_or_default();
+                ((stats.live + stats.unused).div_ceil(segment) + 1) * on_small(*master)
+            };
+            // The lost data may go to a master that has the fewest large backups.
+            let recovered = recovered_segments * on_small(large[0].1);
+            let needed = self.masters.iter().map(of_log).sum::<u64>() + recovered;
+            let frames: u64 = small.iter().map(|(frames, _)| frames).sum();
+            // The lost log keeps its frames until it is recovered.
+            needed + recovered_segments.max(frames / FREE_FRAMES_DIVISOR) > frames
+        };
+        // Beside more than k large backups, every master can avoid the small ones.
+        let mut counts = (1..backups.len()).take(copies as usize);
+        counts.any(|count| backups[count - 1].0 > fewest && is_outgrown(count)).then_some(smallest)
+    }
+
     fn frames(&self) -> Lack {
         // More frames would not help, and the lack of backups is reported by itself.
         if self.backups().is_some() {
@@ -292,6 +326,8 @@ impl<'a> AfterLoss<'a> {
             "the servers with memory for it find too few on their backups".to_owned()
         } else if let Some(backup) = self.outgrown_disk(segments) {
             format!("the disk of server {backup} is too small for the logs of all others")
+        } else if let Some(backup) = self.outgrown_small_backups(segments) {
+            format!("server {backup} has too few for the logs that no other backup can take")
         } else if self.copies_at_restart > view.copies
             && placeable(&free, self.copies_at_restart.into())
                 < segments + segments / RESTART_MARGIN_DIVISOR
