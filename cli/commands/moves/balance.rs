@@ -106,7 +106,8 @@ fn text(status: &ClusterStatus, report: &MovesReport) -> String {
 }
 
 fn masters(status: &ClusterStatus, report: &MovesReport) -> String {
-    let mut columns = Columns::new(["server", "live", "room", "tablets", "op/s"]);
+    let mut columns =
+        Columns::new(["server", "live", "indexes", "room for data", "tablets", "op/s"]);
     let stats =
         |server: &ServerReport| Some((server.entry.server, server.heartbeat.as_ref()?.master?));
     for (server, stats) in status.servers.iter().filter_map(stats) {
@@ -115,6 +116,7 @@ fn masters(status: &ClusterStatus, report: &MovesReport) -> String {
         columns.row([
             server.to_string(),
             Size(stats.live).to_string(),
+            Size(stats.index).to_string(),
             Size(stats.room).to_string(),
             tablets.map(|group| group.count).sum::<usize>().to_string(),
             rate.map_or("-".to_owned(), |(_, rate)| rate.to_string()),

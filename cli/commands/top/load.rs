@@ -31,6 +31,8 @@ pub(super) struct ServerLoad {
     state: &'static str,
     pub(super) level: Level,
     memory: Option<MasterStats>,
+    /// The bytes of its sorted indexes, which its `room` counts as free.
+    sorted: u64,
     connections: Option<u64>,
     /// `None` until the server has answered twice in a row.
     rates: Option<Rates>,
@@ -39,7 +41,9 @@ pub(super) struct ServerLoad {
 impl ServerLoad {
     /// Returns one cell for each of [`HEADINGS`].
     fn cells(&self) -> [String; 10] {
-        let percent = |stats: MasterStats| 100 * stats.live / (stats.live + stats.room).max(1);
+        let percent = |stats: MasterStats| {
+            100 * (stats.live + self.sorted.min(stats.room)) / (stats.live + stats.room).max(1)
+        };
         let rate = |of: fn(Rates) -> u64| self.rates.map(|rates| of(rates).to_string());
         let bound = |us: Option<u64>| us.map(|us| format!("<{:?}", Duration::from_micros(us)));
         [
@@ -154,6 +158,7 @@ impl Sampler {
                 state,
                 level,
                 memory: report.heartbeat.as_ref().and_then(|heartbeat| heartbeat.master),
+                sorted: traffic.map_or(0, |traffic| traffic.indexes.bytes),
                 connections: traffic.map(|traffic| traffic.connections),
                 rates: both.map(|(old, new)| Rates::between(old, new, now - then)),
             }

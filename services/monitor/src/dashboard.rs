@@ -149,7 +149,10 @@ fn server(
     let replicas = heartbeat.and_then(|heartbeat| heartbeat.backup).map(|backup| backup.used);
     let (state, level) = server_state(view, health, report, process);
     let memory = heartbeat.and_then(|heartbeat| heartbeat.master).map(|stats| {
-        json!({ "live": stats.live, "capacity": stats.live + stats.room, "objects": stats.objects })
+        // `room` counts the memory of sorted indexes as free, but clients cannot use that.
+        let sorted = process.and_then(Process::traffic).map_or(0, |traffic| traffic.indexes.bytes);
+        let capacity = stats.live + stats.room.saturating_sub(sorted);
+        json!({ "live": stats.live, "capacity": capacity, "objects": stats.objects })
     });
     json!({
         "id": id.0,
