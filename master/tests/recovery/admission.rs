@@ -2,7 +2,8 @@
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
-use ramkeep_wire::order::{Estimate, LastReport, OrderReply, RecoveryOrder};
+use ramkeep_wire::order::{Estimate, LastReport, Order, OrderCommand, OrderReply, RecoveryOrder};
+use ramkeep_wire::placement::GrowthLimits;
 
 use super::crash::{OBJECTS, OTHER, crashed, crashed_after, key};
 use crate::rig::{Backup, Replica, Rig, TABLE, make_durable};
@@ -75,6 +76,30 @@ fn a_try_whose_estimate_is_too_low_fails_and_gives_its_memory_back() {
     let after = rig.store().stats();
     assert_eq!((after.objects, after.live), (before.objects, before.live));
     assert_eq!(rig.write_other(b"more", 100), Status::Ok);
+}
+
+/// No move begins while a table is recovered, so a replay that waited for one would wait for ever.
+#[test]
+fn a_replay_without_memory_fails_although_clients_would_wait_for_a_move() {
+    let (copies, order) = crashed();
+    let mut rig = Rig::with_room(6, [(2, Backup::with(&copies))]);
+    let limits = GrowthLimits { log_room: 0, slows_inserts: false, may_spread: true };
+    let command = OrderCommand::LimitGrowth(limits);
+    rig.master.handle_order(Order { ballot: Default::default(), command });
+    rig.replays.estimate = Some(Estimate { bytes: 100, objects: u64::MAX });
+    let mut replies = (0..2_000).map(|_| {
+        rig.settle_a_little();
+        rig.order(&order)
+    });
+    let end = replies.find(|reply| !matches!(reply, OrderReply::Recovering { .. }));
+    assert!(
+        matches!(&end, Some(OrderReply::CannotRecover(why)) if why.contains("no memory left")),
+        "{end:?}"
+    );
+}
+
+planted::caught! {
+    ramkeep_master::mutants::REPLAY_AWAITS_MOVES => a_replay_without_memory_fails_although_clients_would_wait_for_a_move,
 }
 
 #[test]
