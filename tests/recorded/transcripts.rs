@@ -244,11 +244,9 @@ impl Replayed {
                 return None;
             };
             let answer = self.early.remove(at);
-            let Envelope { header, payload } = parse(&answer);
-            if header.kind == Kind::DataResponse
-                && let Status::WrongServer | Status::RetryLater = response_items(payload)[0].status
-            {
-                self.send(self.requests[&header.correlation].clone());
+            let envelope = parse(&answer);
+            if asks_to_repeat(&envelope) {
+                self.send(self.requests[&envelope.header.correlation].clone());
                 return None;
             }
             Some(answer)
@@ -292,6 +290,15 @@ impl Replayed {
     }
 }
 
+/// Whether a request has come too early, which depends on the speed of the run.
+fn asks_to_repeat(answer: &Envelope<'_>) -> bool {
+    answer.header.kind == Kind::DataResponse
+        && matches!(
+            response_items(answer.payload)[0].status,
+            Status::WrongServer | Status::RetryLater
+        )
+}
+
 fn item_gist(op: Op, mut item: ResponseItem<'_>) -> String {
     item.attributes.ttl = item.attributes.ttl.map(in_hours);
     let value = match op {
@@ -332,6 +339,10 @@ fn processes_answer_an_old_client_as_the_old_processes_did() {
             }
             let recorded = relayed.envelope();
             let answer = connection.answer(&recorded);
+            // The recorded client has repeated that request, and the answer to the repetition is compared.
+            if asks_to_repeat(&recorded) {
+                continue;
+            }
             let expected = connection.gist(&recorded).replace(&recorded_boot, &this_boot);
             assert_eq!(
                 connection.gist(&parse(&answer)),
