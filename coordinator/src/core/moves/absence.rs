@@ -35,8 +35,11 @@ impl ServerAbsence {
 
     /// Whether no move should even out these masters. A drain goes on.
     pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &Fills) -> bool {
+        // `MasterFill::drains` is also set for a master that is only too small, which is no reason to hurry.
+        let draining = view.state.moves().draining();
         let can_wait = |master: &MasterFill| {
-            !master.drains && master.room >= master.taken.saturating_add(master.room) / ROOM_DIVISOR
+            !draining.contains(&master.server)
+                && master.room >= master.taken.saturating_add(master.room) / ROOM_DIVISOR
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)
