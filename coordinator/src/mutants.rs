@@ -188,6 +188,8 @@ planted::mutants! {
     GUESS_THE_TIME = "guess-the-time",
     /// Coordinator: keeps the lead although no new connection reaches it.
     LEAD_OUT_OF_REACH = "lead-out-of-reach",
+    /// Coordinator: takes out a server that it cannot reach, before the followers have tested the leader's paths.
+    SICK_LEADER_BLAMES_SERVERS = "sick-leader-blames-servers",
     /// Each gap in the heartbeats of a server restarts the timers of its links.
     GAPS_EXCUSE_FOR_EVER = "gaps-excuse-for-ever",
     /// Coordinator: takes out a server whose failed disk has the last copy of a crashed master's log.

@@ -256,6 +256,7 @@ macro_rules! with_scenarios {
         paths::safety_137_a_machine_that_loses_large_messages_is_taken_out,
         paths::safety_137_a_machine_without_new_connections_is_taken_out,
         paths::safety_137_a_leader_without_new_connections_steps_down,
+        paths::safety_137_a_leader_that_loses_large_messages_takes_out_no_other_server,
         paths::safety_132_a_cut_between_the_followers_is_named,
         paths::sick_two_go_on_beside_a_machine_that_reaches_no_server,
         rescue::rescue_beside_a_sick_server,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_wire::checkup::BAD_PATH_TIME;
 use ramkeep_wire::coordinator::Request;
 
-use super::sickness::{checkups, play_plan, three_hosts};
+use super::sickness::{checkups, on_hosts, play_plan, play_trial, three_hosts};
 use super::stage::ensure;
 use super::{Played, ScenarioStage};
 use crate::faults::{SickMachine, SickPlan, Sickness};
@@ -45,6 +45,32 @@ fn play_on_each(sickness: Sickness, told: &str, lines: Lines) -> Played {
 pub(super) fn safety_137_a_machine_that_loses_large_messages_is_taken_out(lines: Lines) -> Played {
     play_on_each(Sickness::LargeInbound, "wrong MTU", lines)?;
     play_on_each(Sickness::LargeBothWays, "wrong MTU", lines)
+}
+
+/// The server beside the leader ends too, so the leader reads a large head from a healthy backup. That stalls
+/// their connection. The fault begins at each second between two regular tests of the leader.
+pub(super) fn safety_137_a_leader_that_loses_large_messages_takes_out_no_other_server(
+    lines: Lines,
+) -> Played {
+    (0..5).try_for_each(|calm| {
+        let mut stage = on_hosts(4, lines)?;
+        let hosts = hosts(&stage)?;
+        let plan = SickPlan {
+            machine: SickMachine {
+                sickness: Sickness::LargeBothWays,
+                victim: hosts[0],
+                other: hosts[1],
+                returns_after: Some(Duration::from_millis(2_400)),
+            },
+            calm: Duration::from_secs(calm),
+            lasts: BAD_PATH_TIME,
+            operator_after: 2 * BAD_PATH_TIME,
+            lost: hosts[1],
+            restart_after: Duration::from_millis(200),
+        };
+        play_trial(&mut stage, plan).map_err(|why| format!("after {calm} s: {why}"))?;
+        stage.close()
+    })
 }
 
 pub(super) fn safety_137_a_machine_without_new_connections_is_taken_out(lines: Lines) -> Played {

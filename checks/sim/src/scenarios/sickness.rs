@@ -9,7 +9,9 @@ use ramkeep_wire::coordinator::{Request, Roles, ServerState};
 use super::promises::{Objects, servers_in};
 use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
-use crate::faults::{CutTrial, SickMachine, SickPlan, SickTrial, Sickness, set_free_frames};
+use crate::faults::{
+    CutTrial, SickMachine, SickOutcome, SickPlan, SickTrial, Sickness, set_free_frames,
+};
 use crate::network::LinkShape;
 use crate::node::DiskTrouble;
 use crate::trace::Lines;
@@ -22,9 +24,14 @@ const HOUR_US: i64 = 3_600_000_000;
 const OBJECTS: Objects = Objects { count: KEYS, bytes: 800 };
 
 pub(super) fn three_hosts(lines: Lines) -> Result<ScenarioStage, String> {
+    on_hosts(3, lines)
+}
+
+/// A server on each of `count` hosts, of which three also have a coordinator.
+pub(super) fn on_hosts(count: usize, lines: Lines) -> Result<ScenarioStage, String> {
     let mut world = World::on_links(1, LinkShape::FAST, 8 << 10, lines);
     world.use_disks_and_degrade(SECOND);
-    let mut stage = ScenarioStage::on_links(world, &[Roles::BOTH; 3], 60, 1)?;
+    let mut stage = ScenarioStage::on_links(world, &vec![Roles::BOTH; count], 60, 1)?;
     stage.overwrite(KEYS, KEYS)?;
     Ok(stage)
 }
@@ -45,7 +52,8 @@ fn play(sickness: Sickness, returns_after: Option<Duration>, told: &str, lines: 
     play_plan(stage, plan, told)
 }
 
-pub(super) fn play_plan(mut stage: ScenarioStage, plan: SickPlan, told: &str) -> Played {
+/// Plays a [`SickTrial`] to its end, and checks that no key is lost.
+pub(super) fn play_trial(stage: &mut ScenarioStage, plan: SickPlan) -> Result<SickOutcome, String> {
     let mut trial = SickTrial::new(&mut stage.world, plan);
     let outcome = loop {
         match trial.step(&mut stage.world)? {
@@ -53,11 +61,16 @@ pub(super) fn play_plan(mut stage: ScenarioStage, plan: SickPlan, told: &str) ->
             None => stage.pass_us(CutTrial::STEP.as_micros() as u64),
         }
     };
+    has_all_keys(stage)?;
+    Ok(outcome)
+}
+
+pub(super) fn play_plan(mut stage: ScenarioStage, plan: SickPlan, told: &str) -> Played {
+    let outcome = play_trial(&mut stage, plan)?;
     let is_told = outcome.told.as_ref().is_some_and(|text| text.contains(told));
     ensure(is_told, &format!("the operator is not told \"{told}\": {outcome:?}"))?;
     let is_unfelt = plan.machine.returns_after.is_none() || outcome.stall < SECOND;
     ensure(is_unfelt, &format!("the return has stopped writes: {outcome:?}"))?;
-    has_all_keys(&mut stage)?;
     stage.close()
 }
 

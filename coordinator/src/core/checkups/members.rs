@@ -91,8 +91,27 @@ impl Members {
                 && !vitals.unproven.iter().any(|other| witnesses.contains_key(other));
             witnesses.get(&id).filter(|_| reaches_others)
         });
+        reasons.nth(self.enough_witnesses() - 1).cloned()
+    }
+
+    /// Whether [`Self::fault_of`] may soon blame the `leader`: enough followers have not reached it since the last
+    /// retest. The doubt ends with their tests, which either pass or become faults.
+    pub(in crate::core) fn doubts(&self, leader: PeerId) -> bool {
+        let doubters = BTreeSet::from_iter(self.answers().filter_map(|(id, vitals)| {
+            let has_reached =
+                vitals.checkup.retests == self.retests && !vitals.unproven.contains(&leader);
+            (!has_reached).then_some(id)
+        }));
+        let mut faults = self.faults();
+        let could_elect =
+            !faults.any(|(from, to, _)| [from, to].iter().all(|id| doubters.contains(id)));
+        doubters.len() >= self.enough_witnesses() && could_elect
+    }
+
+    /// The number of followers that can elect another leader, and cannot all have one machine's fault.
+    fn enough_witnesses(&self) -> usize {
         let majority = self.followers.len().div_ceil(2) + 1;
-        reasons.nth(majority.max(MIN_WITNESSES) - 1).cloned()
+        majority.max(MIN_WITNESSES)
     }
 
     pub(super) fn machines(&self) -> impl Iterator<Item = (PeerId, MemberMachine)> {

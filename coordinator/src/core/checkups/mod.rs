@@ -152,6 +152,12 @@ impl Checkups {
         self.hurry(now);
     }
 
+    /// Makes the followers test their paths at once, because a link of this leader fails.
+    pub(super) fn retest_members(&mut self, now: Micros) {
+        self.members.retest();
+        self.hurry(now);
+    }
+
     fn doubt_paths(&mut self, now: Micros) {
         self.has_doubt = true;
         self.hurry(now);

@@ -145,7 +145,7 @@ impl Coordinator {
     /// Checks the links and disks if that is due, ends probations, and takes out unfit servers.
     fn check_cuts(&mut self) {
         let LeaderState { cuts, detector, checkups, .. } = &mut self.leader;
-        let Some(failing) = cuts.check(self.now, &self.state, detector, &checkups.disks) else {
+        let Some(failing) = cuts.check(self.now, &self.state, detector, checkups) else {
             return;
         };
         checkups.clocks.agree(&self.state);

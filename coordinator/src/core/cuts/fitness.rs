@@ -16,6 +16,7 @@
 //! - Their logs have a copy among the rest, even if each backup that has crashed recently held one.
 //! - The rest has the memory and the frames for their data.
 //! - No other server is late with its heartbeats, and the cluster is not stopping.
+//! - If the leader cannot reach one of them, the other coordinators do not doubt the leader's own paths.
 //!
 //! If it cannot, and it alone fails to reach two or more servers, the leader steps down. Each
 //! coordinator does so at most once a minute.

@@ -38,13 +38,13 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::{FailingLink, FailureReport, MAX_NAMED_LINKS, ServerState};
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
-use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
 use self::fitness::{Connectivity, Unfitness};
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
-use super::checkups::{Checkups, Disks};
+use super::checkups::Checkups;
 use super::detector::FailureDetector;
 use super::recovery::shortage_without;
 use super::view::LeaderView;
@@ -155,11 +155,15 @@ impl Cuts {
         now: Micros,
         state: &State,
         detector: &FailureDetector,
-        disks: &Disks,
+        checkups: &mut Checkups,
     ) -> Option<Vec<FailingLink>> {
         self.next_check.filter(|at| *at <= now)?;
         let failing = self.failing_links(now, detector);
-        self.report_links(state, &failing);
+        let new = self.report_links(state, &failing);
+        if new.iter().any(|link| link.from.is_none()) {
+            checkups.retest_members(now);
+        }
+        let disks = &checkups.disks;
         let continues = !failing.is_empty()
             || self.links.iter().any(|(id, links)| links.needs_probes() || disks.has_fault(*id));
         self.next_check = continues.then_some(now + PROBE_INTERVAL);
@@ -217,19 +221,21 @@ impl Cuts {
         all
     }
 
-    /// Keeps the lasting failures for operators, and logs each one once.
-    fn report_links(&mut self, state: &State, failing: &[FailingLink]) {
+    /// Keeps the lasting failures for operators, and logs each one once. Returns the new ones.
+    fn report_links(&mut self, state: &State, failing: &[FailingLink]) -> Vec<FailingLink> {
         let mut named = older_than(failing, state.suspect_after() + LINK_WARNING_DELAY);
         named.truncate(MAX_NAMED_LINKS);
-        let known = &self.named;
-        for link in &named {
-            if !known.iter().any(|old| old.from == link.from && old.to == link.to) {
-                let from =
-                    link.from.map_or("the leader".to_owned(), |from| describe_server(state, from));
-                tracing::warn!("{from} cannot reach {}", describe_server(state, link.to));
-            }
+        let known = std::mem::replace(&mut self.named, named);
+        let is_new = |link: &&FailingLink| {
+            !known.iter().any(|old| old.from == link.from && old.to == link.to)
+        };
+        let new = Vec::from_iter(self.named.iter().filter(is_new).copied());
+        for link in &new {
+            let from =
+                link.from.map_or("the leader".to_owned(), |from| describe_server(state, from));
+            tracing::warn!("{from} cannot reach {}", describe_server(state, link.to));
         }
-        self.named = named;
+        new
     }
 
     /// The servers whose link from the leader needs a probe. The detector probes its own suspects.
@@ -286,6 +292,13 @@ impl Cuts {
         let is_late = |id: &&ServerId| self.steady_for(view.now, view.detector, **id).is_none();
         if let Some(late) = cluster.members.keys().find(is_late) {
             return Err(format!("server {late} may have crashed"));
+        }
+        // The leader's link to a healthy server also fails if the leader's own machine is the sick one.
+        let may_be_sick = chosen.values().any(|why| *why == Unfitness::UnreachableFromLeader)
+            && view.checkups.members.doubts(PeerId(view.node.setup().me.0));
+        planted::hook!(SICK_LEADER_BLAMES_SERVERS => let may_be_sick = false);
+        if may_be_sick {
+            return Err("the fault may be the leader's own".to_owned());
         }
         // The links of one cut are noticed one after another, and the later ones may change the choice.
         let predicted = self.connectivity(view, failing).choose().map_err(|why| why.to_string())?;
