@@ -19,9 +19,9 @@ use ramkeep_resp::core::FrontLimits;
 use ramkeep_resp::limits::MIN_WORK_MEMORY;
 use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits, StorageOptions};
 use ramkeep_rpc::Identity;
+use ramkeep_wire::ListVersion;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Answer, Request, ServerList};
-use ramkeep_wire::{ListVersion, ProtocolVersion};
 use rustix::process::Signal;
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -176,13 +176,9 @@ impl RightsWatcher {
 
     async fn follow_readiness(&self) {
         loop {
-            self.report_readiness(if self.contact.is_lost() {
-                Some(format!("no server and no leader has answered for {CONTACT_TIMEOUT:?}"))
-            } else if self.coordinators.cluster_version() < ProtocolVersion::V13 {
-                Some("the cluster has no transactions until `ramkeep upgrade finish`".to_owned())
-            } else {
-                None
-            });
+            let silence =
+                || format!("no server and no leader has answered for {CONTACT_TIMEOUT:?}");
+            self.report_readiness(self.contact.is_lost().then(silence));
             sleep(REFRESH_INTERVAL).await;
         }
     }

@@ -15,8 +15,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ramkeep_wire::ProtocolVersion;
-
 use super::{Options, Run};
 use crate::inspect;
 use crate::node::{FrontClockError, FrontConfig, FrontNode};
@@ -184,7 +182,6 @@ impl Run {
         if let Some(fronts) = &mut self.fronts
             && is_served
             && !self.report.gave_up
-            && self.world.cluster_version() >= ProtocolVersion::V13
         {
             let machine = fronts.start(&mut self.world, LONG_DEADLINE);
             let history = self.world.history.redis.clone();
@@ -213,10 +210,7 @@ impl Run {
         if let Err(why) = history.check(has_losses).and_then(|()| history.waits.check(has_losses)) {
             self.find(&format!("fronts: {why}"));
         }
-        // Below version 14, masters do not know what a transaction frees.
-        let knows_shrinking =
-            self.upgrade.is_none() || self.world.releases.old >= ProtocolVersion::V14;
-        if let Some(stuck) = history.first_stuck().filter(|_| knows_shrinking) {
+        if let Some(stuck) = history.first_stuck() {
             self.find(&format!("fronts: {stuck}"));
         }
     }

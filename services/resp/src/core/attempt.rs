@@ -14,9 +14,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ramkeep_client::internal::{Attempt, CommitKind, Stamp};
 use ramkeep_client::{NewObject, NewValue};
+use ramkeep_wire::Micros;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::batching::CommandBatch;
 use super::jobs::SubmittedJob;
@@ -93,11 +93,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         keyspace.stream_time = front.master_clocks.corrected(clock) / 1_000;
         keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
-        keyspace.version = front.host.cluster_version();
         keyspace.keeps_strings_whole = front.host.keeps_strings_whole();
-        if keyspace.version >= ProtocolVersion::V15 {
-            keyspace.placement = Some(front.databases.clone());
-        }
+        keyspace.placement = Some(front.databases.clone());
         Ok(Self {
             front,
             user,

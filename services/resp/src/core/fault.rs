@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_client::Error;
-use ramkeep_wire::limits::{
-    COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
-};
+use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 
 use crate::data::{Exceeded, Stop};
 use crate::protocol::Reply;
@@ -42,10 +40,7 @@ impl From<Error> for CommandFault {
 impl CommandFault {
     /// Whether nothing was changed, and one command of a group may be the cause.
     pub(super) fn may_be_job_specific(&self) -> bool {
-        use Error::{
-            Crowded, Denied, NeedsUpgrade, OutOfMemory, Overflow, QuotaExceeded,
-            TransactionTooLarge,
-        };
+        use Error::{Crowded, Denied, OutOfMemory, Overflow, QuotaExceeded, TransactionTooLarge};
         matches!(
             self,
             Self::Refused(_)
@@ -55,7 +50,6 @@ impl CommandFault {
                 | Self::Cluster(
                     Crowded
                         | Denied
-                        | NeedsUpgrade { .. }
                         | OutOfMemory
                         | Overflow
                         | QuotaExceeded
@@ -95,13 +89,6 @@ impl CommandFault {
         match error {
             Error::OutOfMemory | Error::QuotaExceeded => format!("OOM {error}"),
             Error::NotEnoughBackups => format!("NOREPLICAS {error}"),
-            Error::TransactionTooLarge {
-                keys: ..=MAX_TRANSACTION_KEYS,
-                bytes: ..=MAX_TRANSACTION_BYTES,
-            } => format!(
-                "ERR a change of more than {COMMIT_WINDOW_KEYS} keys or {COMMIT_WINDOW_BYTES} bytes needs \
-                 `ramkeep upgrade finish`; nothing was changed"
-            ),
             Error::TransactionTooLarge { .. } => format!(
                 "ERR a command, a MULTI or a script may use {MAX_TRANSACTION_KEYS} keys and parts of collections, and write \
                  {MAX_TRANSACTION_BYTES} bytes; nothing was changed, so do it in smaller steps"

@@ -10,7 +10,7 @@ use ramkeep_client::{AnyOperation, Error, NewObject, Object, Outcome};
 use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::data::Attributes;
 use ramkeep_wire::transaction::Change;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
 use super::{CommandFault, JobAttempt, Step};
 use crate::commands::Command;
@@ -104,9 +104,6 @@ pub trait FrontHost: Debug + Sized + 'static {
     ) -> Result<Outcome, Error> {
         self.run_all(table, 1, |_| wait).await.remove(0)
     }
-
-    /// The cluster's version, as far as it is known.
-    fn cluster_version(&self) -> ProtocolVersion;
 
     /// Begins a read-only transaction that is never validated.
     fn transaction(&self) -> Self::Transaction;

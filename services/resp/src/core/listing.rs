@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ramkeep_client::Page;
 use ramkeep_client::internal::{ScanStep, page_bytes};
-use ramkeep_wire::ProtocolVersion;
 
 use super::attempt::read_limit_error;
 use super::objects::stored;
@@ -29,9 +28,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         table: &HostTable<H>,
         listing: &KeyListing,
     ) -> Result<ListedKeys, CommandFault> {
-        let lists_keys = self.front.host.cluster_version() >= ProtocolVersion::V14;
         if listing.counts
-            && lists_keys
             && let Some(count) = self.count(table, listing.db).await?
         {
             return Ok(ListedKeys { count, ..ListedKeys::default() });
@@ -40,9 +37,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         let cursor_of = |key: &[u8]| {
             hasher.hash(table.id, key).spot().0 >> (u64::BITS - KeyListing::CURSOR_BITS)
         };
-        let searched = listing.enough.max(PAGE_SEARCH);
-        // Masters that send whole pages of objects are not asked again for each few keys.
-        let enough = if lists_keys { listing.enough } else { searched };
+        let enough = listing.enough;
+        let searched = enough.max(PAGE_SEARCH);
         let mut found = ListedKeys { cursor: listing.cursor, ..ListedKeys::default() };
         let mut requested = enough;
         let mut seen = 0;

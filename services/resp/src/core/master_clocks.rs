@@ -20,7 +20,7 @@ use ramkeep_client::Error;
 use ramkeep_client::internal::EncodedOperation;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::CLOCK_RATE_PARTS;
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::host::wall_micros;
 use super::{CommandFault, Databases, FrontHost, HostTable, JobAttempt};
@@ -132,7 +132,7 @@ impl ClockReading {
         let snaps = self.confirms(front) && least >= -micros(MAX_SNAP);
         let ahead = if snaps { 0 } else { least };
         let now = self.wall.max(front.wall + ahead);
-        KeyClock { now: now / 1_000, ahead: ahead.div_euclid(1_000), is_from_master: true }
+        KeyClock { now: now / 1_000, ahead: ahead.div_euclid(1_000) }
     }
 }
 
@@ -181,12 +181,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             Err(CommandFault::Refused(_)) => self.table(self.user, *db, Rights::WRITE).await?,
             table => table?,
         };
-        let own = KeyClock::of_front(self.keyspace.now);
-        // A front may learn the version only with its first table.
-        if host.cluster_version() < ProtocolVersion::V16 {
-            return Ok(own);
-        }
-        planted::hook!(FIELDS_FOLLOW_FRONT => return Ok(KeyClock { is_from_master: true, ..own }));
+        planted::hook!(FIELDS_FOLLOW_FRONT => return Ok(KeyClock::of_front(self.keyspace.now)));
         let latest = &self.front.master_clocks.latest;
         let master = || host.master_of(&table.handle, key);
         let known = master().and_then(|master| latest.borrow().get(&master).copied());

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use futures_util::future::select;
 use ramkeep_client::internal::{EncodedOperation, UsageOfMasters};
 use ramkeep_client::{Error, Reject};
+use ramkeep_wire::ServerId;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask, HashRanges};
-use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::{
     AtomicJob, CommandFault, Databases, FrontCore, FrontHost, HostTable, Step, TaskSignal, User,
@@ -252,11 +252,6 @@ impl Notifications {
         user: &User,
         classes: EventClasses,
     ) -> Result<(), CommandFault> {
-        if databases.host.cluster_version() < ProtocolVersion::V15 {
-            return Err(CommandFault::Refused(
-                "ERR keyspace notifications need `ramkeep upgrade finish`".to_owned(),
-            ));
-        }
         if databases.check(user, 0, None, Rights::READ).is_err() {
             let why =
                 "NOPERM only a user who may read all tables may change notify-keyspace-events";

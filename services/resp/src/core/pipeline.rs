@@ -9,7 +9,6 @@ use std::iter::once;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ramkeep_wire::ProtocolVersion;
 
 use super::blocking::BlockedClient;
 use super::grouping::{
@@ -136,7 +135,6 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         let node_bytes = front.host.node_bytes();
         if let Some(group) = UniformGroup::of(&first, waiting, rule, now, node_bytes, is_slice)
             && !front.queues.has(*self.db, group.first_key())
-            && front.host.cluster_version() >= ProtocolVersion::V14
         {
             drop(window);
             waiting.push_front(Ok(first));
@@ -259,7 +257,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         let is_faster = short.is_free
             || (!latencies.has_stalled(self.front.host.now())
                 && latencies.choose_transaction(short.len));
-        (is_faster && self.front.host.cluster_version() >= ProtocolVersion::V13).then_some(short)
+        is_faster.then_some(short)
     }
 
     /// Runs a short pipeline as one transaction. Records its latency if it may wait for disks.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ramkeep_client::Error;
+use ramkeep_wire::Micros;
 use ramkeep_wire::data::EvictionTask;
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::{AtomicJob, CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::PURGE_FIELDS;
@@ -41,25 +41,23 @@ pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
     loop {
         let now = front.host.now();
         let mut has_backlog = false;
-        if front.host.cluster_version() >= ProtocolVersion::V16 {
-            if now >= next_discovery {
-                next_discovery = now + DISCOVERY_INTERVAL;
-                for db in 0..DATABASES {
-                    // The next discovery retries.
-                    let _ = front.databases.existing(db).await;
-                }
-            }
-            if now >= next_reading
-                && front.master_clocks.read_reference(&front.databases).await != Ok(false)
-            {
-                next_reading = now + DISCOVERY_INTERVAL;
-            }
+        if now >= next_discovery {
+            next_discovery = now + DISCOVERY_INTERVAL;
             for db in 0..DATABASES {
-                match purge_database(&front, db).await {
-                    Ok(hashes) => has_backlog |= hashes >= MAX_HASHES,
-                    Err(Error::TableNotFound) => front.databases.invalidate(),
-                    Err(error) => tracing::debug!(db, %error, "cannot learn of expired fields"),
-                }
+                // The next discovery retries.
+                let _ = front.databases.existing(db).await;
+            }
+        }
+        if now >= next_reading
+            && front.master_clocks.read_reference(&front.databases).await != Ok(false)
+        {
+            next_reading = now + DISCOVERY_INTERVAL;
+        }
+        for db in 0..DATABASES {
+            match purge_database(&front, db).await {
+                Ok(hashes) => has_backlog |= hashes >= MAX_HASHES,
+                Err(Error::TableNotFound) => front.databases.invalidate(),
+                Err(error) => tracing::debug!(db, %error, "cannot learn of expired fields"),
             }
         }
         if !has_backlog {

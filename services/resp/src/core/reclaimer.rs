@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use ramkeep_client::Error;
 use ramkeep_client::internal::UsageOfMasters;
+use ramkeep_wire::Micros;
 use ramkeep_wire::data::EvictionTask;
 use ramkeep_wire::eviction::Scarcity;
 use ramkeep_wire::redis_keys::{CLAIM_TIMEOUT, MAX_CLAIMED_ORPHANS};
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::eviction::{evict, excess_of_table, max_excess};
 use super::garbage::free_collections;
@@ -95,22 +95,14 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
     /// Reclaims garbage, and evicts if needed. Returns the maximum interval until the next visit.
     async fn visit(&mut self, is_awaited: bool) -> Result<Duration, Error> {
         let front = self.front;
-        let version = front.host.cluster_version();
-        let table = front.databases.known(self.db).filter(|_| version >= ProtocolVersion::V14);
-        let Some(table) = table else {
+        let Some(table) = front.databases.known(self.db) else {
             front.throttle.pace(self.db, None);
             return Ok(IDLE_INTERVAL);
-        };
-        let has_claims = version >= ProtocolVersion::V15;
-        let task = if has_claims {
-            EvictionTask::ClaimOrphans(self.claimant)
-        } else {
-            EvictionTask::TakeOrphans
         };
         // This is read before the masters are asked, because their answer may lack the garbage of
         // later writes.
         let written = front.throttle.written(self.db);
-        let usage = table.usage(|_| Some(task)).await?;
+        let usage = table.usage(|_| Some(EvictionTask::ClaimOrphans(self.claimant))).await?;
         let counts = usage.counts();
         let has_backlog =
             usage.masters.iter().any(|master| master.orphans.len() >= MAX_CLAIMED_ORPHANS);
@@ -121,7 +113,7 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
 
         let orphans = orphans_of(&usage);
         let excess = match (max_excess(&usage), front.databases.limits_of(table.id).0) {
-            (Some((share, Scarcity::Quota)), Some(quota)) if version >= ProtocolVersion::V16 => {
+            (Some((share, Scarcity::Quota)), Some(quota)) => {
                 excess_of_table(&usage, share, quota).map(|share| (share, Scarcity::Quota))
             }
             (excess, _) => excess,
@@ -129,7 +121,7 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
         let needs_space = counts.parts > 0 && (is_awaited || excess.is_some());
         let mut had_garbage = !orphans.is_empty();
         free_collections(front, self.db, &table, &orphans).await?;
-        if has_claims && (had_garbage || needs_space) {
+        if had_garbage || needs_space {
             had_garbage |= self.release(&table, needs_space).await?;
         }
         if !has_backlog {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use ramkeep_client::internal::{EncodedOperation, ScanStep, UsageOfMasters, scan_step};
 use ramkeep_client::{AnyOperation, Error, Object, Operation, Outcome, Page, Reject};
 use ramkeep_wire::data::{EvictionTask, HashRanges};
-use ramkeep_wire::{ProtocolVersion, ServerId, TableId, Version};
+use ramkeep_wire::{ServerId, TableId, Version};
 
-use super::{FrontHost, HostTransaction};
+use super::FrontHost;
 use crate::data::KeyListing;
 
 /// An open table. The methods and their errors are those of the client's `Table`.
@@ -32,7 +32,6 @@ impl<H: FrontHost> HostTable<H> {
     /// Opens a table. With `creates`, a missing table is created, and kept together with the others.
     pub async fn open(host: &Rc<H>, name: &str, creates: bool) -> Result<Self, Error> {
         if creates
-            && host.cluster_version() >= ProtocolVersion::V15
             && matches!(host.open_table(name, false).await, Err(Error::TableNotFound))
             && let Err(error) = host.keep_together(name).await
         {
@@ -66,8 +65,7 @@ impl<H: FrontHost> HostTable<H> {
 
     /// Whether its transactions can take one phase, because one master has all of it.
     pub fn is_on_one_master(&self) -> bool {
-        self.host.cluster_version() >= ProtocolVersion::V15
-            && self.host.is_on_one_master(&self.handle)
+        self.host.is_on_one_master(&self.handle)
     }
 
     /// Divides all hashes among the masters that the host's map names. Without a map, they are one part.
@@ -137,8 +135,7 @@ impl<H: FrontHost> HostTable<H> {
         admits: impl Fn(&Page) -> bool,
     ) -> Result<ScanStep, Error> {
         // The last key of a page is left for the next step.
-        let keys = (self.host.cluster_version() >= ProtocolVersion::V14).then_some(keys + 1);
-        self.step(cursor, keys, admits).await
+        self.step(cursor, Some(keys + 1), admits).await
     }
 
     async fn step(
@@ -167,10 +164,6 @@ impl<H: FrontHost> HostTable<H> {
 
     /// Reads keys as a hint for background work. Eviction does not count that as a use.
     pub async fn peek<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Object>>, Error> {
-        if self.host.cluster_version() < ProtocolVersion::V14 {
-            // The reads of a transaction find the gaps between the locks of a hot key sooner.
-            return self.host.transaction().multi_read(&self.handle, keys).await;
-        }
         let peek = |at: usize| AnyOperation::Peek { table: self.id, key: keys[at].as_ref() };
         let results = self.run_all(keys.len(), peek).await.into_iter();
         results

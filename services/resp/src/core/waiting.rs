@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ramkeep_client::Object;
 use ramkeep_client::internal::EncodedOperation;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::KeyWait;
 
@@ -12,8 +11,8 @@ use super::tables::object_of;
 use super::{CommandFault, Databases, FrontHost, User};
 use crate::data::DbKey;
 
-/// Backoff after a failed wait, and the polling interval if the masters do not support waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Backoff after a failed wait.
+const BACKOFF: Duration = Duration::from_millis(100);
 
 /// Waits for a key to change, and returns its object. Spurious wakeups are possible.
 pub(super) async fn wait_for_change<H: FrontHost>(
@@ -25,23 +24,14 @@ pub(super) async fn wait_for_change<H: FrontHost>(
     let table = databases.open(&User::Trusted, *db, Rights::READ).await;
     let answer = async {
         let table = table?;
-        if databases.host.cluster_version() >= ProtocolVersion::V14 {
-            let wait = EncodedOperation::wait(table.id, key.clone(), wait);
-            return Ok(object_of(databases.host.run_wait(&table.handle, &wait).await)?);
-        }
-        databases.host.sleep(POLL_INTERVAL).await;
-        let mut object = Box::pin(table.read(key)).await?;
-        // The caller of a queued wait reads the value as a list of rival fronts.
-        if let Some(object) = object.as_mut().filter(|_| wait.queued_since.is_some()) {
-            object.value.clear();
-        }
-        Ok(object)
+        let wait = EncodedOperation::wait(table.id, key.clone(), wait);
+        Ok(object_of(databases.host.run_wait(&table.handle, &wait).await)?)
     };
     let answer = answer.await;
     if answer == Err(ramkeep_client::Error::TableNotFound.into()) {
         databases.invalidate();
     } else if answer.is_err() {
-        databases.host.sleep(POLL_INTERVAL).await;
+        databases.host.sleep(BACKOFF).await;
     }
     answer
 }

@@ -9,7 +9,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::{KeyHasher, TableId};
 
@@ -172,7 +171,7 @@ impl Collection {
         let counts =
             each(times, |time| self.deadlines.count_overdue(&mut self.tree, keyspace, time))?;
         self.overdue = counts[1];
-        if self.overdue > counts[0] && keyspace.clock_of(&self.key)?.is_from_master {
+        if self.overdue > counts[0] && keyspace.clocks.are_supplied {
             keyspace.note_expiry(&self.key)?;
             // A hash that is saved under another key takes the expiry along.
             self.deadlines.expire_until(self.now);
@@ -490,8 +489,6 @@ impl Collection {
             && at <= self.now(keyspace)?
         {
             return self.set(keyspace, field, None).map(drop);
-        } else if new.is_some() && keyspace.version < ProtocolVersion::V15 {
-            return Err("a time to live of a field needs `ramkeep upgrade finish`".into());
         }
         // Removals so keep up with a client that sets many deadlines in each command.
         self.purge_limit += 1;

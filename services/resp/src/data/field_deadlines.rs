@@ -39,8 +39,7 @@ const TIME_END: usize = 9;
 pub(super) struct FieldDeadlines {
     /// The fields that have a deadline.
     pub(super) count: u64,
-    /// The earliest of them, or the negated horizon. Either way no field is overdue before it, which is all
-    /// that fronts below version 16 take from it.
+    /// The earliest of them, or the negated horizon. Either way no field is overdue before it.
     first: i64,
     /// The key's own deadline, or 0. It counts only with `last`.
     of_key: i64,

@@ -4,7 +4,7 @@
 //! is stored, so it is a time on the clock of the key's master.
 //!
 //! # Invariants
-//! 1. No field expires by the front's clock, unless the cluster's version is below 16 (SAFETY 123).
+//! 1. No field expires by the front's clock (SAFETY 123).
 //! 2. An attempt whose replies can show that fields have expired writes that into the hash, even if its commands only read
 //!    (SAFETY 124).
 //!
@@ -31,14 +31,13 @@ pub(crate) struct KeyClock {
     pub(crate) now: i64,
     /// The milliseconds by which it is ahead of the front's clock.
     pub(crate) ahead: i64,
-    /// Whether the master has told it. Otherwise it is the front's, and must make no expiry final.
-    pub(crate) is_from_master: bool,
 }
 
 /// The clocks that an attempt has got, and the expiries that it has seen by them.
 #[derive(Debug, Default)]
 pub(crate) struct KeyClocks {
-    /// Whether the caller supplies clocks. Otherwise all keys follow [`Keyspace::now`].
+    /// Whether the caller supplies the masters' clocks. Otherwise all keys follow [`Keyspace::now`], which must
+    /// make no expiry final.
     pub(crate) are_supplied: bool,
     known: HashMap<DbKey, KeyClock>,
     /// The hashes in which fields have expired that were not recorded as expired, with the time.
@@ -48,7 +47,7 @@ pub(crate) struct KeyClocks {
 impl KeyClock {
     /// The front's own clock.
     pub(crate) fn of_front(now: i64) -> Self {
-        Self { now, ahead: 0, is_from_master: false }
+        Self { now, ahead: 0 }
     }
 }
 
@@ -75,7 +74,7 @@ impl Keyspace {
     /// Notes that a command has found fields of this hash overdue, which the hash does not record as expired.
     pub(super) fn note_expiry(&mut self, key: &Bytes) -> CommandResult<()> {
         let clock = self.clock_of(key)?;
-        if clock.is_from_master {
+        if self.clocks.are_supplied {
             self.clocks.expiries.insert((self.db, object_key(key)?), clock.now);
         }
         Ok(())

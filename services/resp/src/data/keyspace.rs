@@ -13,7 +13,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use fastrand::Rng;
 use foldhash::HashMap;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::data::DepartureCause;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
@@ -177,8 +176,6 @@ pub struct Keyspace {
     pub db: u8,
     /// The size above which a node of a collection is split.
     pub node_bytes: usize,
-    /// The cluster's version, which decides the formats that may be written.
-    pub version: ProtocolVersion,
     /// Whether a string that fits one object stays one, even if it is changed in part.
     pub keeps_strings_whole: bool,
     /// Puts changed parts beside their roots.
@@ -234,7 +231,6 @@ impl Keyspace {
             clock_micros: now.saturating_mul(1_000),
             db,
             node_bytes: NODE_BYTES,
-            version: ProtocolVersion::NEWEST,
             keeps_strings_whole: false,
             placement: None,
             changes_large_collection: false,
@@ -258,11 +254,6 @@ impl Keyspace {
             listed: Vec::new(),
             requested_bytes: 0,
         }
-    }
-
-    /// Whether there may be streams and values in pieces, which only fronts of cluster version 14 read.
-    pub(crate) fn allows_pieces(&self) -> bool {
-        self.version >= ProtocolVersion::V14
     }
 
     /// Runs a command wholly or not at all. With a `slack`, it counts as shrinking a database that it

@@ -99,12 +99,6 @@ impl Tree {
         bytes: &Bytes,
         size: usize,
     ) -> CommandResult<Vec<Child>> {
-        if !keyspace.allows_pieces() {
-            return Err(
-                "a string above 1 MiB or an element above 900 KiB needs `ramkeep upgrade finish`"
-                    .into(),
-            );
-        }
         let chunks = bytes.chunks(scaled(size, keyspace.node_bytes));
         chunks
             .map(|chunk| self.store(keyspace, TreeNode::new(PIECE, bytes.slice_ref(chunk))))

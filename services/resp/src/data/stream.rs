@@ -150,9 +150,6 @@ impl OpenStream {
     pub(crate) fn open_or_create(keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<Self> {
         match Self::open(keyspace, key)? {
             Some(stream) => Ok(stream),
-            None if !keyspace.allows_pieces() => {
-                Err("streams need `ramkeep upgrade finish`".into())
-            }
             None => Ok(Self {
                 tree: Collection::new(key, KeyType::Stream),
                 state: StreamState::default(),

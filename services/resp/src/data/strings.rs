@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::limits::MAX_VALUE;
 
 use super::format::scaled;
@@ -145,7 +144,6 @@ impl Keyspace {
             // Pieces take more memory than the whole string.
             let stays_whole = self.keeps_strings_whole
                 || self.is_cluster_full
-                || self.version < ProtocolVersion::V15
                 || new.len() <= scaled(MAX_PATCHED_WHOLE, self.node_bytes);
             return if stays_whole {
                 self.set_string(key, &new, expires)

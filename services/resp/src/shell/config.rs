@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use ramkeep_client::Error;
 use ramkeep_client::internal::set_eviction;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::session::RespSession;
 use crate::commands::{Args, excerpt, wrong_subcommand};
-use crate::core::{CommandFault, EventClasses, FrontHost, table_name};
+use crate::core::{CommandFault, EventClasses, table_name};
 use crate::data::{CommandResult, Pattern, PatternSteps, Stop};
 use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
 use crate::protocol::Reply;
@@ -158,11 +157,6 @@ impl RespSession<'_> {
     /// Sets the policy of all databases. Missing tables are created, because they store it.
     async fn set_policy(&self, policy: EvictionPolicy) -> Result<(), CommandFault> {
         let core = &self.front.core;
-        if core.host.cluster_version() < ProtocolVersion::V14 {
-            let refusal =
-                CommandFault::Refused("ERR eviction needs `ramkeep upgrade finish`".to_owned());
-            return if policy.is_none() { Ok(()) } else { Err(refusal) };
-        }
         for db in 0..DATABASES {
             if policy.is_none() && core.databases.existing(db).await?.is_none() {
                 continue;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, cluster_version, is_on_one_master,
+    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, is_on_one_master,
     limit_ready_results, master_of, run_all, run_wait, stamp, tablets_of,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::clock;
 use ramkeep_wire::coordinator::Tablet;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
 use super::FrontSettings;
 use super::info::InfoState;
@@ -136,10 +136,6 @@ impl FrontHost for ClientHost {
 
     async fn run_wait(&self, table: &Table, wait: &EncodedOperation) -> Result<Outcome, Error> {
         run_wait(table, wait).await
-    }
-
-    fn cluster_version(&self) -> ProtocolVersion {
-        cluster_version(&self.client)
     }
 
     fn transaction(&self) -> Transaction {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use fastrand::Rng;
 use ramkeep_resp::core::{AtomicJob, FrontCore, FrontLimits, Step, User};
 use ramkeep_resp::protocol::Reply;
-use ramkeep_wire::ProtocolVersion;
 
 use super::host::{MapHost, run_beside};
 use super::stage::{Stage, member};
@@ -38,11 +37,6 @@ fn drawn(pattern: &str, random: &mut Rng) -> String {
     line.replace('%', &random.usize(..400).to_string())
 }
 
-fn upgraded(stage: Stage) -> Stage {
-    stage.cluster.version.set(Some(ProtocolVersion::NEWEST));
-    stage
-}
-
 fn new_front(stage: &Stage) -> Rc<FrontCore<MapHost>> {
     FrontCore::new(MapHost::new(&stage.cluster), FrontLimits::default())
 }
@@ -62,7 +56,7 @@ fn run_together(front: &FrontCore<MapHost>, lines: &[String], beside: impl FnMut
 fn batched_commands_do_what_single_ones_do() {
     let mut random = Rng::with_seed(1);
     for patterns in TYPES {
-        let [batched, single] = [(); 2].map(|()| upgraded(Stage::with("DEL #", 1)));
+        let [batched, single] = [(); 2].map(|()| Stage::with("DEL #", 1));
         for round in 0..16 {
             let lines = Vec::from_iter((0..50).map(|at| {
                 let choices = match (round, at % 17) {
@@ -115,7 +109,7 @@ fn a_batch_keeps_what_another_front_writes_between_its_fetches() {
 
 #[test]
 fn each_write_of_a_pipeline_frees_overdue_fields() {
-    let stage = upgraded(Stage::with("HSET # 1", 301));
+    let stage = Stage::with("HSET # 1", 301);
     let fields = Vec::from_iter((1..=300).map(member)).join(" ");
     stage.ask(&format!("HPEXPIRE k 1 FIELDS 300 {fields}"));
     stage.wait(Duration::from_millis(2));

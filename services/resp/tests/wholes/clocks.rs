@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ramkeep_resp::core::{AtomicJob, FrontCore, FrontLimits, Step, User};
 use ramkeep_resp::protocol::Reply;
-use ramkeep_wire::{Micros, ProtocolVersion};
+use ramkeep_wire::Micros;
 
 use super::host::{MapHost, run, run_beside};
 use super::stage::Stage;
@@ -17,7 +17,6 @@ const TWO_MINUTES: i64 = 120_000_000;
 /// A cluster with the hash `k`, whose fields are the numbers below `fields`.
 fn stage(fields: usize) -> Stage {
     let stage = Stage::with("HSET % v", fields);
-    stage.cluster.version.set(Some(ProtocolVersion::NEWEST));
     stage.cluster.now.set(Micros(START as u64 * 1_000_000));
     stage
 }

@@ -18,9 +18,7 @@ use ramkeep_resp::commands::Command;
 use ramkeep_resp::core::{CommandFault, FrontHost, HostTransaction, JobAttempt};
 use ramkeep_resp::protocol::Reply;
 use ramkeep_wire::transaction::Change;
-use ramkeep_wire::{
-    HashSeed, KeyHash, KeyHasher, Micros, ProtocolVersion, Spot, TableId, Version, WallTime,
-};
+use ramkeep_wire::{HashSeed, KeyHash, KeyHasher, Micros, Spot, TableId, Version, WallTime};
 
 /// Number of conflicts after which a transaction's keys are reserved, as in a cluster.
 const RESERVE_AFTER: u32 = 2;
@@ -42,8 +40,6 @@ pub(crate) struct MapCluster {
     /// The on-disk state of the keys whose latest changes are not synced.
     pub(crate) on_disks: RefCell<BTreeMap<MapKey, Option<MapObject>>>,
     pub(crate) now: Cell<Micros>,
-    /// The cluster version, if it is not 13.
-    pub(crate) version: Cell<Option<ProtocolVersion>>,
     /// Whether writers must wait.
     pub(crate) is_reserved: Cell<bool>,
     /// Commits fail that would make more objects than this.
@@ -295,7 +291,9 @@ impl FrontHost for MapHost {
         round_trip().await;
         let apply = |at| match operation(at).into() {
             AnyOperation::Basic(operation) => self.cluster.apply(operation),
-            // The only one that these tests cause is the read of a clock.
+            AnyOperation::Peek { table, key } => self.cluster.apply(Operation::Read { table, key }),
+            // Each internal operation gets the time. That is no valid answer to a question about usage,
+            // so the reclaimer learns of no orphans, and leaves all garbage to the collector.
             AnyOperation::Internal(_) => {
                 let value = Bytes::copy_from_slice(&self.cluster.now.get().0.to_le_bytes());
                 Ok(Outcome::Read(Some(Object {
@@ -305,13 +303,9 @@ impl FrontHost for MapHost {
                     is_counter: false,
                 })))
             }
-            other => panic!("{other:?} needs a later version"),
+            other => panic!("no front runs {other:?} here"),
         };
         (0..count).map(apply).collect()
-    }
-
-    fn cluster_version(&self) -> ProtocolVersion {
-        self.cluster.version.get().unwrap_or(ProtocolVersion::V13)
     }
 
     fn transaction(&self) -> MapTransaction {

@@ -101,12 +101,9 @@ impl Stage {
     }
 
     pub(crate) fn collect(&self) {
-        // This cluster reports no orphans, for which a front asks in later versions.
-        let version = self.cluster.version.take();
         for _ in 0..COLLECTOR_STEPS {
             self.front.host.step_tasks();
         }
-        self.cluster.version.set(version);
     }
 
     pub(crate) async fn export(&self) -> Lines {

@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::{Attempt, EncodedOperation};
+use ramkeep_client::internal::EncodedOperation;
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{AnyOperation, Counters, Error, Outcome};
 use ramkeep_resp::commands::{self, Command};
@@ -17,7 +17,7 @@ use ramkeep_resp::protocol::Reply;
 use ramkeep_rpc::outbound::OutboundId;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::limits::MAX_WAIT_TIME;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
 use super::tasks::TaskFuture;
 use super::transaction::SimTransaction;
@@ -204,7 +204,7 @@ impl SimHost {
     }
 
     /// Waits for a map with all that was decided before.
-    pub(super) async fn refresh_map(&self, deadline: Micros) -> Result<(), Error> {
+    async fn refresh_map(&self, deadline: Micros) -> Result<(), Error> {
         let number = self.state().session.refresh_map();
         poll_fn(|cx| {
             let mut state = self.state();
@@ -309,10 +309,6 @@ impl FrontHost for SimHost {
 
     async fn run_wait(&self, _: &TableId, wait: &EncodedOperation) -> OpResult {
         self.run_until(self.deadline() + MAX_WAIT_TIME, 1, |_| wait).await.remove(0)
-    }
-
-    fn cluster_version(&self) -> ProtocolVersion {
-        Attempt::cluster_version(&self.state().session)
     }
 
     fn transaction(&self) -> SimTransaction {

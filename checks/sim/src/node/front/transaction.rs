@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ramkeep_client::internal::{Attempt, EncodedOperation, Ending, PendingChange, Stamp};
 use ramkeep_client::{Error, NewObject, Object, Outcome};
 use ramkeep_resp::core::{FrontHost, HostTransaction};
-use ramkeep_wire::{Micros, ProtocolVersion, TableId};
+use ramkeep_wire::{Micros, TableId};
 
 use super::SimHost;
 
@@ -61,7 +61,6 @@ impl SimTransaction {
                 results.try_for_each(|(check, result)| self.attempt.validate(check, result))
             }
             Ending::Commit(prepares) => {
-                self.require_transactions().await?;
                 let now = self.host.now();
                 let deadline = self.attempt.deadline();
                 let commit = self
@@ -70,15 +69,6 @@ impl SimTransaction {
                 commit.await.remove(0).map(drop)
             }
         }
-    }
-
-    async fn require_transactions(&self) -> Result<(), Error> {
-        let has_them = || self.host.cluster_version() >= ProtocolVersion::V13;
-        if !has_them() {
-            self.host.refresh_map(self.attempt.deadline()).await?;
-        }
-        let feature = "a transaction";
-        has_them().ok_or(Error::NeedsUpgrade { feature })
     }
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use ramkeep_resp::core::{FrontCore, FrontHost, User};
 use ramkeep_resp::protocol::Request;
-use ramkeep_wire::ProtocolVersion;
 
 use super::RedisPlan;
 use super::connection::RedisConnection;
@@ -88,10 +87,7 @@ pub async fn work(
         if plan.is_over.get() {
             return;
         }
-        // In an older cluster, fields follow the clock of the front.
-        if front.host.cluster_version() >= ProtocolVersion::V16 {
-            client.job(round % WATCHED_HASH).await;
-        }
+        client.job(round % WATCHED_HASH).await;
     }
 }
 

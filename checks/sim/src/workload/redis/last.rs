@@ -8,7 +8,6 @@ use bytes::Bytes;
 use ramkeep_client::{Error, Object};
 use ramkeep_resp::core::{FrontCore, FrontHost, HostTable, table_name};
 use ramkeep_resp::data::REGISTRY;
-use ramkeep_wire::ProtocolVersion;
 
 use super::connection::RedisConnection;
 use super::fields::{FieldIntent, HASHES};
@@ -44,7 +43,7 @@ pub async fn audit(front: Rc<FrontCore<SimHost>>, history: SharedRedisHistory) {
             violation = Some(format!("the last read of {section:?} failed"));
         }
     }
-    for hash in (0..HASHES).filter(|_| front.host.cluster_version() >= ProtocolVersion::V16) {
+    for hash in 0..HASHES {
         connection.send(Intent::Fields(hash, FieldIntent::List)).await;
     }
     history.borrow_mut().violations.extend(violation);

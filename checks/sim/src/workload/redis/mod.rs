@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use ramkeep_client::Error;
 use ramkeep_resp::core::{FrontCore, FrontHost, table_name};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
@@ -229,9 +228,7 @@ impl RedisClient {
     }
 
     async fn use_long_values(&mut self) {
-        let host = &self.connection.front.host;
-        let has_pieces =
-            host.node_bytes() == SMALL_NODE && host.cluster_version() >= ProtocolVersion::V14;
+        let has_pieces = self.connection.front.host.node_bytes() == SMALL_NODE;
         let intent = match has_pieces && self.rng.percent(50) {
             true => *self.rng.choose(&[Intent::SetLong, Intent::PatchLong, Intent::SetLongField]),
             false => Intent::Look(Section::LongValues),
@@ -240,8 +237,7 @@ impl RedisClient {
     }
 
     async fn use_cache(&mut self) {
-        let has_policies = self.connection.front.host.cluster_version() >= ProtocolVersion::V14;
-        if self.rng.percent(30) && has_policies {
+        if self.rng.percent(30) {
             // No check depends on whether the policy is in force.
             let _ = self.begin_eviction().await;
         }

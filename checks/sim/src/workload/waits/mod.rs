@@ -20,7 +20,6 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use ramkeep_resp::core::{Caller, FrontCore, FrontHost, Pipeline, Step, User};
 use ramkeep_resp::protocol::{Reply, Request};
-use ramkeep_wire::ProtocolVersion;
 
 pub use self::queues::audit;
 use super::redis::RedisPlan;
@@ -57,11 +56,11 @@ pub async fn work(
         client.sleep_up_to(30_000 * plan.max_idle_beats).await;
         let mut choice = plan.beats.fork(u64::MAX - host.true_time().0 / PHASE);
         // Faults make operations fail. What they leave is checked by those who go on.
-        match (choice.below(0..6), host.cluster_version()) {
-            (0, version) if version >= ProtocolVersion::V14 => drop(client.use_watch().await),
-            (1, version) if version >= ProtocolVersion::V14 => drop(client.use_lock().await),
-            (2, _) => client.use_channel().await,
-            (5, version) if version >= ProtocolVersion::V14 => drop(client.use_group().await),
+        match choice.below(0..6) {
+            0 => drop(client.use_watch().await),
+            1 => drop(client.use_lock().await),
+            2 => client.use_channel().await,
+            5 => drop(client.use_group().await),
             _ => client.use_queue(choice.choose(&queues::QUEUES)).await,
         }
     }

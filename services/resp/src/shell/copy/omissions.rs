@@ -146,8 +146,8 @@ impl Front {
         for db in databases {
             sum += match evicted_from(*db).await {
                 Ok(count) => count,
-                // The copy may lack the right to read, and a cluster that cannot count cannot evict.
-                Err(Error::Denied | Error::NeedsUpgrade { .. }) => 0,
+                // The copy may lack the right to read.
+                Err(Error::Denied) => 0,
                 Err(error) => return Err(error.to_string()),
             };
         }
