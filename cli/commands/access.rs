@@ -111,7 +111,7 @@ impl ChangeArgs {
         let client = self.connect.client().await?;
         let connect = &self.connect;
         let table = match table_name {
-            Some(name) => Some(connect.explain(name, client.table(name).await).await?.id()),
+            Some(name) => Some(connect.explain(name, client.open_table(name).await).await?.id()),
             None => None,
         };
         let user = who.map(str::to_owned);

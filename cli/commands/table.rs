@@ -80,8 +80,8 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
 async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = &args.named;
     let client = connect.client().await?;
-    let found = match client.table(name).await {
-        Err(Error::TableNotFound) => None,
+    let found = match client.open_table(name).await {
+        Err(Error::UnknownTable(_)) => None,
         found => Some(explained(connect, name, found).await?),
     };
     let table = if args.ordered {
@@ -143,9 +143,10 @@ async fn explained<T>(
         Err(late @ Error::Timeout { .. }) => {
             Err(with_shortage(connect, operation_failed(name, &late)).await)
         }
-        Err(Error::TableNotFound) => Err(FailureKind::NoTable.with_message(format_args!(
-            "there is no table {name}; `ramkeep table list` shows the tables"
-        ))),
+        Err(Error::TableNotFound | Error::UnknownTable(_)) => Err(FailureKind::NoTable
+            .with_message(format_args!(
+                "there is no table {name}; `ramkeep table list` shows the tables"
+            ))),
         result => connect.explain(name, result).await,
     }
 }
@@ -161,7 +162,7 @@ async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failur
 async fn place(named: &TableNameArgs, is_together: bool, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = named;
     let client = connect.client().await?;
-    let table = explained(connect, name, client.table(name).await).await?;
+    let table = explained(connect, name, client.open_table(name).await).await?;
     explained(connect, name, client.keep_together(name, is_together).await).await?;
     let text = if is_together {
         placement::describe_together(connect, name).await?

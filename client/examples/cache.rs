@@ -42,7 +42,7 @@ mod tests {
     async fn an_entry_stays_until_its_time_to_live_ends() -> Result<(), Error> {
         let cluster = Cluster::start().await?;
         show(cluster.client()).await?;
-        let cache = cluster.client().table("cache").await?;
+        let cache = cluster.client().open_table("cache").await?;
         assert_eq!(get(&cache, "weather/OSL").await?.unwrap(), "rain");
         assert!(cache.read("weather/OSL").await?.unwrap().ttl.unwrap() <= MINUTE);
         assert_eq!(get(&cache, "weather/LIS").await?, None);

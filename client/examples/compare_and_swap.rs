@@ -55,7 +55,7 @@ mod tests {
     async fn two_of_three_passengers_get_the_two_seats() -> Result<(), Error> {
         let cluster = Cluster::start().await?;
         show(cluster.client()).await?;
-        let flights = cluster.client().table("flights").await?;
+        let flights = cluster.client().open_table("flights").await?;
         assert!(!book(&flights, "LH400", "Joe").await?);
 
         let names = ["Ann", "Bob", "Eve"];

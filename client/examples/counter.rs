@@ -40,7 +40,7 @@ mod tests {
         let cluster = Cluster::start().await?;
         for total in [100, 200] {
             show(cluster.client()).await?;
-            let visits = cluster.client().table("visits").await?;
+            let visits = cluster.client().open_table("visits").await?;
             assert_eq!(visits.read("/start").await?.unwrap().counter(), Some(total));
         }
         Ok(())

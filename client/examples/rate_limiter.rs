@@ -45,7 +45,7 @@ mod tests {
     async fn of_many_requests_at_once_the_limit_is_allowed_in_each_window() -> Result<(), Error> {
         let cluster = Cluster::start().await?;
         show(cluster.client()).await?;
-        let requests = cluster.client().table("requests").await?;
+        let requests = cluster.client().open_table("requests").await?;
         for _ in 0..2 {
             let mut all = JoinSet::new();
             for requests in vec![requests.clone(); 20] {

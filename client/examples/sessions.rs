@@ -57,7 +57,7 @@ mod tests {
     async fn only_a_visit_renews_a_session_and_nothing_revives_it() -> Result<(), Error> {
         let cluster = Cluster::start().await?;
         show(cluster.client()).await?;
-        let sessions = cluster.client().table("sessions").await?;
+        let sessions = cluster.client().open_table("sessions").await?;
         let left = async || sessions.read("s").await.unwrap().unwrap().ttl.unwrap();
 
         log_in(&sessions, "s", "old").await?;

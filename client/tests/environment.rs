@@ -23,5 +23,5 @@ fn a_program_writes_to_the_cluster_of_its_variables() -> Result<(), Error> {
         .env("RAMKEEP_COORDINATORS", coordinators)
         .output();
     assert!(child.as_ref().unwrap().status.success(), "{child:?}");
-    cluster.blocking_client().table("of the child").map(drop)
+    cluster.blocking_client().open_table("of the child").map(drop)
 }

@@ -66,7 +66,7 @@ fn an_inherited_client_fails_at_once_and_leaves_the_parent_unharmed() -> Result<
             assert!(is_refused(open.read(&table, [0])));
             assert!(is_refused(open.commit()));
             assert!(is_refused(client.transact(|tx| tx.increment(&table, "child", 1))));
-            assert!(is_refused(client.table("t")));
+            assert!(is_refused(client.open_table("t")));
             assert!(is_refused(client.status()));
             assert!(is_refused(client.drop_table("t")));
             assert_eq!(client.counters().retries, 0);
@@ -101,7 +101,7 @@ fn a_child_drops_the_runtime_and_the_calls_that_it_has_inherited_and_connects_an
             drop((call, runtime));
             new_runtime().block_on(async {
                 let own = builder(&cluster, transport).connect().await.unwrap();
-                own.table("t").await.unwrap().write("child", "own").await.unwrap();
+                own.open_table("t").await.unwrap().write("child", "own").await.unwrap();
             });
         });
         let (runtime, call) = inherited.unwrap();

@@ -43,7 +43,7 @@ async fn a_call_needs_no_timer_to_end_beside_a_future_that_rests() {
     let cluster = Cluster::start(1);
     let table = table(&cluster, PollMode::Always).await;
     let other = BlockingClient::connect([&cluster.coordinator]).unwrap();
-    let observer = other.table("t").unwrap();
+    let observer = other.open_table("t").unwrap();
     let _ = tokio::join!(table.read("a"), table.read("b"));
     let unpolled = begun(table.read("k")).await;
     let mut write = begun(table.write("other", "v")).await;
@@ -208,7 +208,7 @@ async fn calls_fail_at_once_when_another_cluster_has_taken_the_addresses() {
         [
             table.read("k").await.unwrap_err(),
             table.write("k", "w").await.unwrap_err(),
-            client.table("t").await.unwrap_err(),
+            client.open_table("t").await.unwrap_err(),
             client.create_table("u").await.unwrap_err(),
             client.status().await.unwrap_err(),
         ]

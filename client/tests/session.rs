@@ -43,11 +43,11 @@ async fn the_session_of_the_documentation_works() {
 async fn tables_are_made_found_listed_and_dropped() {
     let cluster = Cluster::start(2);
     let client = cluster.client().await;
-    assert_eq!(client.table("t").await.unwrap_err(), Error::TableNotFound);
+    assert_eq!(client.open_table("t").await.unwrap_err(), Error::UnknownTable("t".to_owned()));
     assert!(client.open_table("t").await.unwrap_err().to_string().contains("no table \"t\""));
     let table = client.create_table("t").await.unwrap();
     let again = client.create_table("t").await.unwrap();
-    let found = client.table("t").await.unwrap();
+    let found = client.open_table("t").await.unwrap();
     assert_eq!((table.id(), table.id()), (again.id(), found.id()));
     let names: Vec<_> = client
         .tables()

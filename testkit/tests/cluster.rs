@@ -11,7 +11,7 @@ async fn clusters_run_side_by_side_and_share_nothing() -> Result<(), Error> {
     assert_eq!(other.client().tables().await?, []);
 
     let own = Client::connect(first.coordinators()).await?;
-    let found = own.table("t").await?.read("k").await?;
+    let found = own.open_table("t").await?.read("k").await?;
     assert_eq!(found.expect("written").value, "v");
     let status = own.status().await?;
     assert_eq!((status.servers.len(), status.settings.replicas), (3, 2));

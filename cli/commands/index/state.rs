@@ -68,7 +68,7 @@ pub(super) async fn probe_all(connect: &ConnectArgs, indexes: &[[&str; 2]]) -> V
 }
 
 async fn probe(client: &Client, table: &str, name: &str, timeout: Duration) -> IndexState {
-    let Ok(table) = client.table(table).await else {
+    let Ok(table) = client.open_table(table).await else {
         return IndexState::Unknown;
     };
     match whole_range(&table.with_deadline(timeout), name).limit(1).next().await {

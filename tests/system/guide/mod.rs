@@ -71,7 +71,7 @@ fn the_rust_blocks_run_against_a_cluster() {
     let mut child = this_test_against(&cluster.coordinators().join(","));
     let done = CommandOutput(child.current_dir(&directory).output().unwrap());
     assert_eq!(done.code(), 0, "{done:?}");
-    let table = cluster.blocking_client().table("flights").unwrap();
+    let table = cluster.blocking_client().open_table("flights").unwrap();
     assert_eq!(table.read("LH400").unwrap().unwrap().value, "landed");
 }
 

@@ -39,7 +39,7 @@ async fn connect_with_a_certificate() -> Result<(), Error> {
     let builder = Builder::from_env()?.certificate("alice");
     let client = builder.deadline(Duration::from_secs(30)).connect().await?;
 
-    client.table("flights").await.map(drop)
+    client.open_table("flights").await.map(drop)
 }
 
 async fn conditions(flights: &Table) -> Result<(), Error> {

@@ -43,8 +43,8 @@ impl Loader {
         std::fs::write(&path, file).unwrap();
         let command = ["load", path.to_str().unwrap(), "-t", &table].into_iter();
         let done = self.cluster.run(&command.chain(words).collect::<Vec<_>>());
-        let scan = match self.client.table(&table) {
-            Err(Error::TableNotFound) => return (done, BTreeMap::new()),
+        let scan = match self.client.open_table(&table) {
+            Err(Error::UnknownTable(_)) => return (done, BTreeMap::new()),
             table => table.unwrap().scan(),
         };
         let text = |bytes: &[u8]| str::from_utf8(bytes).unwrap().to_owned();

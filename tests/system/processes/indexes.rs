@@ -93,7 +93,7 @@ fn a_cluster_that_refuses_all_writes_starts_again() {
     let written: usize = batches.take_while(|&accepted| accepted > 0).sum();
     assert_eq!(table.write("x".repeat(KEY_LEN), "v"), Err(Error::OutOfMemory));
     let cluster = restart(cluster, data.path());
-    assert_eq!(count(&connect(&cluster).table("t").unwrap()), written);
+    assert_eq!(count(&connect(&cluster).open_table("t").unwrap()), written);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn an_order_that_does_not_fit_is_taken_back_and_the_cluster_starts_again() {
     // The library does not wait for the order, so this one stays.
     connect(&cluster).create_ordered_table("t").unwrap();
     let cluster = restart(cluster, data.path());
-    let table = connect(&cluster).table("t").unwrap();
+    let table = connect(&cluster).open_table("t").unwrap();
     assert_eq!(count(&table), 10_000);
     assert_eq!(table.range(..).next(), Some(Err(Error::NoRoomForIndex)));
     let all = waiting(&cluster);
@@ -147,7 +147,7 @@ fn a_cluster_that_an_indexed_table_has_filled_starts_again_and_can_lose_a_server
     table.create_index("n", "n").unwrap();
     let written = fill(&table, usize::MAX);
     let cluster = restart(cluster, data.path());
-    let table = connect(&cluster).table("t").unwrap();
+    let table = connect(&cluster).open_table("t").unwrap();
     assert_eq!(count(&table), written);
 
     // The other three have room for its objects, but not for their sort keys too.

@@ -192,7 +192,7 @@ fn a_recovery_by_several_masters_keeps_small_tables_whole() {
     let victim = cluster.owners_of("t0")[0];
     victim.kill();
     for number in 0..120 {
-        assert!(client.table(&format!("t{number}")).unwrap().read("0").unwrap().is_some());
+        assert!(client.open_table(&format!("t{number}")).unwrap().read("0").unwrap().is_some());
     }
     assert_eq!(kept_counts(&cluster), [40, 40, 40]);
 }

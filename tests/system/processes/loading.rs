@@ -327,7 +327,7 @@ fn a_cache_at_its_quota_does_not_wait_for_a_server_that_joins_out_of_reach() {
     let _joining = Supervised::start_logging(&mut command, Stdio::piped()).unwrap();
     await_that("it joins", || cluster.json(&["status"])["servers"][3]["state"] == "joining");
     let client = BlockingClient::connect([&cluster.coordinators]).unwrap();
-    let cache = client.table("c").unwrap();
+    let cache = client.open_table("c").unwrap();
     let began = Instant::now();
     for key in 0..300 {
         cache.write(key.to_string(), vec![0; 30_000]).unwrap();

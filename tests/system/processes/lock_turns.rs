@@ -21,7 +21,7 @@ const ROUNDS: i64 = 20;
 async fn open(cluster: &Cluster) -> (Client, Table) {
     let client = Client::connect([&cluster.coordinators]).await.unwrap();
     let client = client.with_deadline(WAIT_TIMEOUT);
-    let table = client.table("t").await.unwrap();
+    let table = client.open_table("t").await.unwrap();
     (client, table)
 }
 

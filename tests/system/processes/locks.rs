@@ -24,7 +24,7 @@ async fn hundreds_get_a_lock_one_at_a_time_and_leave_nothing() {
     let mut tables = Vec::new();
     for _ in 0..3 {
         let client = Client::connect([&cluster.coordinators]).await.unwrap();
-        tables.push(client.with_deadline(WAIT_TIMEOUT).table("t").await.unwrap());
+        tables.push(client.with_deadline(WAIT_TIMEOUT).open_table("t").await.unwrap());
     }
     let holder = AtomicU64::new(0);
     let turns = tables.iter().cycle().take(300).map(async |table| {

@@ -42,7 +42,7 @@ async fn tables_of_several_pages_and_partitions_survive_a_crash_and_status_stays
     victim.kill();
     let client = connect(&cluster).await;
     for number in (0..TABLES).rev() {
-        let table = client.table(&name(number)).await.unwrap();
+        let table = client.open_table(&name(number)).await.unwrap();
         let found = table.read("key").await.unwrap().unwrap();
         assert_eq!(found.value, number.to_string());
     }
@@ -64,15 +64,15 @@ async fn a_name_gives_the_table_that_has_it_now_and_status_counts_the_last_write
     let create = || cluster.json(&["table", "create", "t"]);
     assert_eq!(create()["created"], true);
     assert_eq!(create()["created"], false);
-    client.table("t").await.unwrap();
+    client.open_table("t").await.unwrap();
     cluster.json(&["table", "drop", "t"]);
     let again = create();
-    let table = client.table("t").await.unwrap();
+    let table = client.open_table("t").await.unwrap();
     assert_eq!(again["id"], table.id().0);
     for objects in 1..=5 {
         table.write(name(objects), "value").await.unwrap();
         assert_eq!(cluster.json(&["status"])["memory"]["objects"], objects);
     }
     cluster.json(&["table", "drop", "t"]);
-    assert_eq!(client.table("t").await.err(), Some(Error::TableNotFound));
+    assert_eq!(client.open_table("t").await.err(), Some(Error::UnknownTable("t".to_owned())));
 }

@@ -65,7 +65,7 @@ fn a_nested_field_is_paged_by_numbers_and_keeps_its_index_in_a_snapshot() -> Res
     cluster.json(&["snapshot", "create", place]);
     client.drop_table("t")?;
     cluster.json(&["snapshot", "restore", place]);
-    assert_eq!(keys(client.table("t")?.find_range("inner", 4..=4)), "b");
+    assert_eq!(keys(client.open_table("t")?.find_range("inner", 4..=4)), "b");
     Ok(())
 }
 

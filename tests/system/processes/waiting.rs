@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use ramkeep_client::Error;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable, BlockingWatch};
+use ramkeep_client::{Bytes, Error};
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT, is_gone};
 use ramkeep_wire::limits::MAX_WAIT_TIME;
 use rustix::process::Signal;
@@ -91,11 +91,13 @@ fn watches_go_on_through_a_kill_a_hang_and_a_drain() {
 #[test]
 fn leaders_follow_each_other_in_the_order_in_which_they_came_and_leave_nothing() {
     let (cluster, table) = with_table("3");
-    let first = table.campaign("k", "first", LONG).unwrap();
+    let election = table.election("k");
+    let first = election.campaign("first", LONG).unwrap();
     assert!(table.try_lock("k", LONG).unwrap().is_none());
-    assert_eq!(next(&mut table.watch_leader("k")), "first");
+    let leader = election.watch_leader().next_within(WAIT_TIMEOUT).unwrap().unwrap();
+    assert_eq!(leader.unwrap().value, "first");
     let lead = || {
-        let guard = table.campaign("k", "next", LONG).unwrap();
+        let guard = election.campaign("next", LONG).unwrap();
         let token = guard.token();
         assert!(guard.release().unwrap());
         token
@@ -173,13 +175,18 @@ fn a_watch_reports_an_outage_before_its_wait_would_end_and_then_the_unchanged_st
     let (cluster, table) = with_table("3");
     table.write("k", "same").unwrap();
     let table = table.with_deadline(Duration::from_secs(1));
-    let mut watches = [table.watch("k"), table.watch_leader("k")];
-    let await_state = |watch: &mut BlockingWatch| {
-        let mut items = std::iter::from_fn(|| watch.next_within(WAIT_TIMEOUT));
-        assert_eq!(items.find_map(Result::ok).unwrap().unwrap().value, "same");
+    let mut states = table.watch("k");
+    let mut leaders = table.election("k").watch_leader();
+    let mut next_state = |time| Some(states.next_within(time)?.map(|state| state.unwrap().value));
+    let mut next_leader = |time| Some(leaders.next_within(time)?.map(|state| state.unwrap().value));
+    type NextValue<'a> = &'a mut dyn FnMut(Duration) -> Option<Result<Bytes, Error>>;
+    let mut watches: [NextValue<'_>; 2] = [&mut next_state, &mut next_leader];
+    let await_state = |next: &mut NextValue<'_>| {
+        let mut items = std::iter::from_fn(|| next(WAIT_TIMEOUT));
+        assert_eq!(items.find_map(Result::ok).unwrap(), "same");
     };
-    let await_error = |watch: &mut BlockingWatch| {
-        assert!(watch.next_within(MAX_WAIT_TIME).unwrap().unwrap_err().is_safe_to_repeat());
+    let await_error = |next: &mut NextValue<'_>| {
+        assert!(next(MAX_WAIT_TIME).unwrap().unwrap_err().is_safe_to_repeat());
     };
     let all = [cluster.of_role("coordinator"), cluster.of_role("server")].concat();
     watches.iter_mut().for_each(await_state);

@@ -259,7 +259,7 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let exported = printed(&cluster, &["export", "db0"]);
     load(&cluster, &["db2"], &exported).json();
     let client = BlockingClient::connect(cluster.coordinators.split(',')).unwrap();
-    let table = client.table("db2").unwrap();
+    let table = client.open_table("db2").unwrap();
     let root = CollectionRoot::read(&table.read("list").unwrap().unwrap().value).unwrap();
     table.remove(part_key(root.id(), 2)).unwrap();
     let mut redis = connect(&address);

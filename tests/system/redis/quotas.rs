@@ -123,7 +123,7 @@ fn a_cache_does_not_evict_the_roster_of_a_group() {
     let (cluster, mut redis) = spread("--servers 3");
     cluster.json(&["table", "quota", "db0", "100KiB"]);
     cluster.json(&["table", "evict", "db0", "all"]);
-    let table = BlockingClient::connect(&cluster.addresses).unwrap().table("db0").unwrap();
+    let table = BlockingClient::connect(&cluster.addresses).unwrap().open_table("db0").unwrap();
     let member = table.group("g").join("v", Duration::from_secs(600)).unwrap();
     let own_key = [&b"g\0member"[..], &member.id().to_be_bytes()].concat();
     for at in 0..300 {

@@ -44,7 +44,7 @@ fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
         let restore = format!("restore --snapshot {name} --table t --as {name}");
         place.run_on(&source, &restore).json();
         let mut numbers = vec![Vec::new(); WRITERS as usize];
-        for (key, _) in client(&source).table(name).unwrap().scan().flatten() {
+        for (key, _) in client(&source).open_table(name).unwrap().scan().flatten() {
             let (writer, number) = str::from_utf8(&key).unwrap().split_once(' ').unwrap();
             numbers[writer.parse::<usize>().unwrap()].push(number.parse::<usize>().unwrap());
         }

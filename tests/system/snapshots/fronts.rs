@@ -47,7 +47,7 @@ fn a_dropped_database_is_restored_while_others_keep_their_collections_and_channe
     subscriber.ask("SUBSCRIBE news");
     cluster.json(&["revoke", "read", "--user", "ada", "--table", "resp-channels"]);
     let rights = cluster.json(&["user"]);
-    let ids = || FRONT_TABLES.map(|name| client.table(name).unwrap().id());
+    let ids = || FRONT_TABLES.map(|name| client.open_table(name).unwrap().id());
     let ids_before = ids();
 
     for command in ["restore", "restore --table db0 --table resp-collections"] {
@@ -70,9 +70,9 @@ fn a_collection_that_is_removed_before_any_front_has_seen_it_is_collected() {
     let client = client(&cluster);
     client.drop_table("resp-collections").unwrap();
     place.run_on(&cluster, "restore --table db0 --as db5").json();
-    let table = client.table("db5").unwrap();
+    let table = client.open_table("db5").unwrap();
     let root = CollectionRoot::read(&table.read("list").unwrap().unwrap().value).unwrap();
-    let registry = client.table("resp-collections").unwrap();
+    let registry = client.open_table("resp-collections").unwrap();
     assert!(registry.read(Registration::listing(5, root.id())).unwrap().is_some());
     table.remove("list").unwrap();
     let _front = start_front(&cluster);
@@ -99,7 +99,7 @@ fn front_tables_that_appear_before_or_during_a_restore_stay_and_get_their_rights
         assert_eq!(restore.wait().json()["tables"], json!(["db0"]));
         assert_eq!(table_names(&client), ["db0", "resp-channels", "resp-collections"]);
         for name in FRONT_TABLES {
-            assert!(client.table(name).unwrap().read("live").unwrap().is_some(), "{name}");
+            assert!(client.open_table(name).unwrap().read("live").unwrap().is_some(), "{name}");
         }
         assert_eq!(target.json(&["user"]), source.json(&["user"]));
     }

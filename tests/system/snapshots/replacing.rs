@@ -21,12 +21,12 @@ fn a_running_front_and_a_client_leave_the_old_table_before_the_new_one_is_visibl
     assert_eq!(front.ask("SET key saved"), "+OK");
     place.run_on(&cluster, "create").json();
     assert_eq!(front.ask("SET key later"), "+OK");
-    let old = client.table("db0").unwrap();
+    let old = client.open_table("db0").unwrap();
 
     let restore = place.start_on(&cluster, "restore --replace");
     await_that("the new table is visible", || {
         assert_eq!(front.ask("SET traffic 1"), "+OK");
-        client.table("db0").unwrap().id() != old.id()
+        client.open_table("db0").unwrap().id() != old.id()
     });
     for key in 0..16 {
         assert_eq!(old.write([key], "v"), Err(Error::TableNotFound));
@@ -42,7 +42,7 @@ fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
     let client = client(&cluster);
     let mut front = connect(&address);
     assert_eq!(front.ask("SET key old"), "+OK");
-    let old = client.table("db0").unwrap();
+    let old = client.open_table("db0").unwrap();
     let new = client.create_spread_table("new").unwrap();
     new.write("key", "new").unwrap();
 
@@ -63,11 +63,11 @@ fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
         }
     })
     .unwrap();
-    assert_eq!(client.table("db0").unwrap().id(), old.id());
+    assert_eq!(client.open_table("db0").unwrap().id(), old.id());
     assert!(client.drop_table("new").is_err());
 
     send(paused, Signal::CONT);
-    await_that("it has the name", || client.table("db0").unwrap().id() == new.id());
+    await_that("it has the name", || client.open_table("db0").unwrap().id() == new.id());
     assert_eq!(old.write("key", "v"), Err(Error::TableNotFound));
     assert_eq!(front.ask("GET key"), "new");
 }

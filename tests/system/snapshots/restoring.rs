@@ -34,7 +34,7 @@ fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas()
     assert_eq!(dump(&target), expected);
     // The versions of every master must be above the removed one.
     target.json(&["table", "spread", "empty"]);
-    let table = client(&target).table("empty").unwrap();
+    let table = client(&target).open_table("empty").unwrap();
     for key in 0..40 {
         assert!(table.write([key], "new").unwrap().0 > REMOVED_VERSION);
     }
@@ -120,7 +120,7 @@ fn halfway(place: &Place, target: &Cluster) -> (Running, Held) {
     let client = client(target);
     await_that("objects are written", || {
         let names = table_names(&client);
-        let table = client.table(&names[0]).unwrap();
+        let table = client.open_table(&names[0]).unwrap();
         table.scan().next().is_some()
     });
     (restore, held)
@@ -158,7 +158,7 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
     assert!(doctor.contains(&format!("table {unfinished} belongs to an unfinished")), "{doctor}");
     let saved = Place::new().run_on(&target, "create").json();
     assert_eq!(saved["tables"], serde_json::json!([]));
-    client.table(unfinished).unwrap().write("stray", "v").unwrap();
+    client.open_table(unfinished).unwrap().write("stray", "v").unwrap();
     place.run_on(&target, "restore").json();
     assert_eq!(dump(&target), dump(&source));
 }

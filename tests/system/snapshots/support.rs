@@ -78,7 +78,7 @@ pub(crate) fn fill_sample(cluster: &Cluster) {
 
 /// The objects of a table in sorted lines, with deadlines to the minute.
 pub(crate) fn objects(client: &BlockingClient, table: &str) -> Vec<String> {
-    let scan = client.table(table).unwrap().scan().map(Result::unwrap);
+    let scan = client.open_table(table).unwrap().scan().map(Result::unwrap);
     let mut lines = Vec::from_iter(scan.map(|(key, object)| {
         let deadline = object.ttl.map(|ttl| SystemTime::now() + ttl);
         let minute =

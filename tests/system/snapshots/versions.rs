@@ -29,7 +29,7 @@ fn write_saved(table: &BlockingTable) {
 /// Asserts that all keys of `t` get versions above `highest`, and raises that.
 #[track_caller]
 fn assert_above(client: &BlockingClient, highest: &mut Version) {
-    let table = client.table("t").unwrap();
+    let table = client.open_table("t").unwrap();
     let [lowest, _] = write_all(&table);
     assert!(lowest > *highest, "{lowest} after {highest}");
     *highest = write_all(&table)[1];
@@ -95,7 +95,7 @@ fn the_last_writes_to_the_old_table_are_below_the_first_to_the_new_one() {
     let has_ended = AtomicBool::new(false);
     // The key 0 is overwritten, and the key 1 is removed and made again.
     let write = |key: u8| {
-        let mut table = client.table("t").unwrap();
+        let mut table = client.open_table("t").unwrap();
         let mut tables = 1;
         let mut last = Version(0);
         loop {
@@ -113,7 +113,7 @@ fn the_last_writes_to_the_old_table_are_below_the_first_to_the_new_one() {
                 }
                 Err(error) => {
                     assert_eq!(error, Error::TableNotFound);
-                    table = client.table("t").unwrap();
+                    table = client.open_table("t").unwrap();
                     tables += 1;
                 }
             }

@@ -60,7 +60,7 @@ impl ConnectArgs {
 
     /// A table of the cluster.
     pub async fn table(&self, name: &str) -> Result<Table, Failure> {
-        let table = self.client().await?.table(name).await;
+        let table = self.client().await?.open_table(name).await;
         self.explain(name, table).await
     }
 
@@ -105,10 +105,12 @@ pub(crate) async fn find_leader<T, F: Future<Output = Result<T, String>>>(
 /// The failure to report when an operation on table `name` failed.
 pub fn operation_failed(name: &str, error: &Error) -> Failure {
     match error {
-        Error::TableNotFound => FailureKind::NoTable.with_message(format_args!(
-            "there is no table {name}; `ramkeep table list` shows those that exist, and \
+        Error::TableNotFound | Error::UnknownTable(_) => {
+            FailureKind::NoTable.with_message(format_args!(
+                "there is no table {name}; `ramkeep table list` shows those that exist, and \
              `ramkeep table create {name}` makes it"
-        )),
+            ))
+        }
         Error::Unavailable { reason } => FailureKind::Unavailable.with_message(format_args!(
             "table {name} can't be used now ({reason}); `ramkeep status` shows more"
         )),

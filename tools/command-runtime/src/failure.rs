@@ -211,7 +211,7 @@ impl From<Error> for Failure {
             Error::Rejected { .. } | Error::BelowRemoval { .. } => FailureKind::Rejected,
             Error::Unavailable { .. } | Error::ClusterReplaced => FailureKind::Unavailable,
             Error::Timeout { .. } => FailureKind::Timeout,
-            Error::TableNotFound => FailureKind::NoTable,
+            Error::TableNotFound | Error::UnknownTable(_) => FailureKind::NoTable,
             Error::Denied => FailureKind::Denied,
             Error::TooLarge | Error::Crowded | Error::QuotaExceeded | Error::LimitReached(_) => {
                 FailureKind::Limit

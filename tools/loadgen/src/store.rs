@@ -178,9 +178,10 @@ async fn prepare_table(
     is_filled: bool,
     output: Printer,
 ) -> Result<(), Failure> {
-    let table = if is_filled { client.table(name).await } else { client.create_table(name).await };
+    let table =
+        if is_filled { client.open_table(name).await } else { client.create_table(name).await };
     table.map_err(|error| match error {
-        Error::TableNotFound => FailureKind::NoTable
+        Error::UnknownTable(_) => FailureKind::NoTable
             .with_message(format_args!("there is no table {name}; run without --no-fill first")),
         error => error.into(),
     })?;

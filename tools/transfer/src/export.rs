@@ -70,7 +70,7 @@ impl<'a> ExportSource<'a> {
         prefix: &'a [u8],
     ) -> Result<Self, Failure> {
         let client = connect.client().await?;
-        let table = client.table(name).await;
+        let table = client.open_table(name).await;
         let collections = open_collections(&client, name).await;
         Ok(Self {
             table: connect.explain(name, table).await?,

@@ -76,7 +76,7 @@ impl ObservedCluster {
     }
 
     async fn read(&self, key: &str) -> Option<Object> {
-        self.cluster.client().table(TABLE).await.unwrap().read(key).await.unwrap()
+        self.cluster.client().open_table(TABLE).await.unwrap().read(key).await.unwrap()
     }
 
     async fn tables(&self) -> usize {

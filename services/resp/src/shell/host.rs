@@ -92,7 +92,10 @@ impl FrontHost for ClientHost {
         let table = if creates {
             self.client.create_table(name).await?
         } else {
-            self.client.table(name).await?
+            self.client.open_table(name).await.map_err(|error| match error {
+                Error::UnknownTable(_) => Error::TableNotFound,
+                error => error,
+            })?
         };
         Ok((table.id(), table))
     }

@@ -43,7 +43,7 @@ impl ColdArgs {
         // A master may get more than its share when tablets are reassigned.
         let setup = self.common.setup(WRITE_SECONDS, self.common.size.0)?;
         let mut testbed = Testbed::begin("cold", round, setup).await?;
-        let table = testbed.access.connect().await?.table(TABLE).await?;
+        let table = testbed.access.connect().await?.open_table(TABLE).await?;
         let removed = Removed::make(&table).await?;
 
         let (times, more) =

@@ -253,7 +253,7 @@ impl CrashArgs {
             let builder = builder.poll_mode(PollMode::Never);
             async move {
                 let client = builder.deadline(RECOVERY_DEADLINE).connect().await?;
-                let table = client.table(TABLE).await?;
+                let table = client.open_table(TABLE).await?;
                 table.write(format!("churn {number}"), b"was here").await?;
                 Ok(())
             }

@@ -101,7 +101,7 @@ async fn resume(testbed: &mut Testbed, client: &Client) -> Result<Facts, Failure
 /// Kills the backups one after the other. Returns the longest time from a kill until every server
 /// had acknowledged a new write.
 async fn lose_backups(testbed: &mut Testbed, client: &Client) -> Result<Duration, Failure> {
-    let table = client.table(TABLE).await?;
+    let table = client.open_table(TABLE).await?;
     let mut longest = Duration::ZERO;
     for at in 0..testbed.cluster.servers.len() {
         if !testbed.cluster.servers[at].is_backup() {

@@ -570,7 +570,7 @@ async fn read_probes(
     probes: Vec<String>,
 ) -> Result<(Instant, Instant), Failure> {
     let client = access.connect().await?.with_deadline(WAIT_TIMEOUT);
-    let table = client.table(TABLE).await?;
+    let table = client.open_table(TABLE).await?;
     let mut reads = JoinSet::new();
     for probe in probes {
         let table = table.clone();

@@ -43,7 +43,7 @@ impl Puts {
         let mut puts = Self::default();
         let mut running = JoinSet::new();
         for table in &tables {
-            let handle = client.table(&table.name).await?;
+            let handle = client.open_table(&table.name).await?;
             let served = table.tablets.iter();
             for tablet in served.filter(|tablet| tablet.state == TabletState::Normal) {
                 for key in keys(hasher, tablet) {

@@ -22,7 +22,7 @@ impl NativeClient {
         has_fast_commits: bool,
     ) -> Result<Self, Error> {
         let client = builder.connect().await?.with_fast_commits(has_fast_commits);
-        Ok(Self { table: client.table(table).await?, client })
+        Ok(Self { table: client.open_table(table).await?, client })
     }
 
     pub(super) async fn write_all(

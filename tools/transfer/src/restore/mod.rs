@@ -285,7 +285,7 @@ impl<'a> TargetCluster<'a> {
     async fn explain<T>(&self, name: &str, result: Result<T, Error>) -> Result<T, Failure> {
         Err(match result {
             Ok(value) => return Ok(value),
-            Err(Error::TableNotFound) => FailureKind::Rejected.with_message(format_args!(
+            Err(Error::TableNotFound | Error::UnknownTable(_)) => FailureKind::Rejected.with_message(format_args!(
                 "the unfinished copy of table {name} was dropped, perhaps by another restore of it"
             )),
             Err(error @ Error::Unavailable { .. }) => operation_failed(name, &error),

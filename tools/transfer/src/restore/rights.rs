@@ -127,7 +127,8 @@ pub(super) async fn restore_for_kept<'a>(
     kept: impl IntoIterator<Item = &'a WantedTable<'a>>,
 ) -> Result<(), Failure> {
     for wanted in kept {
-        let table = target.explain(wanted.name, target.client.table(wanted.name).await).await?;
+        let table =
+            target.explain(wanted.name, target.client.open_table(wanted.name).await).await?;
         let tables = [StagedTable { wanted, table }];
         restore_limits(target, &tables).await?;
         restore_grants(target, &tables, GrantSource::Snapshot).await?;

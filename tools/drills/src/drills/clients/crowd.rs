@@ -132,7 +132,7 @@ async fn run_client(
 async fn connect(addresses: Vec<String>, number: u64) -> Result<Table, Failure> {
     let builder = Client::builder().coordinators(addresses).deadline(DEADLINE);
     let client = builder.poll_mode(PollMode::Never).connect().await?;
-    let table = client.table(TABLE).await?;
+    let table = client.open_table(TABLE).await?;
     table.write(format!("crowd {number}"), b"is here").await?;
     Ok(table)
 }

@@ -279,7 +279,7 @@ impl<'a> SickCase<'a> {
     async fn try_new_client(&self, keys: &[String]) -> Result<(), Failure> {
         sleep(self.sickness.time_limit()).await;
         let read = async {
-            let table = self.site.access.connect().await?.table("expiring").await?;
+            let table = self.site.access.connect().await?.open_table("expiring").await?;
             Ok(table.multi_read(keys).await.map(drop)?)
         };
         timeout(NEW_CLIENT_TIMEOUT, read).await.map_err(Failure::new)?

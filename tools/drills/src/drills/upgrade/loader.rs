@@ -50,7 +50,7 @@ impl OldLoader {
         Ok(Self {
             input: process.stdin.take().expect("standard input is piped"),
             process,
-            table: client.table(TABLE).await?,
+            table: client.open_table(TABLE).await?,
             keys: (0..BATCH).map(|row| row.to_string()).collect(),
             fed: 0,
         })

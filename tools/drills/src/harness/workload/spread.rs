@@ -108,7 +108,7 @@ async fn open(
 ) -> Result<Vec<Table>, Failure> {
     let mut tables = Vec::new();
     for number in numbers {
-        tables.push(client.table(&name(&data.first_table, number)).await?);
+        tables.push(client.open_table(&name(&data.first_table, number)).await?);
     }
     Ok(tables)
 }
