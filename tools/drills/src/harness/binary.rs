@@ -14,8 +14,10 @@ use tokio::time::timeout;
 
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
-/// Timeout for the `--version` and `--help` probes of a binary.
+/// Timeout for the `--version` probe of a binary.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The oldest release that can run in one cluster with this build.
+const OLDEST_RELEASE: [u64; 3] = [0, 1, 6];
 
 /// The old binary of an upgrade or, without a path, the drill's own. Its commands come from
 /// [`ramkeep_cluster::Binary`], but do not block the workload. Dropping one kills it.
@@ -50,24 +52,22 @@ impl DrillBinary {
             |why: &dyn Display| Failure::usage(format_args!("--from {}: {why}", from.display()));
         let path = std::fs::canonicalize(from).map_err(|error| wrong(&error))?;
         let old = Self(Some(path));
-        let run = async |arguments: &[&str]| {
-            let mut command = command(old.path())?;
-            match timeout(VERSION_TIMEOUT, command.args(arguments).output()).await {
-                Ok(Ok(output)) => Ok(output),
-                Ok(Err(error)) => Err(wrong(&format_args!("it cannot be run: {error}"))),
-                Err(_) => Err(wrong(&"it does not end, so it is not a ramkeep binary")),
-            }
+        let mut command = command(old.path())?;
+        let output = match timeout(VERSION_TIMEOUT, command.arg("--version").output()).await {
+            Ok(Ok(output)) => output,
+            Ok(Err(error)) => return Err(wrong(&format_args!("it cannot be run: {error}"))),
+            Err(_) => return Err(wrong(&"it does not end, so it is not a ramkeep binary")),
         };
-        if !run(&["--version"]).await?.stdout.starts_with(b"ramkeep ") {
+        let Some(release) = parse_release(&String::from_utf8_lossy(&output.stdout)) else {
             return Err(wrong(&"it is not a ramkeep binary"));
-        }
-        // Builds from before the first release print the same version, but lack this flag.
-        let help = run(&["coordinator", "--text-errors", "--new-cluster", "--help"]).await?;
-        if !help.status.success() {
-            return Err(wrong(
-                &"it is from before the first release, and cannot run in one cluster with this \
-                  build; docs/upgrading.md says how to move its data with `load --keep-versions`",
-            ));
+        };
+        if release < OLDEST_RELEASE {
+            let [release, oldest] = [release, OLDEST_RELEASE]
+                .map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+            return Err(wrong(&format_args!(
+                "it is release {release}, and only {oldest} or later can run in one cluster with this \
+                 build; docs/upgrading.md says how to upgrade an older cluster"
+            )));
         }
         Ok(old)
     }
@@ -120,6 +120,13 @@ impl DrillBinary {
             ))),
         }
     }
+}
+
+/// The release that `ramkeep --version` has printed.
+fn parse_release(printed: &str) -> Option<[u64; 3]> {
+    let release = printed.strip_prefix("ramkeep ")?.split([' ', '-', '\n']).next()?;
+    let numbers: Option<Vec<u64>> = release.split('.').map(|number| number.parse().ok()).collect();
+    numbers?.try_into().ok()
 }
 
 impl Display for DrillBinary {

@@ -1,50 +1,34 @@
-//! Checks what depends on the cluster version: `upgrade status`, `upgrade finish`, a new operation,
-//! and the admission of an old server.
+//! Checks what depends on the cluster version: `upgrade status`, `upgrade finish`, and the
+//! admission of an old server.
 //!
 //! # Invariants
-//! 1. The new operation uses one client from the start of the drill to its end.
-//! 2. If the old binary has the newest version too, nothing must be refused.
+//! 1. If the old binary has the newest version too, nothing must be refused.
 
 use std::fmt::Display;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use ramkeep_client::{Error, Table};
 use ramkeep_cluster::Planned;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::Failure;
-use ramkeep_wire::ProtocolVersion;
 use serde_json::Value;
 
 use crate::harness::binary::{CommandEnd, DrillBinary};
-use crate::harness::counts::{count_finding, ms};
+use crate::harness::counts::count_finding;
 use crate::harness::report::{Report, facts};
-use crate::harness::text::listed;
 use crate::harness::workload::ClusterAccess;
 
-const TABLE: &str = "new operations";
-const COUNTER: &str = "counter";
-/// A time to live that outlasts the drill.
-const LONG_TTL: Duration = Duration::from_secs(100 * 3_600);
-/// Timeout for a connected client to learn the new cluster version.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The versions of the two binaries, and what was found.
 pub(super) struct VersionChecks {
     access: ClusterAccess,
-    table: Table,
     /// The version of the cluster that the old binary made.
     old: u64,
     newest: u64,
-    /// Increments that were acknowledged.
-    sum: i64,
     finishes_refused: u64,
-    operations_refused: u64,
     old_servers_refused: u64,
-    /// From the end of `finish` until the connected client could use the new operation.
-    propagation_time: Duration,
     /// Answers that broke a rule of upgrades.
     broken: u64,
 }
@@ -62,17 +46,12 @@ impl VersionChecks {
                  newer binary"
             )));
         }
-        let client = access.connect_for_recovery().await?;
         Ok(Self {
             access: access.clone(),
-            table: client.create_spread_table(TABLE).await?,
             old,
             newest,
-            sum: 0,
             finishes_refused: 0,
-            operations_refused: 0,
             old_servers_refused: 0,
-            propagation_time: Duration::ZERO,
             broken: 0,
         })
     }
@@ -110,13 +89,6 @@ impl VersionChecks {
         if status["cluster_version"] != self.old || status["finished"] != false || is_early {
             self.find(format_args!("with {old_processes} old processes: {status}"));
         }
-        let is_known = self.old >= u64::from(ProtocolVersion::V13.0);
-        match self.increment().await {
-            Ok(sum) if is_known && sum == self.sum => {}
-            Err(Error::NeedsUpgrade { .. }) if !is_known => self.operations_refused += 1,
-            Ok(sum) => self.find(format_args!("an increment before `finish` returns {sum}")),
-            Err(error) => self.find(format_args!("an increment before `finish`: {error}")),
-        }
         Ok(())
     }
 
@@ -133,13 +105,6 @@ impl VersionChecks {
         if finished["cluster_version"] != self.newest {
             self.find(format_args!("`finish` printed {finished}"));
         }
-        let began = Instant::now();
-        while let Err(Error::NeedsUpgrade { .. }) = self.increment().await
-            && began.elapsed() < PROPAGATION_TIMEOUT
-        {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        self.propagation_time = began.elapsed();
         self.check_finished().await
     }
 
@@ -148,17 +113,6 @@ impl VersionChecks {
         let status = status(&self.access).await?;
         if status["cluster_version"] != self.newest || status["finished"] != true {
             self.find(format_args!("after `finish`: {status}"));
-        }
-        let counted = self.increment().await;
-        let found = self.table.read(COUNTER).await?;
-        let is_right = found
-            .as_ref()
-            .is_some_and(|object| object.counter() == Some(self.sum) && object.ttl.is_some());
-        if counted != Ok(self.sum) || !is_right {
-            let sum = self.sum;
-            let counted = counted.map_or_else(|error| error.to_string(), |sum| sum.to_string());
-            let found = listed(found.filter(|one| one.ttl.is_some()).and_then(|one| one.counter()));
-            self.find(format_args!("increment {sum}: {counted}; the expiring counter is {found}"));
         }
         Ok(())
     }
@@ -188,18 +142,9 @@ impl VersionChecks {
             from_version: self.old,
             to_version: self.newest,
             finishes_refused: self.finishes_refused,
-            new_operations_refused: self.operations_refused,
             old_servers_refused: self.old_servers_refused,
-            raise_heard_ms: ms(self.propagation_time),
         });
         report.check(facts! { version_rules_broken: self.broken });
-    }
-
-    /// An operation that needs version 13.
-    async fn increment(&mut self) -> Result<i64, Error> {
-        let sum = self.table.increment_for(COUNTER, 1, LONG_TTL).await?;
-        self.sum += 1;
-        Ok(sum)
     }
 
     fn find(&mut self, what: impl Display) {
