@@ -23,7 +23,7 @@ impl MinReplicasArgs {
             check_min_replicas(minimum, replicas).map_err(Failure::usage)?;
             coordinators.ask(&Request::SetMinReplicas(minimum)).await?;
         }
-        let minimum = coordinators.redundancy(replicas).await?.min_replicas;
+        let minimum = coordinators.redundancy().await?.min_replicas;
         let text = format!(
             "while servers are down, a write needs at least {minimum} of its {replicas} copies on backups"
         );

@@ -14,19 +14,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The owners that a line names one by one.
 const MAX_NAMED_SERVERS: usize = 6;
 
-async fn coordinators_of(connect: &ConnectArgs) -> Result<CoordinatorClient, Failure> {
-    let coordinators = CoordinatorClient::of(connect)?;
-    // This response tells the cluster version.
-    coordinators.status().await?;
-    Ok(coordinators)
-}
-
 /// Says what follows from a request to keep a table together.
 pub(super) async fn describe_together(
     connect: &ConnectArgs,
     name: &str,
 ) -> Result<String, Failure> {
-    let together = coordinators_of(connect).await?.tables_together().await?;
+    let together = CoordinatorClient::of(connect)?.tables_together().await?;
     Ok(if together.iter().any(|other| other == name) {
         format!("table {name} is kept together while it fits; `ramkeep table list` shows that")
     } else {
@@ -37,7 +30,7 @@ pub(super) async fn describe_together(
 /// Waits for a table to spread, so that an empty one is spread before its first write. Says how far it is.
 pub(super) async fn await_spread(connect: &ConnectArgs, table: &Table) -> Result<String, Failure> {
     let name = table.name();
-    let coordinators = coordinators_of(connect).await?;
+    let coordinators = CoordinatorClient::of(connect)?;
     let began = Instant::now();
     while began.elapsed() < SPREAD_WAIT.min(connect.deadline) {
         match coordinators.placements().await?.get(&table.id()) {
@@ -85,7 +78,7 @@ fn describe(placement: Option<Placement>, is_together: bool, owners: usize) -> S
 pub(super) async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let client = connect.client().await?;
     let tables = connect.explain("", client.tablet_map().await).await?;
-    let coordinators = coordinators_of(connect).await?;
+    let coordinators = CoordinatorClient::of(connect)?;
     let together = coordinators.tables_together().await?;
     let placements = coordinators.placements().await?;
     let mut columns = Columns::new([">id", ">tablets", "name", "servers", "placement"]);

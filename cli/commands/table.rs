@@ -124,8 +124,6 @@ async fn create_ordered(
 /// because others may have written to it.
 async fn check_index_limit(connect: &ConnectArgs) -> Result<(), Failure> {
     let coordinators = CoordinatorClient::of(connect)?;
-    // The client needs the cluster version from this response before it can request the indexes.
-    coordinators.status().await?;
     if coordinators.indexes().await?.iter().count() < MAX_INDEXES {
         return Ok(());
     }

@@ -197,14 +197,15 @@ mod tests {
             version,
             report: None,
         };
+        let too_old = format!("server 1 speaks version {}", ProtocolVersion::OLDEST);
         for (version, unrecovered, obstacle) in [
             (Some(TARGET), vec![], ""),
-            (Some(ProtocolVersion::V12), vec![], "server 1 speaks version 12"),
+            (Some(ProtocolVersion::OLDEST), vec![], &too_old),
             (None, vec![], "server 1 does not answer"),
             (Some(TARGET), vec![ServerId(2)], "server 2 is down and not recovered"),
         ] {
             let versions = Versions {
-                cluster: ProtocolVersion::V12,
+                cluster: ProtocolVersion::OLDEST,
                 processes: vec![server(version)],
                 unrecovered,
             };

@@ -13,7 +13,7 @@ use ramkeep_wire::directory::{FRAMES, JOURNAL};
 use ramkeep_wire::stop::StopResponse;
 
 /// Interval between checks of the directory.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(600);
 

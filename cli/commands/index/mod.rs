@@ -205,7 +205,7 @@ impl CreateIndexArgs {
         let inner = |value| field.split('.').try_fold(value, Value::get);
         if field.contains('.') && !is_nested && values.iter().any(|value| inner(value).is_some()) {
             let text = format!(
-                "this index was made below cluster version 14, and does not find {field} in nested objects; drop it and create it again at that version"
+                "this index was made for top-level fields only, and does not find {field} in nested objects; drop it and create it again"
             );
             return Some(("field_missing", text));
         }

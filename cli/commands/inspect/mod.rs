@@ -117,12 +117,7 @@ async fn caller(server: ServerId, address: &str, identity: &Identity) -> Result<
         Ok(link) => link.map_err(|why| failed(why.to_string()))?,
         Err(_) => return Err(failed("it does not answer".to_owned())),
     };
-    match link.version() < Kind::InspectRequest.since() {
-        true => Err(FailureKind::NeedsUpgrade.with_message(format_args!(
-            "{address} runs a release that keeps no such figures: upgrade it"
-        ))),
-        false => Ok(Caller::new(link)),
-    }
+    Ok(Caller::new(link))
 }
 
 async fn call(

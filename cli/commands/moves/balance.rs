@@ -8,7 +8,7 @@ use ramkeep_command_runtime::{
 use ramkeep_wire::coordinator::{ClusterStatus, Request, ServerReport};
 use ramkeep_wire::moves::{Balancing, MovesReport};
 
-use super::{WaitReporter, connect, progress, state_of};
+use super::{WaitReporter, progress, state_of};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BalanceArgs {
@@ -43,7 +43,7 @@ impl BalanceArgs {
             Self::Off(target) => (target, Some(Request::SetBalancing(false))),
             Self::Now { target, .. } => (target, Some(Request::BalanceOnce)),
         };
-        let coordinators = connect(&target.connect).await?;
+        let coordinators = CoordinatorClient::of(&target.connect)?;
         if let Some(request) = request {
             coordinators.ask(&request).await?;
         }

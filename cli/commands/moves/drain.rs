@@ -11,8 +11,8 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
+use super::WaitReporter;
 use super::progress::{remains, with_work};
-use super::{WaitReporter, connect};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndrainArgs {
@@ -40,7 +40,7 @@ async fn warn_of_domains(
     let status = coordinators.status().await?;
     let each = coordinators.domains().await?;
     let survived = |draining: &[ServerId]| {
-        let domains = Domains::of(&status, each.as_deref().unwrap_or_default(), draining, &[]);
+        let domains = Domains::of(&status, &each, draining, &[]);
         domains.promise.possible.domains
     };
     // The drain has begun, so this list includes `server`.
@@ -60,7 +60,7 @@ impl DrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let server = ServerId(self.server.id);
         let drains = true;
-        let coordinators = connect(&self.server.connect).await?;
+        let coordinators = CoordinatorClient::of(&self.server.connect)?;
         // Read first, because the request lets the leader forget a crashed server.
         let known = coordinators.status().await?.servers;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
@@ -105,7 +105,7 @@ impl UndrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let server = ServerId(self.id);
         let drains = false;
-        let coordinators = connect(&self.connect).await?;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
         let text = format!("server {server} takes tablets and replicas");
         Ok(output.line(text, &json!({ "server": server.0, "draining": false }))?)

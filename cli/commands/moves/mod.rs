@@ -7,8 +7,7 @@ mod ranges;
 
 use std::time::Duration;
 
-use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
-use ramkeep_wire::coordinator::Request;
+use ramkeep_command_runtime::Printer;
 use ramkeep_wire::moves::{MoveReport, MoveStage, MovesReport};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -51,18 +50,6 @@ impl WaitReporter {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Connects to the coordinators. Fails if the cluster version does not support moves.
-async fn connect(args: &ConnectArgs) -> Result<CoordinatorClient, Failure> {
-    let coordinators = CoordinatorClient::of(args)?;
-    // The client learns the cluster version from an answer.
-    coordinators.status().await?;
-    if coordinators.cluster_version() < Request::Moves.since() {
-        let why = "data moves only in a cluster of version 13 or later; see `ramkeep upgrade`";
-        return Err(FailureKind::Unavailable.with_message(why));
-    }
-    Ok(coordinators)
 }
 
 fn state_of(report: &MoveReport) -> &'static str {

@@ -6,7 +6,7 @@ use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::work_left::WorkLeft;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ShortageKind};
-use ramkeep_wire::moves::{Balancing, END_UNKNOWN, MovesReport};
+use ramkeep_wire::moves::{Balancing, MovesReport};
 use serde_json::{Value, json};
 
 use super::move_json;
@@ -49,8 +49,8 @@ pub(super) fn with_work(work: Option<WorkLeft>, remains: &str) -> String {
     work.map(|work| format!("{work}; ")).unwrap_or_default() + remains
 }
 
-/// A line for each move with an unknown outcome, each drain and each open move. The last line says
-/// why no further move can begin, if that is so.
+/// A line for each drain and each open move. The last line says why no further move can begin, if
+/// that is so.
 pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     let drains = report.draining.iter().map(|server| match remains(*server, status, report) {
         Some(left) => {
@@ -67,9 +67,7 @@ pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     });
     let obstacle = report.obstacle.iter();
     let obstacle = obstacle.map(|why| format!("Moves wait: {}\n", printable(why)));
-    let unknown = report.moves.iter().filter(|entry| entry.why.as_deref() == Some(END_UNKNOWN));
-    let unknown = unknown.map(|entry| format!("warning: move {}: {END_UNKNOWN}\n", entry.what.id));
-    unknown.chain(drains).chain(open).chain(obstacle).collect()
+    drains.chain(open).chain(obstacle).collect()
 }
 
 /// The drains and moves as JSON, with the setting and the last moves.

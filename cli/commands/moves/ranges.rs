@@ -13,7 +13,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, MoveId, ServerId};
 use serde_json::json;
 
-use super::{POLL_INTERVAL, connect, move_json};
+use super::{POLL_INTERVAL, move_json};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MoveArgs {
@@ -59,7 +59,7 @@ impl MoveArgs {
     /// Moves the range, from one owner at a time.
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let table = self.connect.table(&self.table).await?.id();
-        let coordinators = connect(&self.connect).await?;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
         let to = ServerId(self.to);
         if coordinators.moves().await?.balancing != Balancing::Off {
             output.warn(

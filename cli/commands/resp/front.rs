@@ -195,11 +195,11 @@ async fn until_replaced(coordinators: Rc<CoordinatorClient>) -> Failure {
 }
 
 /// Keeps the front informed of the copies that writes have.
-async fn follow_copies(coordinators: Rc<CoordinatorClient>, replicas: u8, front: Rc<Front>) {
+async fn follow_copies(coordinators: Rc<CoordinatorClient>, front: Rc<Front>) {
     loop {
         // The answer's lease counts from the request, so that a slow answer cannot extend it.
         let asked = Instant::now();
-        let answer = timeout(REDUNDANCY_TIMEOUT, coordinators.redundancy(replicas)).await;
+        let answer = timeout(REDUNDANCY_TIMEOUT, coordinators.redundancy()).await;
         front.copies.record(asked, answer.ok().and_then(Result::ok));
         let _ = timeout(REFRESH_INTERVAL, front.copies.refresh_wanted()).await;
     }
@@ -343,7 +343,7 @@ impl FrontArgs {
             Announcement { role: ProcessRole::Resp, id: 0, pid: std::process::id(), address, http };
         // The front keeps running when standard output is closed.
         let _ = output.line(announcement.text(), &announcement.json());
-        spawn_local(follow_copies(watcher.coordinators.clone(), replicas, front.clone()));
+        spawn_local(follow_copies(watcher.coordinators.clone(), front.clone()));
         let replaced = until_replaced(watcher.coordinators.clone());
         let tasks = [
             spawn_local(watcher.follow(front.clone())),

@@ -23,7 +23,6 @@ use ramkeep_coordinator_client::shell::CrashHold;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::ClusterStatus;
-use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::stop::{StopForecast, Storage};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -55,9 +54,8 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     let time_limit = args.connect.deadline.min(CHECK_TIMEOUT);
     let targets = connect_all(&status, &identity, time_limit).await;
     let targets = targets.map_err(|failure| failure.because("nothing was stopped"))?;
-    check_cluster(args, &status, &targets)?;
-    let forecasts = last_copies::forecasts(&leader, &status, &targets, &identity).await;
-    let forecasts = forecasts.map_err(|failure| failure.because(advice))?;
+    check_replicas(args, &status)?;
+    let forecasts = last_copies::forecasts(&status, &targets).await;
     let saving = last_copies::check(&forecasts, args.discard_data, output)?;
     warn_of_memory(&targets, output);
 
@@ -100,21 +98,8 @@ async fn connect_all(
     reaching.join_all().await.into_iter().collect()
 }
 
-/// Refuses a stop that would start recoveries, or would itself destroy the data.
-fn check_cluster(
-    args: &ShutdownArgs,
-    status: &ClusterStatus,
-    targets: &[StopTarget],
-) -> Result<(), Failure> {
-    let leader = Party::coordinator(status.leader);
-    if targets.iter().any(|target| target.party == leader && target.is_too_old()) {
-        return Err(FailureKind::NeedsUpgrade.with_message(format_args!(
-            "coordinator {} leads, and speaks no version {}, so nothing was stopped; send SIGTERM \
-             to the coordinators, and then to the servers",
-            status.leader,
-            Kind::StopRequest.since()
-        )));
-    }
+/// Refuses a stop that would itself destroy the data.
+fn check_replicas(args: &ShutdownArgs, status: &ClusterStatus) -> Result<(), Failure> {
     if status.settings.replicas == 0 && status.tables > 0 && !args.discard_data {
         return Err(FailureKind::Rejected.with_message(
             "the cluster has --replicas 0, so its objects would end with its servers; nothing was \

@@ -10,7 +10,7 @@ use ramkeep_rpc::{Address, CallError, Caller, Closed, ConnectError, HandshakeErr
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::stop::{StopForecast, StopRequest, StopResponse, StopTerms, Storage};
-use ramkeep_wire::{Party, ProtocolVersion, postcards};
+use ramkeep_wire::{Party, postcards};
 use tokio::time::{sleep, timeout};
 
 /// The interval between two questions to a process that is not done yet.
@@ -41,7 +41,6 @@ pub(super) enum StopOutcome {
     InMemory,
     Failed(String),
     Unreachable(String),
-    TooOld(ProtocolVersion),
 }
 
 /// Why a process is not ready to stop.
@@ -84,10 +83,6 @@ impl StopTarget {
         self.party.as_coordinator().is_none()
     }
 
-    pub(super) fn is_too_old(&self) -> bool {
-        matches!(self.reached, Err(StopOutcome::TooOld(_)))
-    }
-
     pub(super) fn storage(&self) -> Option<Storage> {
         Some(self.reached.as_ref().ok()?.1.storage)
     }
@@ -103,7 +98,6 @@ impl StopTarget {
         let outcome = match self.reached {
             Err(outcome) => outcome,
             Ok((caller, terms)) => {
-                let discards = discards && caller.link().version() >= ProtocolVersion::V18;
                 let request = if discards { StopRequest::Discard } else { StopRequest::Stop };
                 let longest_seal = Duration::from_micros(terms.longest_seal_us);
                 let answer = call(&caller, request, time_limit.saturating_add(longest_seal)).await;
@@ -165,9 +159,6 @@ async fn check(
             Unready::unreachable(error)
         }
     })?;
-    if link.version() < Kind::StopRequest.since() {
-        return Err(Unready::Because(StopOutcome::TooOld(link.version())));
-    }
     let caller = Caller::new(link);
     match call(&caller, StopRequest::Check, time_limit).await {
         Ok(StopResponse::Ready(terms)) => Ok((caller, terms)),
@@ -221,7 +212,6 @@ impl StopOutcome {
             Self::InMemory => "in_memory",
             Self::Failed(_) => "failed",
             Self::Unreachable(_) => "unreachable",
-            Self::TooOld(_) => "too_old",
         }
     }
 }
@@ -233,7 +223,6 @@ impl fmt::Display for StopOutcome {
             Self::InMemory => f.write_str("stopped; in tmpfs, so its files outlive no reboot"),
             Self::Failed(why) => write!(f, "FAILED: {}", one_line(why)),
             Self::Unreachable(why) => write!(f, "UNREACHABLE: {}", one_line(why)),
-            Self::TooOld(version) => write!(f, "TOO OLD: speaks version {version}, and still runs"),
         }
     }
 }

@@ -105,9 +105,7 @@ impl WholeWait<'_> {
             self.last_view = Some(known);
             return Err(Timeout.with_message(missing));
         }
-        if known.version >= Request::Recheck.since() {
-            self.leader().ask(&Request::Recheck).await?;
-        }
+        self.leader().ask(&Request::Recheck).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         // The slot from before the pause: the followers of a busy leader never have its newest.
         expected.slot = Some(known.status.decided);

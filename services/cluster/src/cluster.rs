@@ -148,24 +148,14 @@ impl Cluster {
         }
     }
 
-    /// Turns balancing off, so that tablets stay where they are put. A cluster whose version has no
-    /// moves is left as it is.
+    /// Turns balancing off, so that tablets stay where they are put.
     pub async fn stop_balancing(&self) -> Result<(), ClusterError> {
         let addresses = self.addresses.iter().map(|address| address.parse());
         let addresses: Result<Vec<Address>, _> = addresses.collect();
         let group = Coordinators::new(&addresses.map_err(ClusterError::new)?, (self.identity)()?);
         let failed = |why: &str| ClusterError::new(format!("cannot turn balancing off: {why}"));
-        let ask = async |request| match group.call_within(request, WAIT_TIMEOUT).await {
-            Ok(response) => Ok(response.answer),
-            Err(unanswered) => Err(failed(unanswered.why())),
-        };
-        // The cluster version comes with the first answer.
-        ask(&Request::Status).await?;
-        let request = Request::SetBalancing(false);
-        if group.cluster_version() < request.since() {
-            return Ok(());
-        }
-        match ask(&request).await? {
+        let answered = group.call_within(&Request::SetBalancing(false), WAIT_TIMEOUT).await;
+        match answered.map_err(|unanswered| failed(unanswered.why()))?.answer {
             Answer::Refused(why) => Err(failed(&why.to_string())),
             _ => Ok(()),
         }

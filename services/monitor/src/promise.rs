@@ -81,7 +81,7 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// `copies` are the masters' counts, by id. A cluster of version 13 has none.
+    /// `copies` are the masters' counts, by id.
     pub(crate) fn of(
         status: &ClusterStatus,
         possible: Losses,

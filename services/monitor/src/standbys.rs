@@ -6,16 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerReport};
 use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::standby::{
     FailoverReport, FollowProgress, Readiness, StandbyState, moves_can_spread,
 };
-use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
 
 use crate::figures::up_servers;
-use crate::health::{Evidence, follows};
+use crate::health::Evidence;
 use crate::outage::{OutageFactors, expected_outage};
 use crate::{ClusterView, Process};
 
@@ -32,8 +32,6 @@ pub enum StandbyStatus {
     NotNeeded,
     /// The master has `--standby-from never` or no backups.
     Off,
-    /// The cluster's version is too old for standbys.
-    NeedsUpgrade,
     /// The master has not answered.
     Unknown,
 }
@@ -46,7 +44,7 @@ impl StandbyStatus {
             Self::NotReady(..) => "not_ready",
             Self::Missing(_) => "missing",
             Self::NotNeeded => "not_needed",
-            Self::Off | Self::NeedsUpgrade => "off",
+            Self::Off => "off",
             Self::Unknown => "unknown",
         }
     }
@@ -67,7 +65,6 @@ impl StandbyStatus {
             Self::NotReady(_, _, why) | Self::Missing(why) => Some(why),
             Self::NotNeeded => Some("it has less data than --standby-from"),
             Self::Off => Some("standbys are off"),
-            Self::NeedsUpgrade => Some("standbys need `ramkeep upgrade finish`"),
             Self::Unknown => Some("it has not answered"),
         }
     }
@@ -108,7 +105,7 @@ impl Failover {
     }
 
     pub(crate) fn all(status: &ClusterStatus, evidence: &Evidence<'_>) -> Vec<Self> {
-        let Evidence { version, domains, processes, redundancy, .. } = *evidence;
+        let Evidence { domains, processes, redundancy, .. } = *evidence;
         let minimum = redundancy.map_or(status.settings.replicas, |known| known.min_replicas);
         let masters = || up_servers(status).filter(|server| server.entry.roles.master);
         let ids = BTreeSet::from_iter(masters().map(|server| server.entry.server));
@@ -116,7 +113,7 @@ impl Failover {
         let groups = domains.iter().flat_map(|all| all.servers.values());
         let machines = groups.filter(|group| group.iter().any(|id| ids.contains(id))).count();
         let of = |master: &ServerReport| {
-            let standby = standby_of(master, status, version, processes);
+            let standby = standby_of(master, status, processes);
             let behind = match standby {
                 StandbyStatus::Ready(_, progress) => Some(progress.behind),
                 _ => None,
@@ -188,16 +185,12 @@ fn report_of(server: ServerId, processes: &[Process]) -> Option<&FailoverReport>
 fn standby_of(
     master: &ServerReport,
     status: &ClusterStatus,
-    version: Option<ProtocolVersion>,
     processes: &[Process],
 ) -> StandbyStatus {
     let Some(report) = report_of(master.entry.server, processes) else {
         return StandbyStatus::Unknown;
     };
     let (standby, progress) = match &report.standby {
-        StandbyState::Off if version.is_some_and(|version| version < ProtocolVersion::V14) => {
-            return StandbyStatus::NeedsUpgrade;
-        }
         StandbyState::Off => return StandbyStatus::Off,
         StandbyState::NotNeeded => return StandbyStatus::NotNeeded,
         StandbyState::Missing(why) => return StandbyStatus::Missing(why.clone()),
@@ -217,21 +210,12 @@ fn standby_of(
         None if progress.behind > 0 => "it has indexed too few of the segments",
         None if is_small => "the log has no closed segment yet",
         None => "it is ending a takeover, or both logs together have too many segments",
-        Some(Readiness::NeedsMoves)
-            if version < Some(ProtocolVersion::V15) && !all_follow(status) =>
-        {
-            "it lacks memory, and data cannot move while a coordinator is missing"
-        }
         Some(Readiness::NeedsMoves) if !fits_elsewhere(master, status) => {
             "it lacks memory, and so do the other masters"
         }
         Some(_) => return StandbyStatus::Ready(standby, progress),
     };
     StandbyStatus::NotReady(standby, progress, why.to_owned())
-}
-
-fn all_follow(status: &ClusterStatus) -> bool {
-    status.coordinators.iter().all(|report| !report.member || follows(status, report))
 }
 
 /// Whether the other masters have room for this one's data, and for moving it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_coordinator_client::shell::{Coordinators as Group, Direct};
+use ramkeep_coordinator_client::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
@@ -79,56 +79,33 @@ impl CoordinatorClient {
 
     /// The logs whose power loss awaits an operator's acceptance. `status` must be current.
     pub async fn power_losses(&self, status: &ClusterStatus) -> Result<Vec<PowerLoss>, Failure> {
-        let request = Request::PowerLosses;
         if status.recoveries.is_empty() {
             return Ok(Vec::new());
         }
-        if self.cluster_version() >= request.since() {
-            return match self.ask(&request).await?.answer {
-                Answer::PowerLosses(losses) => Ok(losses),
-                other => Err(Failure::unexpected(&other)),
-            };
-        }
-        // The next leader may be too old for the request. Such a leader tracks no power losses.
-        let mut listed = status.coordinators.iter();
-        let leader = listed.find(|coordinator| coordinator.peer == status.leader);
-        let Some(address) = leader.and_then(|coordinator| coordinator.address.parse().ok()) else {
-            return Ok(Vec::new());
-        };
-        let mut leader = Direct::new(address, self.identity.clone());
-        match leader.ask(&request).await.map(|response| response.answer) {
-            Ok(Answer::PowerLosses(losses)) => Ok(losses),
-            _ => Ok(Vec::new()),
-        }
-    }
-
-    /// The failure domains of the live servers. A cluster of version 12 has none.
-    pub async fn domains(&self) -> Result<Option<Vec<(ServerId, Domain)>>, Failure> {
-        if self.cluster_version() < Request::Domains.since() {
-            return Ok(None);
-        }
-        match self.ask(&Request::Domains).await?.answer {
-            Answer::Domains(domains) => Ok(Some(domains)),
+        match self.ask(&Request::PowerLosses).await?.answer {
+            Answer::PowerLosses(losses) => Ok(losses),
             other => Err(Failure::unexpected(&other)),
         }
     }
 
-    /// The replica counts of each master. Empty before cluster version 14.
-    pub async fn copies(&self) -> Result<Vec<(ServerId, CopyCount)>, Failure> {
-        if self.cluster_version() < Request::Copies.since() {
-            return Ok(Vec::new());
+    /// The failure domains of the live servers.
+    pub async fn domains(&self) -> Result<Vec<(ServerId, Domain)>, Failure> {
+        match self.ask(&Request::Domains).await?.answer {
+            Answer::Domains(domains) => Ok(domains),
+            other => Err(Failure::unexpected(&other)),
         }
+    }
+
+    /// The replica counts of each master.
+    pub async fn copies(&self) -> Result<Vec<(ServerId, CopyCount)>, Failure> {
         match self.ask(&Request::Copies).await?.answer {
             Answer::Copies(copies) => Ok(copies),
             other => Err(Failure::unexpected(&other)),
         }
     }
 
-    /// How many backups the writes reach, in a cluster that was made with `replicas`.
-    pub async fn redundancy(&self, replicas: u8) -> Result<Redundancy, Failure> {
-        if self.cluster_version() < Request::Redundancy.since() {
-            return Ok(Redundancy::strict(replicas));
-        }
+    /// How many backups the writes reach.
+    pub async fn redundancy(&self) -> Result<Redundancy, Failure> {
         match self.ask(&Request::Redundancy).await?.answer {
             Answer::Redundancy(redundancy) => Ok(redundancy),
             other => Err(Failure::unexpected(&other)),
@@ -137,9 +114,6 @@ impl CoordinatorClient {
 
     /// The names of the tables that lie together on one master.
     pub async fn tables_together(&self) -> Result<Vec<String>, Failure> {
-        if self.cluster_version() < Request::Together.since() {
-            return Ok(Vec::new());
-        }
         match self.ask(&Request::Together).await?.answer {
             Answer::Together(names) => Ok(names),
             other => Err(Failure::unexpected(&other)),
@@ -148,27 +122,21 @@ impl CoordinatorClient {
 
     /// The placements of tables. A table without one was spread from its creation.
     pub async fn placements(&self) -> Result<BTreeMap<TableId, Placement>, Failure> {
-        if self.cluster_version() < Request::Placements.since() {
-            return Ok(BTreeMap::new());
-        }
         match self.ask(&Request::Placements).await?.answer {
             Answer::Placements(placements) => Ok(placements.into_iter().collect()),
             other => Err(Failure::unexpected(&other)),
         }
     }
 
-    /// All indexes. A cluster of version 12 has none.
+    /// All indexes.
     pub async fn indexes(&self) -> Result<Indexes, Failure> {
-        if self.cluster_version() < Request::Indexes.since() {
-            return Ok(Indexes::default());
-        }
         match self.ask(&Request::Indexes).await?.answer {
             Answer::Indexes(all) => Ok(all),
             other => Err(Failure::unexpected(&other)),
         }
     }
 
-    /// The report on tablet moves. Needs cluster version 13.
+    /// The report on tablet moves.
     pub async fn moves(&self) -> Result<MovesReport, Failure> {
         match self.ask(&Request::Moves).await?.answer {
             Answer::Moves(report) => Ok(report),

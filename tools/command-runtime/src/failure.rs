@@ -50,7 +50,7 @@ pub enum FailureKind {
     OutOfMemory,
     /// Too few backups are up for a write.
     NotEnoughBackups,
-    /// The operation needs a newer cluster version.
+    /// An operation that the cluster's version lacks.
     NeedsUpgrade,
     /// Anything else.
     Other,

@@ -38,52 +38,39 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
         return Err(Failure::unexpected(&response.answer));
     };
     let checkups = checkups(coordinators).await?;
-    let (domains, moves) = match coordinators.domains().await? {
-        Some(each) => {
-            let moves = coordinators.moves().await?;
-            let copies = coordinators.copies().await?;
-            let mut domains = Domains::of(&status, &each, &moves.draining, &copies);
-            if let Some(report) = &checkups {
-                domains.promise.discount_disks(&status, report);
-            }
-            (Some(domains), Some(moves))
-        }
-        None => (None, None),
-    };
+    let each = coordinators.domains().await?;
+    let moves = coordinators.moves().await?;
+    let copies = coordinators.copies().await?;
+    let mut domains = Domains::of(&status, &each, &moves.draining, &copies);
+    domains.promise.discount_disks(&status, &checkups);
     Ok(ClusterView {
-        redundancy: coordinators.redundancy(status.settings.replicas).await?,
+        redundancy: coordinators.redundancy().await?,
         power_losses: coordinators.power_losses(&status).await?,
         failures: failures(coordinators).await?,
         ballot: response.ballot,
         version: coordinators.cluster_version(),
         status,
-        domains,
-        moves,
-        checkups,
+        domains: Some(domains),
+        moves: Some(moves),
+        checkups: Some(checkups),
     })
 }
 
-/// The links and servers that fail. The leader reports them from cluster version 14 on.
+/// The links and servers that fail.
 pub async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Failure> {
-    if coordinators.cluster_version() < Request::Failures.since() {
-        return Ok(FailureReport::default());
-    }
     match coordinators.ask(&Request::Failures).await?.answer {
         Answer::Failures(report) => Ok(report),
         other => Err(Failure::unexpected(&other)),
     }
 }
 
-/// The disks, journals and clocks that fail. The leader reports them from cluster version 16 on.
-async fn checkups(coordinators: &CoordinatorClient) -> Result<Option<CheckupReport>, Failure> {
-    if coordinators.cluster_version() < Request::Checkups.since() {
-        return Ok(None);
-    }
+/// The disks, journals and clocks that fail.
+async fn checkups(coordinators: &CoordinatorClient) -> Result<CheckupReport, Failure> {
     match coordinators.ask(&Request::Checkups).await?.answer {
-        Answer::Checkups(report) => Ok(Some(report)),
-        Answer::DetailedCheckups(report, details) => Ok(Some(CheckupReport { details, ..report })),
+        Answer::Checkups(report) => Ok(report),
+        Answer::DetailedCheckups(report, details) => Ok(CheckupReport { details, ..report }),
         Answer::CheckupsWithAbsent { report, details, also_absent } => {
-            Ok(Some(CheckupReport { details, also_absent, ..report }))
+            Ok(CheckupReport { details, also_absent, ..report })
         }
         other => Err(Failure::unexpected(&other)),
     }
@@ -139,9 +126,6 @@ async fn fetch_report(
         }
     };
     process.version = Some(link.version());
-    if link.version() < Kind::ReportRequest.since() {
-        return None;
-    }
     let caller = Caller::new(link);
     let payload = postcards::encode(&with_machine);
     let asked = clock::wall();

@@ -187,7 +187,7 @@ async fn prepare_table(
     })?;
     if mix.read == BenchOp::Range {
         match client.create_ordered_table(name).await {
-            Err(why @ (Error::NeedsUpgrade { .. } | Error::Denied)) => {
+            Err(why @ Error::Denied) => {
                 let text =
                     format!("scans stand in for ranges, because the table is not ordered: {why}");
                 output.warn("not_ordered", &text);

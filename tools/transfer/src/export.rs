@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ramkeep_client::internal::run_all;
-use ramkeep_client::{AnyOperation, Error, Object, Outcome, Table};
+use ramkeep_client::{AnyOperation, Object, Outcome, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::{ConnectArgs, Failure};
@@ -119,11 +119,10 @@ impl<'a> ExportSource<'a> {
         let read_at = self.now().await?;
         let peek = |at: usize| AnyOperation::Peek { table: self.table.id(), key: &scanned[at].0 };
         let peeked = run_all(&self.table, scanned.len(), peek).await;
-        for ((key, scanned), peeked) in scanned.into_iter().zip(peeked) {
+        for ((key, _), peeked) in scanned.into_iter().zip(peeked) {
             let object = match peeked {
                 Ok(Outcome::Read(Some(object))) => object,
                 Ok(_) => continue,
-                Err(Error::NeedsUpgrade { .. }) => scanned,
                 Err(error) => return Err(operation_failed(self.table.name(), &error)),
             };
             self.add(ExportedObject::new(key, object, read_at), pending, write).await?;

@@ -3,8 +3,8 @@
 use ramkeep_command_runtime::{CoordinatorClient, Failure, FailureKind};
 use ramkeep_snapshot::shell::{Error, Summary};
 use ramkeep_snapshot::take::TakeError;
+use ramkeep_wire::ClusterId;
 use ramkeep_wire::coordinator::Request;
-use ramkeep_wire::{ClusterId, ProtocolVersion};
 
 /// Maximum number of snapshots that a message names.
 const MAX_NAMED: usize = 3;
@@ -23,14 +23,9 @@ pub fn name_some(snapshots: &[Summary]) -> String {
     }
 }
 
-/// Returns the cluster id. Fails unless the cluster supports snapshots and the caller is an
-/// operator.
+/// Returns the cluster id. Fails unless the caller is an operator.
 pub async fn admit(coordinators: &CoordinatorClient) -> Result<ClusterId, Failure> {
     let cluster = coordinators.status().await?.cluster;
-    if coordinators.cluster_version() < ProtocolVersion::V13 {
-        let feature = "a snapshot";
-        return Err(ramkeep_client::Error::NeedsUpgrade { feature }.into());
-    }
     // An empty rename changes nothing, but is refused unless the caller is an operator.
     coordinators.ask(&Request::RenameTables(Vec::new())).await?;
     Ok(cluster)
@@ -42,7 +37,6 @@ pub fn failure(error: Error) -> Failure {
         Error::Credentials(_) => FailureKind::Credentials,
         Error::NoSnapshot(_) => FailureKind::NotFound,
         Error::Conflict(_) => FailureKind::Rejected,
-        Error::Take(TakeError::NotUpgraded(_)) => FailureKind::NeedsUpgrade,
         Error::Take(TakeError::Denied(_)) => FailureKind::Denied,
         Error::Take(TakeError::NoCut { .. } | TakeError::Interrupted(_)) => {
             FailureKind::Unavailable

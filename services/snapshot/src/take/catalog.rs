@@ -9,7 +9,7 @@ use ramkeep_wire::coordinator::{
     Answer, MappedTable, Request, ServerList, TabletOwner, TabletState,
 };
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{HashSeed, ListVersion, MapVersion, Micros, ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{HashSeed, ListVersion, MapVersion, Micros, ServerId, TableId};
 
 use super::cut::{Cut, MasterCut};
 use super::error::Obstacle;
@@ -70,15 +70,6 @@ impl Catalog {
         asked.expect("one request is under way at a time");
     }
 
-    /// Goes on with `request`, or ends the refresh if the cluster does not know that.
-    fn ask_if_known(&mut self, now: Micros, request: Request) -> Option<Result<(), Obstacle>> {
-        if self.cluster_version() < request.since() {
-            return Some(Ok(()));
-        }
-        self.ask(now, request);
-        None
-    }
-
     /// Processes a response. Returns the outcome once the refresh is complete.
     pub(super) fn poll_refreshed(&mut self, now: Micros) -> Option<Result<(), Obstacle>> {
         let answer = match self.asking.poll_answered()?.outcome {
@@ -108,18 +99,21 @@ impl Catalog {
                         .set_known_servers(names.map(|entry| (entry.server, entry.name.clone())));
                     self.list = list;
                 }
-                self.ask_if_known(now, Request::Indexes)
+                self.ask(now, Request::Indexes);
+                None
             }
             Answer::Indexes(indexes) => {
                 self.list.indexes = indexes;
                 if self.placed_at == Some(self.version) {
                     return Some(Ok(()));
                 }
-                self.ask_if_known(now, Request::Together)
+                self.ask(now, Request::Together);
+                None
             }
             Answer::Together(names) => {
                 self.together = names.into_iter().collect();
-                self.ask_if_known(now, Request::Placements)
+                self.ask(now, Request::Placements);
+                None
             }
             Answer::Placements(placements) => {
                 let requested = |(table, placement)| match placement {
@@ -144,10 +138,6 @@ impl Catalog {
 
     pub(super) fn version(&self) -> CatalogVersion {
         (self.version, self.list.version)
-    }
-
-    pub(super) fn cluster_version(&self) -> ProtocolVersion {
-        self.asking.conversation().peers().cluster_version()
     }
 
     /// The owners of all tablets with their addresses, if all tablets are served.

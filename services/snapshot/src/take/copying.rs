@@ -20,9 +20,6 @@
 //! # The order
 //! Each master names the segment that it needs back first. On a long link the driver does not wait
 //! for that name, and fetches the oldest segment meanwhile.
-//!
-//! # Limits
-//! - Below cluster version 14, parts have 128 KiB on every link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -30,7 +27,7 @@ use std::time::Duration;
 use ramkeep_rpc::outbound::OutboundEnd;
 use ramkeep_wire::limits::{MAX_UNSENT, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOT_PART};
 use ramkeep_wire::snapshot::SnapshotResponse;
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId, TransferPace};
+use ramkeep_wire::{Micros, ServerId, TransferPace};
 
 use super::cut::{Cut, SegmentName};
 use super::error::TakeError;
@@ -57,8 +54,6 @@ pub(super) struct Copying {
     buffered: BTreeSet<SegmentName>,
     buffer: usize,
     pace: TransferPace,
-    /// The cluster's version.
-    version: ProtocolVersion,
     pub(super) delayed: Duration,
 }
 
@@ -68,7 +63,6 @@ impl Copying {
         masters: &mut Masters,
         cut: &Cut,
         options: &TakeOptions,
-        version: ProtocolVersion,
     ) -> Self {
         let mut exporters = BTreeMap::new();
         for log in &cut.masters {
@@ -86,7 +80,6 @@ impl Copying {
             buffered: BTreeSet::new(),
             buffer: options.buffer,
             pace: TransferPace::new(SNAPSHOT_PART, MAX_WINDOW, 1),
-            version,
             delayed: Duration::ZERO,
         };
         copying.handle_tick(now, masters);
@@ -205,7 +198,7 @@ impl Copying {
         let fetching = self.exporters.values().filter(|exporter| exporter.is_fetching()).count();
         let max_bytes = if self.pace.is_near() { MAX_NEAR_SHARE } else { MAX_SHARE };
         let bytes = self.pace.limit().div_ceil(fetching.max(1)).min(max_bytes);
-        let part = (self.version >= ProtocolVersion::V14).then(|| self.pace.piece_within(bytes));
+        let part = self.pace.piece_within(bytes);
         WindowShare { bytes, part, prefetches: !self.pace.is_near() }
     }
 

@@ -1,8 +1,8 @@
 //! Why a snapshot was not taken.
 
+use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::TabletState;
 use ramkeep_wire::snapshot::SnapshotRefusal;
-use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::reader::ReadError;
 
@@ -36,11 +36,6 @@ pub enum Obstacle {
 /// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
-    #[error(
-        "the cluster is at version {0}, which has no snapshots: \
-         upgrade all processes, then run `ramkeep upgrade finish`"
-    )]
-    NotUpgraded(ProtocolVersion),
     /// A server refuses the role of this process.
     #[error("server {0} gives snapshots only to operators: use an operator's certificate")]
     Denied(ServerId),

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ramkeep_wire::limits::SNAPSHOT_PART;
 use ramkeep_wire::snapshot::SnapshotStep;
 use ramkeep_wire::{Micros, SegmentId};
 
@@ -23,8 +22,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct WindowShare {
     /// Another part is requested while fewer bytes than this are in flight. Never 0.
     pub(super) bytes: usize,
-    /// The bytes of a part, if the cluster's version lets the driver choose them.
-    pub(super) part: Option<usize>,
+    /// The bytes of a part.
+    pub(super) part: usize,
     /// Whether a segment may begin before the master has named it, which saves two round trips.
     pub(super) prefetches: bool,
 }
@@ -130,18 +129,14 @@ impl Exporter {
         }
         let next =
             self.incoming.iter_mut().find(|next| next.requested < next.name.length as usize)?;
-        let length =
-            share.part.unwrap_or(SNAPSHOT_PART).min(next.name.length as usize - next.requested);
+        let length = share.part.min(next.name.length as usize - next.requested);
         let segment = next.name.segment;
         // A segment is shorter than 16 MiB.
         let offset = next.requested as u32;
         next.requested += length;
         self.due = None;
         self.parts.push_back(PendingPart { sent: now, length });
-        Some(match share.part {
-            Some(_) => SnapshotStep::FetchUpTo { segment, offset, length: length as u32 },
-            None => SnapshotStep::Fetch { segment, offset },
-        })
+        Some(SnapshotStep::FetchUpTo { segment, offset, length: length as u32 })
     }
 
     /// Appends a part. Returns its delay, or `None` if it is not the one that is due.
@@ -200,11 +195,11 @@ impl Exporter {
 #[cfg(test)]
 mod tests {
     use ramkeep_wire::snapshot::LogId;
-    use ramkeep_wire::snapshot::SnapshotStep::{Advance, Fetch, FetchUpTo};
+    use ramkeep_wire::snapshot::SnapshotStep::{Advance, FetchUpTo};
 
     use super::*;
 
-    const FAR: WindowShare = WindowShare { bytes: 12, part: Some(6), prefetches: true };
+    const FAR: WindowShare = WindowShare { bytes: 12, part: 6, prefetches: true };
     const NOW: Micros = Micros(0);
 
     fn name(id: u64) -> SegmentName {
@@ -250,10 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn a_near_master_of_version_13_names_each_segment_and_chooses_its_parts() {
-        let share = WindowShare { part: None, prefetches: false, ..FAR };
+    fn a_near_master_names_each_segment() {
+        let share = WindowShare { prefetches: false, ..FAR };
         let mut exporter = begun();
-        assert_eq!(steps(&mut exporter, share), [Fetch { segment: SegmentId(2), offset: 0 }]);
+        assert_eq!(steps(&mut exporter, share), [part(2, 0, 6), part(2, 6, 4)]);
         assert!(!exporter.wants_segment(share));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ramkeep_rpc::Identity;
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
-use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 
@@ -220,8 +220,7 @@ impl Taker {
             self.report.pauses += 1;
             self.report.paused = cutting.paused;
             let cut = self.catalog.cut(cuts);
-            let version = self.catalog.cluster_version();
-            let copying = Copying::new(now, &mut self.masters, &cut, &self.options, version);
+            let copying = Copying::new(now, &mut self.masters, &cut, &self.options);
             self.phase = TakePhase::Copying(copying);
             self.outputs.push_back(TakeOutput::Cut(Box::new(cut)));
         }
@@ -243,11 +242,7 @@ impl Taker {
     /// Continues after a refresh of the catalog.
     fn use_catalog(&mut self, now: Micros) -> Result<(), Obstacle> {
         let version = self.catalog.version();
-        let protocol = self.catalog.cluster_version();
         match &mut self.phase {
-            TakePhase::Refreshing if protocol < Kind::SnapshotRequest.since() => {
-                self.end(now, Some(TakeError::NotUpgraded(protocol)));
-            }
             TakePhase::Refreshing => {
                 self.masters.begin(self.catalog.owners()?);
                 let delay = self.options.write_delay;

@@ -405,7 +405,6 @@ mod tests {
         assert!(has(&plan.coordinators[0], ["--lease", "3s"]));
         assert!(has(&plan.coordinators[0], ["--backup-wait", "5s"]));
         assert!(has(&plan.servers[0], ["--workers", "2"]));
-        // Release 0.1.0 does not know this flag.
         assert!(!plan.coordinators[0].arguments.contains(&"--accept-power-loss".into()));
     }
 

@@ -50,7 +50,7 @@ use self::row::Row;
 use self::rows::Rows;
 pub use self::rows::{Format, ReadOptions};
 use self::store::{ExistingObjects, PlainLoad};
-use self::store_versioned::{VersionedLoad, check_cluster_version, reserve_versions};
+use self::store_versioned::{VersionedLoad, reserve_versions};
 use crate::cluster_clock::ClusterClock;
 use crate::collections::open_collections;
 use crate::{Observer, StepProgress};
@@ -132,9 +132,6 @@ impl LoadOptions {
         let ambiguities = Ambiguities::default();
         let rows = self.rows(input, &ambiguities);
         let (first, rest) = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
-        if self.keep_versions {
-            check_cluster_version(connect).await?;
-        }
         let client = connect.client().await?;
         let table = client.create_table(&self.table).await?;
         let collections = open_collections(&client, &self.table).await?;

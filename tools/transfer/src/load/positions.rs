@@ -100,7 +100,6 @@ async fn has_readable_objects(table: &Table) -> Result<bool, Failure> {
     match table_usage(table).await {
         Ok(usage) => Ok(usage.masters.iter().any(|usage| usage.counts.keys > 0 || !usage.is_exact)),
         Err(Error::Denied) => Ok(false),
-        Err(Error::NeedsUpgrade { .. }) => Ok(true),
         Err(error) => Err(operation_failed(table.name(), &error)),
     }
 }

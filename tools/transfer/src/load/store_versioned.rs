@@ -16,7 +16,6 @@ use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
 use ramkeep_snapshot::shell::StagingName;
-use ramkeep_wire::ProtocolVersion;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
 use super::feed::{RowWriter, feed};
@@ -279,17 +278,6 @@ impl RestoredBatch {
     fn fail(&mut self, why: UnrestoredRow) {
         self.failed.get_or_insert(why);
     }
-}
-
-/// Fails if the cluster version does not support restores, before any table is created.
-pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), Failure> {
-    let coordinators = CoordinatorClient::of(connect)?;
-    coordinators.status().await?;
-    if coordinators.cluster_version() < ProtocolVersion::V13 {
-        let feature = "load --keep-versions";
-        return Err(Error::NeedsUpgrade { feature }.into());
-    }
-    Ok(())
 }
 
 /// Makes later writes jump beyond the versions of a dropped table whose place the loaded one may take.

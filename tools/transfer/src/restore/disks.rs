@@ -28,7 +28,7 @@ pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failu
         // Taken before the survey, so that a slow answer cannot make a disk look synced.
         let age = began.elapsed();
         let processes = survey(&status, &identity, SURVEY_TIMEOUT).await;
-        let redundancy = target.coordinators.redundancy(status.settings.replicas).await?;
+        let redundancy = target.coordinators.redundancy().await?;
         if are_synced(&processes, age, redundancy.of_recent_writes.into()) {
             return Ok(());
         }

@@ -142,7 +142,6 @@ impl RestoreOptions {
         // Nothing has changed so far, so until here a signal may simply end the process.
         let mut stops = observer.stop_requests()?;
         let staging = Staging::new(&target, &wanted)?;
-        staging.warn_of_two_steps(&existing);
         let fill = async {
             // This comes first, because the leftovers may hold the memory that is needed.
             staging.drop_leftovers(&existing).await?;

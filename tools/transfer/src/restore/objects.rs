@@ -50,8 +50,7 @@ pub(super) async fn write(
         while pipeline.has_capacity()
             && let Some((table, mut unsent)) = ahead.pop_front()
         {
-            // Without that clock, all objects are written, and the masters expire them.
-            let now = clock.map_or(SystemTime::UNIX_EPOCH, ClusterClock::now);
+            let now = clock.now();
             let mut size = BatchSize::default();
             let mut objects = Vec::new();
             while !pipeline.fills_batch(size)

@@ -6,13 +6,12 @@
 //! 2. A table with a [`StagingName`] is unfinished or replaced, so the next restore may drop it. The
 //!    coordinators refuse that for one that is about to get its name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_client::{Error, Table, TableId};
 use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::shell::{StagingName, is_staging};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{MAX_RENAMED, Request};
 
 use super::capacity::MastersNeeded;
@@ -59,22 +58,6 @@ impl<'a> Staging<'a> {
     pub(super) fn scratch_name(&self) -> String {
         let target = self.wanted.first().map_or("", |table| table.name);
         StagingName::new(self.run, self.wanted.len(), target).to_string()
-    }
-
-    /// Whether the coordinators can replace tables atomically.
-    fn replaces_atomically(&self) -> bool {
-        self.target.coordinators.cluster_version() >= ProtocolVersion::V14
-    }
-
-    /// Warns if tables among `existing` will be replaced in two steps.
-    pub(super) fn warn_of_two_steps(&self, existing: &BTreeSet<String>) {
-        let replaces = self.wanted.iter().any(|table| existing.contains(table.name));
-        if replaces && !self.replaces_atomically() {
-            let text = "a cluster of version 13 renames the new tables and then drops the old ones, \
-                        and between these steps both take writes; stop the programs that write, or \
-                        run `ramkeep upgrade finish` first. If this command is killed, run it again";
-            self.target.observer.warn("two_steps", text);
-        }
     }
 
     /// Drops what other restores of the wanted tables have left among `existing`.
@@ -167,9 +150,6 @@ impl<'a> Staging<'a> {
     }
 
     async fn rename(&self, tables: &[StagedTable<'a>], replace: bool) -> Result<(), Failure> {
-        if replace && !self.replaces_atomically() {
-            return self.rename_and_drop(tables).await;
-        }
         for group in tables.chunks(MAX_RENAMED) {
             let names = group.iter().map(StagedTable::with_name).collect();
             self.request_rename(&if replace {
@@ -178,34 +158,6 @@ impl<'a> Staging<'a> {
                 Request::RenameTables(names)
             })
             .await?;
-        }
-        Ok(())
-    }
-
-    /// Replaces tables in a cluster of version 13. The drop comes second, because a front would make
-    /// a dropped table again before the restored one could take its name.
-    async fn rename_and_drop(&self, tables: &[StagedTable<'a>]) -> Result<(), Failure> {
-        let existing = self.target.coordinators.tables().await?;
-        let existing =
-            BTreeMap::from_iter(existing.iter().map(|table| (&*table.name, table.table)));
-        let numbered = Vec::from_iter(tables.iter().enumerate());
-        for group in numbered.chunks(MAX_RENAMED / 2) {
-            let mut names = Vec::new();
-            let mut replaced = Vec::new();
-            for (index, staged) in group {
-                names.push(staged.with_name());
-                if let Some(old) = existing.get(staged.wanted.name) {
-                    let aside = self.name(*index).replaced().to_string();
-                    names.push((*old, aside.clone()));
-                    replaced.push(aside);
-                }
-            }
-            self.request_rename(&Request::RenameTables(names)).await?;
-            self.drop_all(replaced).await.map_err(|failure| {
-                let what =
-                    "restored tables have their names, but the old ones may still take writes";
-                failure.within(what).because("drop those that `ramkeep doctor` names")
-            })?;
         }
         Ok(())
     }

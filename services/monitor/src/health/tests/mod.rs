@@ -7,6 +7,7 @@ use ramkeep_wire::coordinator::{
     Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry, ServerReport, ServerState,
     Settings, Shortage, ShortageKind, TabletCount, TabletState,
 };
+use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Ballot, ClusterId, ListVersion, PeerId, ProtocolVersion, ServerId};
 
@@ -68,9 +69,15 @@ fn whole() -> ClusterStatus {
 }
 
 fn view_of(status: ClusterStatus) -> ClusterView {
+    let replicas = status.settings.replicas;
     ClusterView {
         checkups: None,
-        redundancy: ramkeep_wire::copies::Redundancy::strict(status.settings.replicas),
+        redundancy: Redundancy {
+            min_replicas: replicas,
+            of_new_writes: replicas,
+            of_recent_writes: replicas,
+            is_healed: true,
+        },
         status: Box::new(status),
         ballot: Ballot { round: 1, peer: PeerId(1) },
         version: ProtocolVersion::OLDEST,

@@ -100,15 +100,10 @@ fn a_standby_that_the_leader_would_pass_over_is_not_ready() {
 }
 
 #[test]
-fn standbys_that_wait_for_an_upgrade_say_so() {
-    let (mut view, processes) = appointed(None);
-    for (version, fragment) in
-        [(ProtocolVersion::V13, "upgrade finish"), (ProtocolVersion::V14, "are off")]
-    {
-        view.version = version;
-        let standby = Failover::of_view(&view, &processes).remove(1).standby;
-        assert!(standby.name() == "off" && standby.text().contains(fragment), "{standby:?}");
-    }
+fn standbys_that_are_off_say_so() {
+    let (view, processes) = appointed(None);
+    let standby = Failover::of_view(&view, &processes).remove(1).standby;
+    assert!(standby.name() == "off" && standby.text().contains("are off"), "{standby:?}");
 }
 
 #[test]
