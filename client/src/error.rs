@@ -2,8 +2,8 @@
 
 use ramkeep_wire::Version;
 use ramkeep_wire::limits::{
-    COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME,
-    MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
+    MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
+    MAX_VALUE,
 };
 
 /// Why an operation has no result.
@@ -113,8 +113,8 @@ pub enum Error {
          to use it"
     )]
     ClusterReplaced,
-    /// The cluster's version is too low for this operation; nothing was sent. The same client can
-    /// use the operation as soon as the upgrade is finished.
+    /// An operation that the cluster's version lacks; nothing was sent. The same client can use the
+    /// operation as soon as the upgrade is finished.
     #[error(
         "{feature} needs a newer cluster: upgrade all its servers and coordinators, then run \
          `ramkeep upgrade finish`; nothing was changed"
@@ -145,8 +145,7 @@ pub enum Error {
     /// The transaction is over a limit; nothing was locked or changed.
     #[error(
         "the transaction has {keys} keys and {bytes} bytes, and may have {MAX_TRANSACTION_KEYS} keys \
-         and {MAX_TRANSACTION_BYTES} bytes ({COMMIT_WINDOW_KEYS} and {COMMIT_WINDOW_BYTES} below cluster version 14); \
-         nothing was changed"
+         and {MAX_TRANSACTION_BYTES} bytes; nothing was changed"
     )]
     TransactionTooLarge {
         /// The keys that it reads or changes.

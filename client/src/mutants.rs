@@ -3,8 +3,6 @@
 planted::mutants! {
     /// Client: retries a mutation that may have been applied under a new rpc id.
     RETRY_AS_ANOTHER_CALL = "retry-as-another-call",
-    /// Client: sends an operation that the cluster's version does not allow yet.
-    IGNORE_CLUSTER_VERSION = "ignore-cluster-version",
     /// Client: does not validate the reads of a read-only transaction.
     SKIP_VALIDATION = "skip-validation",
     /// Client: drops the commit records of a transaction while some of its keys may still be locked.

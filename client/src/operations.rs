@@ -262,22 +262,6 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
     Item { op, id: 0, table, rpc: RpcId(0), rules: reject.0, key, value, attributes }
 }
 
-/// The feature name that [`Error::NeedsUpgrade`] shows for `op`. [`Item::since`] gives the cluster
-/// version that it needs.
-pub(crate) fn feature_of(op: Op) -> &'static str {
-    match op {
-        Op::Increment => "an increment with a time to live",
-        Op::WriteKeepingTtl => "a write that keeps the time to live",
-        Op::Touch => "a read that renews the time to live",
-        Op::Restore => "a write that keeps its version",
-        Op::Watch | Op::Prepare | Op::Commit | Op::Decide => "a transaction",
-        Op::Range => "a range",
-        Op::Wait => "a watch or a lock",
-        Op::Usage => "counting the keys of a table",
-        Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
-    }
-}
-
 /// Converts the response to an item of `op` into the caller's result. The session handles the retry
 /// statuses. The outer error describes a protocol violation by the server.
 #[inline]

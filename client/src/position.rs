@@ -187,7 +187,7 @@ impl ScanPosition {
         groups.into_iter().map(move |group| Self { near, groups: vec![group], bounds })
     }
 
-    /// Limits each page to `bytes`. The cluster version must allow bounds.
+    /// Limits each page to `bytes`.
     pub(crate) fn limit_page(&mut self, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.bounds = Some(ScanBounds { end: self.end(), bytes, keys: 0 });

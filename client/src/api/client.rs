@@ -7,7 +7,7 @@ use ramkeep_rpc::Link;
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Request};
 use ramkeep_wire::limits::is_table_name;
-use ramkeep_wire::{KeyHasher, ProtocolVersion, TableId};
+use ramkeep_wire::{KeyHasher, TableId};
 
 use super::builder::Builder;
 use super::table::Table;
@@ -97,8 +97,8 @@ impl Client {
     /// A clone of this client whose transactions wait for no disk, or again do.
     ///
     /// A fast commit is as durable as a plain write. After a power failure of the whole cluster it is whole
-    /// or absent, and only those of the last `--sync-every` can be absent. Below cluster version 15, and
-    /// above 4,096 keys or 4 MiB, a commit waits for the disks anyway.
+    /// or absent, and only those of the last `--sync-every` can be absent. Above 4,096 keys or 4 MiB,
+    /// a commit waits for the disks anyway.
     #[must_use]
     pub fn with_fast_commits(&self, are_fast: bool) -> Self {
         Self {
@@ -115,15 +115,12 @@ impl Client {
     /// cluster spreads a table for good when it outgrows or saturates its master.
     ///
     /// # Errors
-    /// [`Error::Denied`], [`Error::LimitReached`], [`Error::NeedsUpgrade`], and those of any request.
+    /// [`Error::Denied`], [`Error::LimitReached`], and those of any request.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the change may still be applied.
     pub async fn keep_together(&self, name: &str, is_together: bool) -> Result<(), Error> {
         check_name(name)?;
-        if self.with_fresh_map(ClientSession::cluster_version).await? < ProtocolVersion::V15 {
-            return Err(Error::NeedsUpgrade { feature: "keeping a table together" });
-        }
         self.ask(Request::SetTogether { name: name.to_owned(), is_together }).await.map(drop)
     }
 
@@ -136,11 +133,8 @@ impl Client {
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the table may still be made, or be spread once it is made.
     pub async fn create_spread_table(&self, name: &str) -> Result<Table, Error> {
-        match self.keep_together(name, false).await {
-            // A cluster of such a version spreads every table.
-            Ok(()) | Err(Error::NeedsUpgrade { .. }) => self.create_table(name).await,
-            Err(error) => Err(error),
-        }
+        self.keep_together(name, false).await?;
+        self.create_table(name).await
     }
 
     /// Makes a table, or finds the one of that name. A new table begins on one master, and spreads over

@@ -1,10 +1,10 @@
 //! Internal API for the Redis front and the command line. Any release may change it.
 
+use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Request, Tablet};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
-use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::{Client, Table, Transaction};
 use crate::encoded::EncodedOperation;
@@ -33,17 +33,10 @@ pub fn limit_ready_results(client: &Client, bytes: usize) {
     }
 }
 
-/// The cluster's version, as far as the client knows it.
-#[must_use]
-pub fn cluster_version(client: &Client) -> ProtocolVersion {
-    let state = client.shards.all[0].lock_own();
-    state.map(|state| state.session.cluster_version()).unwrap_or_default()
-}
-
 /// Asks the masters of a table for their counts.
 ///
 /// # Errors
-/// Those of a read, and [`Error::NeedsUpgrade`].
+/// Those of a read.
 pub async fn table_usage(table: &Table) -> Result<UsageOfMasters, Error> {
     let run = async |query: &EncodedOperation| {
         run_single(&table.shard, query.into(), table.deadline).await

@@ -113,7 +113,7 @@ impl Transaction {
     /// The object of a key; `None` if there is none.
     ///
     /// # Errors
-    /// As [`Table::read`], and [`Error::NeedsUpgrade`].
+    /// As [`Table::read`].
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
@@ -272,7 +272,7 @@ impl Transaction {
     /// Likewise, a quota admits a transaction that adds no data to that table.
     ///
     /// # Errors
-    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::NeedsUpgrade`], [`Error::LockLost`],
+    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::LockLost`],
     /// and those of [`Table::write`]. After `Timeout { maybe_applied: true }` all changes are made, or none.
     /// After any other error none is.
     ///

@@ -50,8 +50,6 @@ impl PageRequest {
 pub(crate) struct ScanLanes {
     /// The lanes that have no page in flight.
     idle: VecDeque<ScanLane>,
-    /// Whether the masters read the bounds of a page. Otherwise no lane is split at a spot.
-    has_bounds: bool,
     pace: TransferPace,
     pages: usize,
     in_flight: usize,
@@ -60,10 +58,9 @@ pub(crate) struct ScanLanes {
 }
 
 impl ScanLanes {
-    pub(crate) fn new(from: ScanPosition, has_bounds: bool) -> Self {
+    pub(crate) fn new(from: ScanPosition) -> Self {
         Self {
             idle: VecDeque::from([ScanLane { from, stride: None }]),
-            has_bounds,
             pace: TransferPace::new(MAX_SCAN_PAGE, MAX_PAGES * MAX_SCAN_PAGE, 1),
             pages: 0,
             in_flight: 0,
@@ -80,9 +77,7 @@ impl ScanLanes {
         let bytes = self.oversize.unwrap_or(self.pace.piece());
         self.pages += 1;
         self.in_flight += bytes;
-        if self.has_bounds {
-            lane.from.limit_page(self.pace.piece());
-        }
+        lane.from.limit_page(self.pace.piece());
         if self.idle.is_empty()
             && self.has_capacity()
             && let Some(stride) = lane.stride
@@ -97,7 +92,8 @@ impl ScanLanes {
     pub(crate) fn handle_page(&mut self, now: Micros, request: PageRequest, page: &mut Page) {
         let sizes = page.objects.iter().map(|(key, object)| key.len() + object.value.len());
         let size: usize = sizes.sum();
-        let ignores_limit = !self.has_bounds || page.objects.len() == 1;
+        // A page has at least one object, however large that is.
+        let ignores_limit = page.objects.len() == 1;
         self.oversize = (ignores_limit && size > self.pace.piece()).then_some(size);
         self.pace.answered(request.bytes, request.in_flight, now.since(request.sent));
         let began = self.end(request).from.spot();
@@ -172,12 +168,12 @@ mod tests {
     }
 
     /// Scans over a long link, and checks that each object comes once. With `has_faults`, tablets
-    /// move and requests fail. Returns the number of round trips.
-    fn scan(has_bounds: bool, has_faults: bool) -> u64 {
+    /// move and requests fail. Returns the numbers of round trips and of pages.
+    fn scan(has_faults: bool) -> (u64, u64) {
         let all = Vec::from_iter((0..OBJECTS).map(u32::to_be_bytes));
         let placed = |key: &[u8; 4]| (KeyHasher::default().hash(TABLE, key).spot(), *key);
         let keys = BTreeMap::from_iter(all.iter().map(placed));
-        let mut lanes = ScanLanes::new(ScanPosition::default(), has_bounds);
+        let mut lanes = ScanLanes::new(ScanPosition::default());
         let mut flying = Vec::from_iter(lanes.poll_request(Micros(0)));
         let mut found = Vec::new();
         let mut trips = 0_u64;
@@ -190,7 +186,7 @@ mod tests {
             for request in std::mem::take(&mut flying) {
                 answers += 1;
                 let sent = request.position().request();
-                assert_eq!(ScanBounds::read(&sent).unwrap().0.is_some(), has_bounds);
+                assert!(ScanBounds::read(&sent).unwrap().0.is_some());
                 if has_faults && answers.is_multiple_of(7) {
                     lanes.handle_failed(request);
                 } else {
@@ -203,19 +199,18 @@ mod tests {
         }
         found.sort();
         assert!(found == all, "{} objects have come", found.len());
-        trips
+        (trips, answers)
     }
 
     #[test]
     fn each_object_comes_once_while_tablets_move_and_requests_fail() {
-        scan(true, true);
-        scan(false, true);
+        scan(true);
     }
 
     #[test]
     fn lanes_of_one_master_save_most_round_trips() {
-        let with_lanes = scan(true, false);
-        let without = scan(false, false);
-        assert!(with_lanes * 2 < without, "{with_lanes} and {without} round trips");
+        // A single cursor would need a round trip for each page.
+        let (trips, pages) = scan(false);
+        assert!(trips * 2 < pages, "{trips} round trips for {pages} pages");
     }
 }

@@ -19,8 +19,7 @@ pub fn page_bytes(page: &Page) -> usize {
 
 /// Runs one step of a scan whose cursor is `bits` wide and starts at 0. Queries each master of the
 /// table, and returns the part that all of them have covered. With `keys`, each master only
-/// [lists](ramkeep_wire::data::ScanBounds::keys) that number of keys, which needs cluster version
-/// 14.
+/// [lists](ramkeep_wire::data::ScanBounds::keys) that number of keys.
 pub async fn scan_step(
     table: TableId,
     cursor: u64,

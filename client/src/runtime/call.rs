@@ -263,18 +263,12 @@ pub(super) async fn run_merged_commit(
     SingleCall::new(shard, CallSubject::Commit(prepares), time).await.map(drop)
 }
 
-/// Fails unless the cluster has transactions and indexes. If that is not known, it asks the leader.
-pub(crate) async fn require_transactions(
-    shard: &Shard,
-    feature: &'static str,
-    time: Duration,
-) -> Result<(), Error> {
-    if shard.lock_own()?.session.has_transactions() {
+/// Waits for the first map, unless the shard has one. A commit needs the map's hash seed.
+pub(super) async fn await_hash_seed(shard: &Shard, time: Duration) -> Result<(), Error> {
+    if shard.lock_own()?.session.has_hash_seed() {
         return Ok(());
     }
-    refresh_map(shard, time).await?;
-    let has = shard.lock().session.has_transactions();
-    has.ok_or(Error::NeedsUpgrade { feature })
+    refresh_map(shard, time).await
 }
 
 /// Runs one request to the coordinators.

@@ -25,7 +25,7 @@ use ramkeep_wire::{ClusterId, Micros, TableId, Version};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tracing::Instrument;
 
-use super::call::{require_transactions, run_commit, run_single, sleep};
+use super::call::{await_hash_seed, run_commit, run_single, sleep};
 use super::keeper::{
     CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, TurnKind, TurnTicket, Turns,
     unless,
@@ -213,7 +213,7 @@ async fn try_commit(
     ticket: TurnTicket,
 ) -> Result<CommitTry, Error> {
     let shard = &transaction.shard;
-    require_transactions(shard, "a transaction", transaction.left()).await?;
+    await_hash_seed(shard, transaction.left()).await?;
     if transaction.left().is_zero() {
         return Err(DEADLINE_EXCEEDED);
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ramkeep_rpc::clock;
 use ramkeep_wire::TableId;
 
-use super::call::{require_transactions, run_batch, run_commit, run_single};
+use super::call::{await_hash_seed, run_batch, run_commit, run_single};
 use super::required_lock::{LockView, end_under};
 use super::shard::Shard;
 use super::shards::Shards;
@@ -137,7 +137,7 @@ impl TransactionRunner {
                 results.try_for_each(|(check, result)| self.attempt.validate(check, result))
             }
             Ending::Commit(prepares) => {
-                require_transactions(&self.shard, "a transaction", self.left()).await?;
+                await_hash_seed(&self.shard, self.left()).await?;
                 run_commit(&self.shard, &prepares, self.left()).await
             }
         }

@@ -1,5 +1,5 @@
-//! What a client gets from the coordinators: the map, the cluster's version, its lease, and the
-//! answers to its callers' requests.
+//! What a client gets from the coordinators: the map, its lease, and the answers to its callers'
+//! requests.
 //!
 //! # Invariants
 //! 1. A caller that wants a fresh map is never satisfied by a request that was sent earlier.
@@ -11,9 +11,8 @@ use std::collections::BTreeSet;
 use ramkeep_coordinator_client::{Conversation, Sequencing, Unanswered, is_mutation};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, TabletMap};
-use ramkeep_wire::data::Item;
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::{ClientLease, ClusterId, Micros, Party, ProtocolVersion};
+use ramkeep_wire::{ClientLease, ClusterId, Micros, Party};
 
 use super::calls::OpenCalls;
 use super::lease::Lease;
@@ -61,8 +60,6 @@ pub(super) struct KnownCluster {
     identity: Identity,
     routes: Routes,
     refreshes: MapRefreshes,
-    /// The cluster version, as copied from another session of this client.
-    inherited_version: ProtocolVersion,
     lease: Lease,
     /// The coordinators that refused this client permanently. Cleared when one accepts it.
     refused: BTreeSet<usize>,
@@ -77,7 +74,6 @@ impl KnownCluster {
             identity,
             routes: Routes::default(),
             refreshes: MapRefreshes::default(),
-            inherited_version: ProtocolVersion::default(),
             lease: Lease::new(nonce),
             refused: BTreeSet::new(),
             fatal_error: None,
@@ -118,28 +114,15 @@ impl KnownCluster {
         self.refreshes.latest
     }
 
-    /// The cluster's version, as far as this client knows it.
-    pub(super) fn version(&self) -> ProtocolVersion {
-        self.conversation.peers().cluster_version().max(self.inherited_version)
+    /// Whether a map has brought the hash seed. A commit needs the seed, because its prepares name
+    /// each other by the hashes of their keys.
+    pub(super) fn has_hash_seed(&self) -> bool {
+        self.map_number() > 0 || !self.routes.tables().is_empty()
     }
 
-    /// Whether the cluster version allows the item.
-    #[inline]
-    pub(super) fn allows(&self, item: &Item<'_>) -> bool {
-        planted::hook!(IGNORE_CLUSTER_VERSION => return true);
-        let since = item.since();
-        since == ProtocolVersion::OLDEST || since <= self.version()
-    }
-
-    pub(super) fn has_transactions(&self) -> bool {
-        let has_map = self.map_number() > 0 || !self.routes.tables().is_empty();
-        has_map && self.version() >= ProtocolVersion::V13
-    }
-
-    /// Copies the version and the map of `other` if they are newer. Returns whether the map was.
+    /// Copies the map of `other` if it is newer. Returns whether it was.
     #[cfg(feature = "shell")]
     pub(super) fn learn_from(&mut self, other: &Self) -> bool {
-        self.inherited_version = self.inherited_version.max(other.version());
         let is_newer = other.routes.version() > self.routes.version();
         if is_newer {
             self.routes = other.routes.clone();

@@ -22,7 +22,7 @@ use ramkeep_wire::limits::{COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS};
 use ramkeep_wire::transaction::{
     Decision, Intent, Participant, Prepare, RecordKind, Shrinks, TransactionId, write_peer,
 };
-use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
+use ramkeep_wire::{ClientLease, KeyHash, Micros, RpcId, TableId};
 
 use super::calls::OpenCalls;
 use super::cluster::KnownCluster;
@@ -130,12 +130,7 @@ impl OpenCommit {
     ) -> Result<Self, NotStarted> {
         let RetryableCommit { request, prepares, deadline } = commit;
         let mut keys = check_commit(now, &prepares, deadline, dispatcher.free_capacity(), cluster)?;
-        let has_flags = cluster.version() >= ProtocolVersion::V14;
-        if has_flags {
-            keys.iter_mut()
-                .zip(prepares.shrinks())
-                .for_each(|(key, shrinks)| key.shrinks = shrinks);
-        }
+        keys.iter_mut().zip(prepares.shrinks()).for_each(|(key, shrinks)| key.shrinks = shrinks);
         if prepares.is_large() {
             keys = prepares.order().map(|at| keys[at]).collect();
         }
@@ -152,15 +147,13 @@ impl OpenCommit {
             first,
             lease: cluster.lease(),
             deadline,
-            extra_timeout: if has_flags { prepares.extra_timeout() } else { Duration::ZERO },
-            takes_locks: !(has_flags && prepares.needs_no_lock()),
-            is_fast: prepares.kind == CommitKind::Fast
-                && !prepares.is_large()
-                && cluster.version() >= ProtocolVersion::V15,
+            extra_timeout: prepares.extra_timeout(),
+            takes_locks: !prepares.needs_no_lock(),
+            is_fast: prepares.kind == CommitKind::Fast && !prepares.is_large(),
             reports_last: prepares.is_large(),
             result: None,
             // A measured retry has another id, so it is not measured again.
-            may_retry: has_flags && id == request && prepares.gains_by_measuring(),
+            may_retry: id == request && prepares.gains_by_measuring(),
             prepares,
         };
         commit.fill_window(now, dispatcher, cluster);
@@ -446,10 +439,8 @@ fn check_commit(
     let has_capacity = prepares.rpc_ids() <= free.rpc_ids
         && prepares.slots() <= free.slots
         && prepares.bytes() <= free.bytes;
-    if !cluster.has_transactions() {
-        Err(Error::NeedsUpgrade { feature: "a transaction" }.into())
-    } else if cluster.version() < ProtocolVersion::V14 && prepares.is_large() {
-        Err(Error::TransactionTooLarge { keys: keys.len(), bytes: prepares.size() }.into())
+    if !cluster.has_hash_seed() {
+        Err(Error::Unavailable { reason: "no coordinator has sent the map yet".to_owned() }.into())
     } else if hashes.windows(2).any(|two| two[0] == two[1]) {
         // Keys of one hash share their locks, so the commit would conflict with itself.
         Err(Error::Crowded.into())

@@ -14,11 +14,6 @@
 //! Say that a write with rpc id 7 is sent to server 1, which crashes. The write becomes uncertain, and
 //! waits until the map names server 2. It goes there with the same lease and id 7, so server 2 returns
 //! the saved result if the write has run. If the deadline comes first, the error says `maybe_applied`.
-//!
-//! # Invariants
-//! 1. No item is sent before the cluster's version is known to allow it. That version never falls.
-//! 2. An operation fails for the version only after a refresh of the map that was sent after the
-//!    operation began. The leader tells the version before it answers.
 
 use std::collections::VecDeque;
 
@@ -39,7 +34,7 @@ use crate::limits::{
     DELAY_PER_WAITER, MAP_REFRESH_TIMEOUT, MAX_BUSY_BACKOFF, MAX_PENDING, MAX_PENDING_BYTES,
     MAX_SPIN_POSITION, MAX_SPINS, MAX_WAIT_RETRIES, backoff, outage_backoff,
 };
-use crate::operations::{AnyOperation, feature_of, result_of};
+use crate::operations::{AnyOperation, result_of};
 use crate::types::Outcome;
 
 /// The parameters of a step, which is an operation that a commit owns instead of a call.
@@ -129,7 +124,6 @@ impl Dispatcher {
             self.slots.get_mut(op).expect("it has just begun").is_interruptible = true;
         }
         match operation.pause() {
-            _ if !cluster.allows(item) => self.await_cluster_version(op, cluster),
             Some(pause) => self.wait(op, Awaited::Time, now + pause),
             None => self.dispatch(now, op, cluster),
         }
@@ -334,32 +328,6 @@ impl Dispatcher {
         }
     }
 
-    /// Makes an operation wait until the leader has reported the cluster version.
-    #[cold]
-    fn await_cluster_version(&mut self, op: OpId, cluster: &mut KnownCluster) {
-        let map = cluster.request_map();
-        self.wait(op, Awaited::ClusterVersion(map), Micros::NEVER);
-    }
-
-    /// Sends or fails an operation that has waited for the cluster's version.
-    fn pass_gate(
-        &mut self,
-        now: Micros,
-        op: OpId,
-        cluster: &mut KnownCluster,
-        calls: &mut OpenCalls,
-    ) {
-        let Some(slot) = self.slots.get(op) else {
-            return;
-        };
-        let item = Item::read(&mut Reader(&slot.item)).expect("this client wrote it");
-        if cluster.allows(&item) {
-            return self.redispatch(now, op, cluster, calls);
-        }
-        let feature = feature_of(item.op);
-        self.complete(op, Err(Error::NeedsUpgrade { feature }), calls);
-    }
-
     /// Rehashes the keys of operations that began before the first map.
     pub(super) fn rehash(&mut self, cluster: &KnownCluster) {
         self.slots.rehash(cluster.routes().hasher());
@@ -383,11 +351,9 @@ impl Dispatcher {
                         self.dispatch(now, op, cluster);
                     }
                 }
-                OperationPhase::Waiting { awaited, .. } if awaited.has_map(number) => match awaited
-                {
-                    Awaited::ClusterVersion(_) => self.pass_gate(now, op, cluster, calls),
-                    _ => self.redispatch(now, op, cluster, calls),
-                },
+                OperationPhase::Waiting { awaited, .. } if awaited.has_map(number) => {
+                    self.redispatch(now, op, cluster, calls);
+                }
                 _ => {}
             }
         }

@@ -7,7 +7,7 @@
 use ramkeep_wire::commit::{Commit, CommitPart};
 use ramkeep_wire::data::{Item, Op};
 use ramkeep_wire::limits::{MAX_ONE_PHASE_BYTES, MAX_ONE_PHASE_KEYS};
-use ramkeep_wire::{Micros, ProtocolVersion, Version};
+use ramkeep_wire::{Micros, Version};
 
 use super::cluster::KnownCluster;
 use super::dispatcher::{Dispatcher, NewStep};
@@ -23,8 +23,7 @@ use crate::types::Outcome;
 pub(super) fn is_possible(prepares: &Prepares, cluster: &KnownCluster) -> bool {
     let routes = cluster.routes();
     let owner = |key: &PlannedKey| routes.owner_of(key.table, &key.key);
-    cluster.version() >= ProtocolVersion::V15
-        && prepares.kind != CommitKind::Locking
+    prepares.kind != CommitKind::Locking
         && (2..=MAX_ONE_PHASE_KEYS).contains(&prepares.keys.len())
         && prepares.size() <= MAX_ONE_PHASE_BYTES
         && owner(&prepares.keys[0])

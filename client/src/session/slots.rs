@@ -69,8 +69,6 @@ pub(super) enum Awaited {
     AnyMap,
     /// The refresh of the map of this number.
     Map(u64),
-    /// The cluster's version, which comes with the refresh of this number.
-    ClusterVersion(u64),
     /// The client lease.
     Lease,
 }
@@ -372,7 +370,7 @@ impl Awaited {
     pub(super) fn has_map(self, number: u64) -> bool {
         match self {
             Self::AnyMap => true,
-            Self::Map(awaited) | Self::ClusterVersion(awaited) => awaited <= number,
+            Self::Map(awaited) => awaited <= number,
             Self::Time | Self::Lease => false,
         }
     }

@@ -28,7 +28,7 @@ use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
-use ramkeep_wire::{Micros, ProtocolVersion, TableId, Version, WallTime};
+use ramkeep_wire::{Micros, TableId, Version, WallTime};
 
 use super::plan::{CommitKind, PlannedKey, Prepares, StoredSize, WrittenVersions};
 use crate::encoded::EncodedOperation;
@@ -184,16 +184,10 @@ impl KeyUse {
 }
 
 impl Attempt {
-    /// Whether a session knows that its cluster has transactions and indexes.
+    /// Whether a session can begin a commit, which needs the hash seed of its first map.
     #[must_use]
     pub fn is_allowed<L: Clone>(session: &ClientSession<L>) -> bool {
-        session.has_transactions()
-    }
-
-    /// The version of a session's cluster, as far as the session knows it.
-    #[must_use]
-    pub fn cluster_version<L: Clone>(session: &ClientSession<L>) -> ProtocolVersion {
-        session.cluster_version()
+        session.has_hash_seed()
     }
 
     /// Begins the first attempt.

@@ -7,8 +7,6 @@
 //! - A write to a lock's key is retried for ten minutes, or until 32,768 later writes of its
 //!   connections have begun. A lock that is granted after that, or after its program has ended,
 //!   stays until it expires.
-//! - Clients of release 0.1.2 wait in a queue of their own. The first waiters of both queues
-//!   compete for the lock.
 
 mod lock;
 mod members;

@@ -72,7 +72,7 @@ impl Table {
     /// interrupted can be repeated.
     ///
     /// # Errors
-    /// For each item, those of [`Table::write`] and [`Error::NeedsUpgrade`], and:
+    /// For each item, those of [`Table::write`], and:
     /// - [`Error::Rejected`]: the key has reached the version already. It has the version in the
     ///   error, or its object was removed.
     /// - [`Error::BelowRemoval`]: the key is absent, and it is not known whether it has reached the

@@ -1,6 +1,5 @@
 //! Making, listing and dropping the indexes of a table.
 
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::indexes::{BY_KEY, Indexes, NESTING, SortedBy, check_index, dotted};
 use ramkeep_wire::limits::MAX_FIELD_DEPTH;
@@ -8,10 +7,7 @@ use ramkeep_wire::limits::MAX_FIELD_DEPTH;
 use super::Table;
 use crate::api::Client;
 use crate::error::Error;
-use crate::runtime::call::{ask, require_transactions};
-
-/// The feature name that [`Error::NeedsUpgrade`] shows for these requests.
-const FEATURE: &str = "an ordered table or an index";
+use crate::runtime::call::ask;
 
 /// An index of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,12 +28,11 @@ impl Client {
     /// ordered from now on; its masters sort it while they serve, and ranges wait for that.
     ///
     /// # Errors
-    /// As [`Client::create_table`], and [`Error::NeedsUpgrade`].
+    /// As [`Client::create_table`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the table may be made, and be ordered or not.
     pub async fn create_ordered_table(&self, name: &str) -> Result<Table, Error> {
-        require_transactions(&self.shards.next(), FEATURE, self.deadline).await?;
         let table = self.create_table(name).await?;
         table.set_index(BY_KEY, Some(SortedBy::Key)).await?;
         Ok(table)
@@ -49,8 +44,8 @@ impl Table {
     /// values are JSON objects by their `field`, and changes together with each object. The masters
     /// build it while they serve, and a `find` waits for that.
     ///
-    /// `b.c` names the field `c` of the object `b`, unless the value has a top-level field `b.c`. An index
-    /// that was made below cluster version 14 has only top-level fields.
+    /// `b.c` names the field `c` of the object `b`, unless the value has a top-level field `b.c`. A stored
+    /// index without [`IndexInfo::is_nested`] has only top-level fields.
     ///
     /// Numbers come first, by their size. Then come strings, `true` and `false`, by the bytes of their
     /// text. A bound matches numbers if it is the text of a number, and always matches texts. Objects
@@ -58,7 +53,7 @@ impl Table {
     ///
     /// # Errors
     /// [`Error::InvalidIndex`], [`Error::LimitReached`], [`Error::Denied`] without the right to
-    /// administer the table, [`Error::NeedsUpgrade`], and those of any request.
+    /// administer the table, and those of any request.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the index may still be made.
@@ -124,28 +119,15 @@ impl Table {
     }
 
     async fn all_indexes(&self) -> Result<Indexes, Error> {
-        match self.ask(Request::Indexes).await {
-            Ok(Answer::Indexes(all)) => Ok(all),
-            Ok(_) => Err(Error::unexpected("the list of indexes")),
-            Err(Error::NeedsUpgrade { .. }) => Ok(Indexes::default()),
-            Err(error) => Err(error),
+        match self.ask(Request::Indexes).await? {
+            Answer::Indexes(all) => Ok(all),
+            _ => Err(Error::unexpected("the list of indexes")),
         }
     }
 
     async fn index_field(&self, name: &str, field: &str, is_numeric: bool) -> Result<(), Error> {
-        let mut by =
+        let by =
             SortedBy::Field { name: field.replacen('.', NESTING, MAX_FIELD_DEPTH - 1), is_numeric };
-        if by.is_nested() {
-            // The leader reports the cluster version before it answers.
-            self.all_indexes().await?;
-            if self.shard.lock_own()?.session.cluster_version() < ProtocolVersion::V14 {
-                tracing::warn!(
-                    field,
-                    "nested fields need cluster version 14, so this index has only top-level fields"
-                );
-                by = by.flat();
-            }
-        }
         self.set_index(name, Some(by)).await
     }
 
@@ -160,7 +142,6 @@ impl Table {
     }
 
     async fn ask(&self, request: Request) -> Result<Answer, Error> {
-        require_transactions(&self.shard, FEATURE, self.deadline).await?;
         ask(&self.shard, request, self.deadline).await
     }
 }

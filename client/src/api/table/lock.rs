@@ -66,7 +66,7 @@ impl Table {
     /// ```
     ///
     /// # Errors
-    /// As [`Table::write`], and [`Error::NeedsUpgrade`]. [`Error::Config`] if `ttl` is below
+    /// As [`Table::write`]. [`Error::Config`] if `ttl` is below
     /// [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`]. A caller that has found the lock taken
     /// outlasts any outage. [`Error::LimitReached`] if the client has [`MAX_LOCKS`](crate::limits::MAX_LOCKS).
     /// If the cluster grants the lock after a timeout, the client releases it.

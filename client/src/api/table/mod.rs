@@ -111,7 +111,7 @@ impl Table {
     /// is when the client asks again: a change by another client after the renewal may show in it.
     ///
     /// # Errors
-    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    /// As [`Table::write`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the renewal may still be applied, at most once.
@@ -198,7 +198,7 @@ impl Table {
     /// if the key had no object.
     ///
     /// # Errors
-    /// As [`Table::write`], and [`Error::NeedsUpgrade`].
+    /// As [`Table::write`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
@@ -215,7 +215,7 @@ impl Table {
     /// [`Reject::absent`], an object that has just expired does not come back for good.
     ///
     /// # Errors
-    /// As [`Table::write_with`], and [`Error::NeedsUpgrade`].
+    /// As [`Table::write_with`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
@@ -319,7 +319,7 @@ impl Table {
     /// So the window of a rate limit begins with its first increment, and always ends.
     ///
     /// # Errors
-    /// As [`Table::increment`], and [`Error::NeedsUpgrade`].
+    /// As [`Table::increment`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.

@@ -74,8 +74,6 @@ impl Table {
     }
 
     fn scan_from(&self, from: ScanPosition) -> Scan {
-        let first = &self.shards.all[0];
-        let has_bounds = first.lock_own().is_ok_and(|state| state.session.has_scan_bounds());
         Scan {
             shards: self.shards.clone(),
             shard: self.shards.next(),
@@ -83,7 +81,7 @@ impl Table {
             deadline: self.deadline,
             ready: VecDeque::new(),
             ready_since: None,
-            lanes: ScanLanes::new(from, has_bounds),
+            lanes: ScanLanes::new(from),
             pages: Vec::new(),
             has_failed: false,
         }

@@ -35,7 +35,6 @@ impl Table {
     ///
     /// # Errors
     /// As [`Table::write`]. [`Error::IsACounter`] if `change` returns a value for a counter.
-    /// [`Error::NeedsUpgrade`] only if the object has a time to live.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
@@ -69,7 +68,7 @@ impl Table {
     }
 }
 
-/// The write that replaces just `old`. It needs an upgraded cluster only to keep a time to live.
+/// The write that replaces just `old`. It keeps the time to live.
 fn swap<'a>(
     table: TableId,
     key: &'a [u8],

@@ -58,8 +58,7 @@ pub struct KeyWatch {
 }
 
 impl Table {
-    /// Follows a key through writes, removals, expiry and eviction. That needs the right to read, and
-    /// cluster version 14.
+    /// Follows a key through writes, removals, expiry and eviction. That needs the right to read.
     ///
     /// ```
     /// # async fn follow(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {

@@ -179,11 +179,9 @@ impl<L: Clone> ClientSession<L> {
 
     /// Sends an item that changes no object, if there is capacity. Its answer is dropped.
     pub(crate) fn send_detached(&mut self, now: Micros, item: &Item<'_>) {
-        if self.cluster.allows(item) {
-            let detached = StepOwner { id: self.calls.next_request(), index: 0 };
-            let deadline = now + DECISION_TIMEOUT;
-            self.dispatcher.begin_query(now, detached, item, deadline, &mut self.cluster);
-        }
+        let detached = StepOwner { id: self.calls.next_request(), index: 0 };
+        let deadline = now + DECISION_TIMEOUT;
+        self.dispatcher.begin_query(now, detached, item, deadline, &mut self.cluster);
     }
 
     /// Registers `waker`, which is woken when the call is over or becomes the poller.

@@ -316,7 +316,7 @@ impl<L: Clone> ClientSession<L> {
         self.calls.take_wakes(empty)
     }
 
-    /// Takes the cluster's version and the map from a session with the same identity, if they are newer.
+    /// Takes the map from a session with the same identity, if that map is newer.
     /// The first call must come before any operation.
     #[cfg(feature = "shell")]
     pub(crate) fn learn_from(&mut self, now: Micros, other: &Self) {

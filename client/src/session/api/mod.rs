@@ -8,7 +8,7 @@ mod driver;
 
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{MappedTable, Tablet};
-use ramkeep_wire::{ClientId, KeyHasher, ProtocolVersion, TableId};
+use ramkeep_wire::{ClientId, KeyHasher, TableId};
 
 use super::calls::OpenCalls;
 use super::cluster::KnownCluster;
@@ -102,20 +102,9 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.routes().hasher()
     }
 
-    /// The cluster's version, as far as this client knows it.
-    pub(crate) fn cluster_version(&self) -> ProtocolVersion {
-        self.cluster.version()
-    }
-
-    /// Whether the cluster is known to have transactions and indexes.
-    pub(crate) fn has_transactions(&self) -> bool {
-        self.cluster.has_transactions()
-    }
-
-    /// Whether the cluster version is known to allow bounds on a scan's page.
-    #[cfg(feature = "shell")]
-    pub(crate) fn has_scan_bounds(&self) -> bool {
-        self.cluster_version() >= ProtocolVersion::V14
+    /// Whether a map has brought the hash seed, without which no commit can begin.
+    pub(crate) fn has_hash_seed(&self) -> bool {
+        self.cluster.has_hash_seed()
     }
 
     /// This client's id; 0 until it has a client lease.

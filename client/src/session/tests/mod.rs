@@ -2,7 +2,6 @@
 
 mod coordinators;
 mod failures;
-mod gate;
 mod operations;
 
 use std::collections::{BTreeMap, BTreeSet};
