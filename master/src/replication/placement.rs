@@ -38,7 +38,7 @@ pub(super) fn place(
     let mut unfit = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
     let segment = map.segments.get_mut(&id).expect("a segment that lacks replicas is in the map");
     // Each try voids the record in flight, so tries of a full backup could keep a slow one from ending.
-    if segment.change.is_some_and(|change| change.recording) {
+    if segment.change.is_some_and(|change| change.stage.is_recording()) {
         unfit.extend(map.backups.last_seen_full());
     }
     while segment.replicas.len() < map.config.replicas {

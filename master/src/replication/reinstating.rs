@@ -28,7 +28,7 @@ use super::segment::ReplicatedSegment;
 
 /// Takes back the backups that a head has replaced, if its record has failed and all of them answer.
 pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId) {
-    let Some(head) = map.segments.get_mut(&id).filter(|head| head.has_record_failed) else {
+    let Some(head) = map.segments.get_mut(&id).filter(|head| head.is_reinstating()) else {
         return;
     };
     planted::hook!(NEVER_REINSTATE => return);
@@ -47,7 +47,7 @@ pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId
 pub(super) fn needs_no_record(head: &ReplicatedSegment, k: usize) -> bool {
     let leaves_none_behind = head.missing_grantors().next().is_none();
     planted::hook!(UNRECORDED_WITHOUT_OLD_SET => let leaves_none_behind = true);
-    head.has_record_failed && leaves_none_behind && head.replicas.len() >= k
+    head.is_reinstating() && leaves_none_behind && head.replicas.len() >= k
 }
 
 /// Abandons the replicas beyond k of a head that has just closed. These are the reinstated ones.

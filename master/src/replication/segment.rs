@@ -10,8 +10,33 @@ use super::replica::Replica;
 pub(super) struct BackupChange {
     /// The epoch that the new set holds; fresh for every attempt.
     pub(super) epoch: ReplicationEpoch,
-    /// The coordinator has been asked to record it.
-    pub(super) recording: bool,
+    pub(super) stage: ChangeStage,
+}
+
+/// How far a [`BackupChange`] has come. The loss of a backup leads from every stage to `Copying`.
+///
+/// ```text
+///  Copying ---> Recording ---fails---> Reinstating ---> RecordingAgain
+///                                           ^                 |
+///                                           +------fails------+
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChangeStage {
+    /// The head is copied to the new set. No record of this epoch was requested.
+    Copying,
+    /// The coordinators have been asked to record the epoch.
+    Recording,
+    /// A record has failed, so the head takes back the replaced backups (`reinstating.rs`).
+    Reinstating,
+    /// The record is requested again. The head still takes back the replaced backups meanwhile.
+    RecordingAgain,
+}
+
+impl ChangeStage {
+    /// Whether a request to record the epoch awaits its answer.
+    pub(super) fn is_recording(self) -> bool {
+        matches!(self, Self::Recording | Self::RecordingAgain)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -21,8 +46,6 @@ pub(super) struct ReplicatedSegment {
     /// The highest epoch ever tried.
     max_epoch: ReplicationEpoch,
     pub(super) change: Option<BackupChange>,
-    /// Whether a record of the change has failed, and no backup was lost since.
-    pub(super) has_record_failed: bool,
     pub(super) replicas: Vec<Replica>,
     /// The complete replicas that were abandoned, until the segment is closed on k others. A
     /// backup that has stopped in order still has it.
@@ -67,6 +90,12 @@ impl ReplicatedSegment {
         self.change.map_or(self.epoch, |change| change.epoch)
     }
 
+    /// Whether a record of the change has failed, and no backup was lost since.
+    pub(super) fn is_reinstating(&self) -> bool {
+        let stage = self.change.map(|change| change.stage);
+        matches!(stage, Some(ChangeStage::Reinstating | ChangeStage::RecordingAgain))
+    }
+
     pub(super) fn backups(&self) -> Vec<ServerId> {
         self.holders().collect()
     }
@@ -92,9 +121,12 @@ impl ReplicatedSegment {
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
         debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
         // Adding to a set that is or may be recorded needs a new epoch.
-        let shrunk = self.change.map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
-        if (shrunk || self.has_record_failed) && !self.closed_everywhere {
-            self.new_attempt();
+        let may_be_recorded = match self.change {
+            None => self.epoch > FIRST_EPOCH,
+            Some(change) => change.stage != ChangeStage::Copying,
+        };
+        if may_be_recorded && !self.closed_everywhere {
+            self.raise_epoch();
         }
         let mut replica = Replica::new(backup);
         replica.was_grantor = self.grantors.contains(&backup);
@@ -166,9 +198,9 @@ impl ReplicatedSegment {
             self.former = former;
         }
         if !self.closed_everywhere {
-            self.new_attempt();
-            // Otherwise a backup that keeps failing would be reinstated before each record ends.
-            self.has_record_failed = false;
+            // This ends reinstating. Otherwise a backup that keeps failing would be taken back
+            // before each record ends.
+            self.new_attempt(ChangeStage::Copying);
         }
         Some(lost)
     }
@@ -182,17 +214,24 @@ impl ReplicatedSegment {
     /// Leaves the first epoch, so that the head's backups are recorded.
     pub(super) fn require_record(&mut self) {
         if self.max_epoch == FIRST_EPOCH {
-            self.new_attempt();
+            self.new_attempt(ChangeStage::Copying);
         }
     }
 
-    fn new_attempt(&mut self) {
+    /// Begins an attempt with a fresh epoch. A head that is reinstating continues to do so.
+    fn raise_epoch(&mut self) {
+        let stage =
+            if self.is_reinstating() { ChangeStage::Reinstating } else { ChangeStage::Copying };
+        self.new_attempt(stage);
+    }
+
+    fn new_attempt(&mut self, stage: ChangeStage) {
         debug_assert!(!self.closed_everywhere, "only an open segment changes its epoch");
         // A backup of a failed attempt may keep a short replica with that attempt's epoch.
         let epoch = ReplicationEpoch(self.max_epoch.0 + 1);
         planted::hook!(REUSE_EPOCH if self.max_epoch > FIRST_EPOCH => let epoch = self.max_epoch);
         self.max_epoch = epoch;
-        self.change = Some(BackupChange { epoch, recording: false });
+        self.change = Some(BackupChange { epoch, stage });
     }
 
     /// Whether `k` backups hold a certified replica and no change is in progress.
@@ -221,10 +260,11 @@ impl ReplicatedSegment {
         let change = self.change.as_mut()?;
         let held = self.replicas.len() >= min
             && self.replicas.iter().all(|r| r.holds(durable, change.epoch));
-        if !held || change.recording {
-            return None;
-        }
-        change.recording = true;
+        change.stage = match change.stage {
+            ChangeStage::Copying if held => ChangeStage::Recording,
+            ChangeStage::Reinstating if held => ChangeStage::RecordingAgain,
+            _ => return None,
+        };
         Some(change.epoch)
     }
 
@@ -232,12 +272,11 @@ impl ReplicatedSegment {
     pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) -> bool {
         // The answer may be for an attempt that has lost a backup since.
         let is_current =
-            self.change.is_some_and(|change| change.epoch == epoch && change.recording);
+            self.change.is_some_and(|change| change.epoch == epoch && change.stage.is_recording());
         if is_current {
             debug_assert!(epoch > self.epoch, "each recorded epoch is higher than the last");
             self.epoch = epoch;
             self.change = None;
-            self.has_record_failed = false;
             // Replicas outside the new set are outdated from now on.
             self.grantors = self.backups();
         }
@@ -251,10 +290,9 @@ impl ReplicatedSegment {
         }
         // If only the answer was lost, the same epoch will do: the coordinators accept a repeat.
         if too_low {
-            self.new_attempt();
+            self.raise_epoch();
         } else if let Some(change) = &mut self.change {
-            change.recording = false;
-            self.has_record_failed = true;
+            change.stage = ChangeStage::Reinstating;
         }
     }
 
