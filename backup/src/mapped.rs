@@ -1,11 +1,11 @@
 //! Frames in a locked, mapped file: in tmpfs they outlive the process, on disk also the machine.
 //!
 //! # Invariants
-//! 1. Only a free frame becomes a [`Spare`], and it is not taken before it is given back.
+//! 1. Only a free frame is lent out as a [`Spare`], and no replica gets the frame until the spare returns.
 //!
 //! # Limits
 //! - On a disk, a backup takes a page fault at its first small write to a page after each sync.
-//!   Writes of 16 KiB or more are system calls, which take none.
+//!   Writes of 2 KiB or more are system calls, which take none ([`Region::write`]).
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -43,10 +43,11 @@ struct MappedFrame {
     region: Option<Region>,
     /// Length of the prefix that is known to be allocated in the file system.
     allocated: usize,
+    /// Whether all its pages were made resident, and were not released or evicted since.
     prepared: bool,
 }
 
-/// A free frame on loan, to be prepared or released without holding up the backup.
+/// A free frame on loan, to be prepared or released without holding the backup's lock.
 #[derive(Debug)]
 pub struct Spare {
     pub(crate) index: u32,
@@ -63,11 +64,11 @@ const PREPARE_STEP: usize = 256 << 10;
 const MAX_GROWTH: usize = 1 << 20;
 
 impl Spare {
-    /// Makes the frame's memory resident, and calls `pause` between steps. If the system has no
-    /// memory, the frame stays unprepared.
+    /// Allocates the frame and makes its pages resident. Calls `pause` before each step. If the file
+    /// system has no space, the frame stays unprepared.
     pub fn prepare(&mut self, pause: impl Fn()) {
-        // The first write to a page would read it. Pages in RAM must stay: discarding them waits
-        // for their write-out, and blocks the workers' page faults meanwhile.
+        // Mapping an evicted page would read its old contents from the disk. Pages in RAM must stay:
+        // discarding them waits for their write-out, and blocks the workers' page faults meanwhile.
         if self.is_evicted {
             self.region.discard(HEADER..self.region.len());
         }
@@ -76,7 +77,7 @@ impl Spare {
     }
 
     /// Gives the frame's memory back to the system. The header stays, because the sequence numbers
-    /// of its torn slots must not be used again.
+    /// of its torn slots must not be used again. In tmpfs, the frame also loses its allocation.
     pub fn release(&mut self) {
         self.region.release(HEADER..self.region.len());
         self.is_allocated &= self.region.is_on_disk();
@@ -133,12 +134,12 @@ impl MappedStore {
         }
     }
 
-    /// Whether the frame is known to be allocated in the file system.
+    /// Whether the whole frame is known to be allocated in the file system.
     pub(crate) fn is_allocated(&self, index: u32) -> bool {
         self.frames[index as usize].allocated == self.geometry.frame_len()
     }
 
-    /// Lends out a free frame.
+    /// Lends out a frame that the caller knows to be free. `None` if the frame is already lent out.
     pub(crate) fn lend_spare(&mut self, index: u32) -> Option<Spare> {
         let is_allocated = self.is_allocated(index);
         let frame = &mut self.frames[index as usize];

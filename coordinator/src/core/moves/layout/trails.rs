@@ -1,11 +1,15 @@
-//! Remembers which masters have given which ranges away, so that none gets them back.
+//! A table's *trail* lists the ranges that balancing has moved off each master, so that no range returns.
 //!
 //! The planner estimates a range by its width. Say that a range holds a list of 40 MiB, and little else.
-//! Whichever master has it is too full, and without this record the range would go to and fro for ever.
+//! Whichever master has it is too full, and without this record the range would move back and forth for ever.
 //!
-//! A table's trail ends when writes have changed an eighth of it, because its ranges may then weigh
-//! something else. A kept table moves because of the others, so its trail also ends when those change. The
-//! planner ends all trails when the servers or an operator's settings change.
+//! A trail ends in these cases:
+//! - The table's size has changed by more than an eighth, so its ranges may have other sizes too. Growth and
+//!   shrinkage add up, as the masters report them. Overwrites that leave the size alone do not count.
+//! - The table is dropped.
+//! - The table is kept together, and the number, size or rate of all kept tables has changed. Such a table
+//!   is placed by what the other kept tables need.
+//! - The planner forgets all trails, because the servers or an operator's settings have changed.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +19,20 @@ use ramkeep_wire::{ServerId, TableId};
 use crate::core::moves::load::HOT_RATE;
 use crate::core::moves::sizes::TableSize;
 
-/// A trail ends when writes have changed `1 / CHANGE_DIVISOR` of its table.
+/// A change of size ends a trail if it exceeds `1 / CHANGE_DIVISOR` of the size.
 const CHANGE_DIVISOR: u64 = 8;
 
 #[derive(Debug, Default)]
 struct Trail {
-    /// The table's [`TableSize::written`] at its first move.
+    /// The table's [`TableSize::written`] when the trail began: the sum of its changes of size.
     written: u64,
+    /// The ranges that each master has given away.
     given: BTreeMap<ServerId, Vec<TabletGrant>>,
-    /// Whether a range has moved for its load. Equal widths would undo that.
+    /// Whether a range has moved for its load. Giving all masters equal widths would undo that move.
     has_hot_range: bool,
 }
 
-/// All kept tables together.
+/// The totals of all tables that are kept together: their number, bytes and operations per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::core::moves) struct KeptBurden {
     tables: usize,
@@ -42,7 +47,7 @@ impl KeptBurden {
         self.rate = self.rate.saturating_add(rate);
     }
 
-    /// A rate wavers, so only a large change of it counts.
+    /// A rate fluctuates, so it must double or halve, and change by more than half of [`HOT_RATE`].
     fn differs_from(self, other: Self) -> bool {
         self.tables != other.tables
             || self.bytes.abs_diff(other.bytes) > other.bytes / CHANGE_DIVISOR
@@ -54,7 +59,7 @@ impl KeptBurden {
 #[derive(Debug, Default)]
 pub(in crate::core::moves) struct Trails {
     by_table: BTreeMap<TableId, Trail>,
-    /// The kept tables when their trails began.
+    /// The totals of the kept tables when their trails were last ended.
     kept: KeptBurden,
 }
 
@@ -85,7 +90,7 @@ impl Trails {
         trail.has_hot_range |= is_hot;
     }
 
-    /// Ends the trails of tables that are gone or have changed.
+    /// Ends the trails of tables that are dropped, or whose size has changed enough.
     pub(in crate::core::moves) fn expire<'a>(
         &mut self,
         size_of: impl Fn(TableId) -> Option<&'a TableSize>,
@@ -97,7 +102,7 @@ impl Trails {
         });
     }
 
-    /// Whether a part of `range` would return to this master.
+    /// Whether a part of `range` would return to a master that has given that part away.
     pub(in crate::core::moves) fn bars(&self, to: ServerId, range: &TabletGrant) -> bool {
         planted::hook!(RANGES_RETURN => return false);
         let given = self.by_table.get(&range.table).and_then(|trail| trail.given.get(&to));
