@@ -1,11 +1,12 @@
 //! Sizes and durations as people write them: `64MiB`, `200ms`.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
 use ramkeep_monitor::figures::size_text;
-use ramkeep_wire::limits::{MIN_SEGMENT_SIZE, SEGMENT_SIZE};
+use ramkeep_wire::limits::{MAX_VALUE, MIN_SEGMENT_SIZE, SEGMENT_SIZE};
 
 /// The longest time to live: 100 years. Masters would shorten one that overflows their clock.
 const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
@@ -17,6 +18,17 @@ pub fn segment_size(text: &str) -> Result<u32, String> {
     match u32::try_from(size) {
         Ok(size) if possible.contains(&size.into()) && size.is_power_of_two() => Ok(size),
         _ => Err("a segment has 2MiB, 4MiB or 8MiB".to_owned()),
+    }
+}
+
+/// Parses the sizes of values, for clap: `N`, or `MIN..MAX` with both included.
+pub fn value_sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
+    let (min, max) = text.split_once("..").unwrap_or((text, text));
+    let limit = Size(MAX_VALUE as u64);
+    match (min.parse::<Size>()?, max.parse::<Size>()?) {
+        (min, max) if min > max => Err("write the smaller size first".to_owned()),
+        (_, max) if max > limit => Err(format!("a value has at most {limit}")),
+        (min, max) => Ok(min.0 as usize..=max.0 as usize),
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use ramkeep_client::PollMode;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Size, units};
-use ramkeep_wire::limits::MAX_VALUE;
 
 use crate::mix::{BenchOp, OperationMix};
 use crate::workload::Workload;
@@ -33,7 +32,7 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, default_value_t = 100_000, value_parser = key_count)]
     keys: u64,
     /// Bytes of each value: N, or MIN..MAX for sizes that are equally likely
-    #[arg(long, default_value = "100", value_parser = sizes)]
+    #[arg(long, default_value = "100", value_parser = units::value_sizes)]
     value_size: RangeInclusive<usize>,
     /// The share of operations that write, as 0.2 or 20% [default: that of the workload]
     #[arg(long, value_name = "SHARE", value_parser = share)]
@@ -200,16 +199,6 @@ fn share(text: &str) -> Result<f64, String> {
     };
     let share = share.ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| "a share lies between 0 and 1, or between 0% and 100%".to_owned())
-}
-
-fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
-    let (min, max) = text.split_once("..").unwrap_or((text, text));
-    let limit = Size(MAX_VALUE as u64);
-    match (min.parse::<Size>()?, max.parse::<Size>()?) {
-        (min, max) if min > max => Err("write the smaller size first".to_owned()),
-        (_, max) if max > limit => Err(format!("a value has at most {limit}")),
-        (min, max) => Ok(min.0 as usize..=max.0 as usize),
-    }
 }
 
 #[cfg(test)]

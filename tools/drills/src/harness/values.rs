@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use paxos::rng::SplitMix;
 use ramkeep_client::TableId;
-use ramkeep_wire::limits::MAX_VALUE;
+use ramkeep_command_runtime::units;
 
 /// Shortest value.
 pub(crate) const MIN_VALUE: usize = 20;
@@ -43,16 +43,13 @@ pub(crate) fn sequence_of(table: TableId, number: u64, found: &[u8]) -> Option<u
     (found == value(table, number, sequence, found.len())).then_some(sequence)
 }
 
-/// `N` or `MIN..MAX`, both inclusive.
+/// Parses the sizes of values, for clap. Each value needs room for its header.
 pub(crate) fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
-    let (min, max) = text.split_once("..").unwrap_or((text, text));
-    let parse = |text: &str| text.trim().parse::<usize>().ok();
-    match (parse(min), parse(max)) {
-        (Some(min), Some(max)) if MIN_VALUE <= min && min <= max && max <= MAX_VALUE => {
-            Ok(min..=max)
-        }
-        _ => Err(format!("write N or MIN..MAX, from {MIN_VALUE} bytes up")),
+    let sizes = units::value_sizes(text)?;
+    if *sizes.start() < MIN_VALUE {
+        return Err(format!("write N or MIN..MAX, from {MIN_VALUE} bytes up"));
     }
+    Ok(sizes)
 }
 
 /// A random length with a log-uniform distribution.
