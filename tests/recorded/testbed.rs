@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
 use ramkeep_cluster::{Binary, Up};
@@ -77,7 +77,7 @@ impl Testbed {
     /// `unix:server-2.socket`.
     pub(crate) fn start(&mut self, name: &str, flags: &str) {
         self.spawn(name, flags);
-        self.processes[name].line().unwrap();
+        self.processes[name].announcement().unwrap();
     }
 
     /// As [`Self::start`], but does not wait. A server is not ready until it has joined a cluster.
@@ -97,7 +97,12 @@ impl Testbed {
             _ => command.args(["--id", id]),
         };
         command.args(flags.split_whitespace());
-        let process = Supervised::start(&mut command).unwrap();
+        self.supervise(name, &mut command);
+    }
+
+    /// Starts a process that is killed with the testbed, whose directory is removed then anyway.
+    fn supervise(&mut self, name: &str, command: &mut Command) {
+        let process = Supervised::start(command).unwrap().killed_on_drop();
         self.processes.insert(name.to_owned(), process);
     }
 
@@ -106,10 +111,8 @@ impl Testbed {
         let mut command = self.binary.command();
         command.args(["resp", "--listen", "127.0.0.1:0", "--deadline", "60s"]);
         command.args(["--coordinators", &self.coordinators]);
-        let process = Supervised::start(&mut command).unwrap();
-        let announcement: Value = process.line().unwrap().parse().unwrap();
-        self.processes.insert("front".to_owned(), process);
-        client::connect(announcement["address"].as_str().unwrap())
+        self.supervise("front", &mut command);
+        client::connect(&self.processes["front"].announcement().unwrap().address)
     }
 
     pub(crate) fn kill(&mut self, name: &str) {
@@ -127,7 +130,7 @@ impl Testbed {
 
     pub(crate) fn await_exits(&mut self) {
         for (_, mut process) in std::mem::take(&mut self.processes) {
-            process.child.wait().unwrap();
+            process.wait().unwrap();
         }
     }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use ramkeep_client::blocking::BlockingClient;
 pub(crate) use ramkeep_cluster::blocking::is_gone;
 use ramkeep_cluster::blocking::{self, Supervised, WAIT_TIMEOUT, eventually, relay_log};
-use ramkeep_cluster::{Binary, Up};
+use ramkeep_cluster::{Announcement, Binary, Up};
 use ramkeep_rpc::{Identity, Link, PollMode};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Party, PeerId, ServerId};
@@ -85,7 +85,7 @@ impl CommandOutput {
     }
 }
 
-/// A process of a cluster, as `up` announced it.
+/// A process's [`Announcement`], in the types that tests compare and signal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) role: String,
@@ -94,16 +94,13 @@ pub(crate) struct Member {
     pub(crate) address: String,
 }
 
-impl Member {
-    pub(crate) fn read(event: &Value) -> Self {
-        Self {
-            role: event["role"].as_str().unwrap().to_owned(),
-            id: event["id"].as_u64().unwrap(),
-            pid: event["pid"].as_i64().unwrap().try_into().unwrap(),
-            address: event["address"].as_str().unwrap().to_owned(),
-        }
+impl From<Announcement> for Member {
+    fn from(Announcement { role, id, pid, address, .. }: Announcement) -> Self {
+        Self { role: role.name().to_owned(), id, pid: pid.cast_signed(), address }
     }
+}
 
+impl Member {
     /// The process's name in envelopes.
     pub(crate) fn party(&self) -> Party {
         match self.role.as_str() {
@@ -169,7 +166,7 @@ impl Cluster {
         let flags = [&["--memory", &memory], flags].concat();
         let up = Up::start_logging(&binary(), &flags, log).unwrap();
         Self {
-            members: up.members.iter().map(|member| Member::read(&member.json())).collect(),
+            members: up.members.iter().map(|member| Member::from(member.clone())).collect(),
             coordinators: up.coordinators.join(","),
             addresses: up.coordinators.clone(),
             up,
@@ -278,18 +275,13 @@ impl Apart {
 
     /// Starts a process that logs to `log`.
     pub(crate) fn start_logging(arguments: &[&str], log: Stdio) -> Self {
-        let mut command = ramkeep();
-        command.args(arguments).arg("--json");
-        let process = Supervised::start_logging(&mut command, log).unwrap();
-        let member = Member::read(&process.line().unwrap().parse().unwrap());
-        Self { process, member }
+        Self::launch(ramkeep().args(arguments).arg("--json"), log)
     }
-}
 
-impl Drop for Apart {
-    fn drop(&mut self) {
-        drop(self.process.child.kill());
-        drop(self.process.child.wait());
+    /// Starts any command that announces a process in JSON, such as one within a shell or a cgroup.
+    pub(crate) fn launch(command: &mut Command, log: Stdio) -> Self {
+        let process = Supervised::start_logging(command, log).unwrap().killed_on_drop();
+        Self { member: process.announcement().unwrap().into(), process }
     }
 }
 

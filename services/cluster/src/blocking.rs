@@ -8,7 +8,7 @@
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -83,6 +83,8 @@ pub struct Supervised {
     pub child: Child,
     /// The lock lets threads share a process.
     lines: Mutex<Receiver<String>>,
+    /// The signal that ends the process when this is dropped.
+    signal_on_drop: Signal,
 }
 
 impl Supervised {
@@ -101,7 +103,15 @@ impl Supervised {
         // A read of a pipe has no timeout, but a channel has (invariant 2).
         let (sender, lines) = channel();
         std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
-        Ok(Self { child, lines: Mutex::new(lines) })
+        Ok(Self { child, lines: Mutex::new(lines), signal_on_drop: Signal::TERM })
+    }
+
+    /// Lets a drop kill the process instead of asking it to stop. An orderly stop of a server takes
+    /// a second, which is wasted if its directory is removed afterwards.
+    #[must_use]
+    pub fn killed_on_drop(mut self) -> Self {
+        self.signal_on_drop = Signal::KILL;
+        self
     }
 
     pub fn pid(&self) -> u32 {
@@ -115,6 +125,13 @@ impl Supervised {
             std::thread::sleep(LOG_FLUSH_DELAY);
             ClusterError::new("a process has ended or hangs; see its output above")
         })
+    }
+
+    /// Waits for the line by which a process with `--json` says that it is running.
+    pub fn announcement(&self) -> Result<Announcement, ClusterError> {
+        let line = self.line()?;
+        let announcement = Announcement::parse(&line);
+        announcement.ok_or_else(|| ClusterError::new(format!("expected an announcement: {line}")))
     }
 
     /// Reads the output of `ramkeep up --json` until the cluster is ready. Returns the cluster's
@@ -134,7 +151,12 @@ impl Supervised {
     /// Sends a signal to the running process, and waits until the process has ended.
     pub fn end(&mut self, signal: Signal) -> Result<(), ClusterError> {
         kill_process(Pid::from_child(&self.child), signal).map_err(ClusterError::new)?;
-        eventually("the end of a process", || self.child.try_wait().ok()?).map(drop)
+        self.wait().map(drop)
+    }
+
+    /// Waits until the process has ended.
+    pub fn wait(&mut self) -> Result<ExitStatus, ClusterError> {
+        eventually("the end of a process", || self.child.try_wait().ok()?)
     }
 }
 
@@ -142,7 +164,7 @@ impl Drop for Supervised {
     fn drop(&mut self) {
         // The pid of a process that was waited for may belong to another process by now.
         if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = self.end(Signal::TERM).or_else(|_| self.end(Signal::KILL));
+            let _ = self.end(self.signal_on_drop).or_else(|_| self.end(Signal::KILL));
             let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         }
     }

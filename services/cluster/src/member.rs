@@ -48,6 +48,17 @@ pub struct Planned {
 }
 
 impl Planned {
+    /// A process of this program with JSON output, such as a `server`. It has no directory yet.
+    pub fn new(subcommand: &str) -> Self {
+        Self {
+            program: None,
+            arguments: vec![subcommand.into(), "--json".into()],
+            directory: PathBuf::new(),
+            namespace: None,
+            longest_seal: Duration::ZERO,
+        }
+    }
+
     /// The command that starts the process as a child of this one.
     pub fn command(&self) -> Result<Command, ClusterError> {
         let mut command = command(self.program.as_deref())?;
@@ -93,7 +104,7 @@ pub struct ChildProcess {
 
 impl ChildProcess {
     /// Starts a process as planned, and waits until the child announces itself.
-    pub(crate) async fn start(planned: Planned) -> Result<Self, ClusterError> {
+    pub async fn start(planned: Planned) -> Result<Self, ClusterError> {
         let mut command = planned.command()?;
         let spawned = match &planned.namespace {
             Some(namespace) => namespace.within(|| command.spawn())?,

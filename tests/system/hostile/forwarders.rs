@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::Supervised;
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::{CommandOutput, await_that, ramkeep};
@@ -41,8 +41,8 @@ impl Home {
     fn start(&self, line: &str) -> (Supervised, [String; 2]) {
         let mut command = self.command(&format!("{line} --listen=127.0.0.1:0 --http=127.0.0.1:0"));
         let process = Supervised::start(&mut command).unwrap();
-        let announced: Value = process.line().unwrap().parse().unwrap();
-        (process, ["address", "http"].map(|name| announced[name].as_str().unwrap().to_owned()))
+        let Announcement { address, http, .. } = process.announcement().unwrap();
+        (process, [address, http.unwrap().to_string()])
     }
 }
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 use ramkeep_backup::layout::Geometry;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
 use ramkeep_cluster::Binary;
-use ramkeep_cluster::blocking::Supervised;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_VALUE};
 use ramkeep_wire::ram::{FramesPlace, ServerRam, coordinator_bound};
@@ -61,8 +60,7 @@ fn member_command(binary: &Binary, line: &str, directory: &Path) -> Command {
 }
 
 fn start_member(command: &mut Command) -> Apart {
-    let process = Supervised::start(command).unwrap();
-    Apart { member: Member::read(&process.line().unwrap().parse().unwrap()), process }
+    Apart::launch(command, Stdio::piped())
 }
 
 impl LimitedCluster {

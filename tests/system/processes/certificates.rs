@@ -4,26 +4,20 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use ramkeep_cluster::blocking::Supervised;
 use ramkeep_rpc::tls::names;
 use ramkeep_wire::Role;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, PKCS_ED25519};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{CommandOutput, Member, await_that, ramkeep};
+use crate::harness::{Apart, CommandOutput, await_that};
+use crate::support::shell_in;
 
 const COORDINATOR: &str =
     "coordinator --new-cluster --replicas 0 --suspect-after 1m --data journal";
 
 /// A directory in which shell lines run.
 struct Office(TempDir);
-
-/// A process that ends with its test.
-struct Listener {
-    _process: Supervised,
-    address: String,
-}
 
 impl Office {
     fn new(script: &str) -> Self {
@@ -33,12 +27,7 @@ impl Office {
     }
 
     fn shell(&self, script: &str) -> Command {
-        let mut shell = Command::new("sh");
-        let script = format!("umask 077; ramkeep() {{ \"$R\" \"$@\"; }}; {script}");
-        shell.args(["-ec", &script]).current_dir(&self.0).env_clear();
-        shell.env("PATH", std::env::var("PATH").unwrap());
-        shell.env("R", ramkeep().get_program());
-        shell
+        shell_in(self.0.path(), &format!("umask 077; ramkeep() {{ \"$R\" \"$@\"; }}; {script}"))
     }
 
     fn run(&self, script: &str) -> CommandOutput {
@@ -56,18 +45,14 @@ impl Office {
     }
 
     /// Starts a process with the certificate in `name`. It logs to `name.log`.
-    fn start(&self, line: &str, name: &str) -> Listener {
+    fn start(&self, line: &str, name: &str) -> Apart {
         let log = File::create(self.0.path().join(format!("{name}.log"))).unwrap();
         let line = format!("exec $R {line} --json --listen 127.0.0.1:0 --certificate {name}");
-        let process = Supervised::start_logging(&mut self.shell(&line), log.into()).unwrap();
-        Listener {
-            address: Member::read(&process.line().unwrap().parse().unwrap()).address,
-            _process: process,
-        }
+        Apart::launch(&mut self.shell(&line), log.into())
     }
 
-    fn start_server(&self, coordinator: &Listener, name: &str) -> Listener {
-        let at = &coordinator.address;
+    fn start_server(&self, coordinator: &Apart, name: &str) -> Apart {
+        let at = &coordinator.member.address;
         let flags = "--poll never --memory 64MiB --data frames";
         self.start(&format!("server {flags} --coordinators {at}"), name)
     }
@@ -76,8 +61,8 @@ impl Office {
         await_that(words, || self.read(&format!("{name}.log")).contains(words));
     }
 
-    fn status(&self, coordinator: &Listener, flags: &str) -> CommandOutput {
-        let at = &coordinator.address;
+    fn status(&self, coordinator: &Apart, flags: &str) -> CommandOutput {
+        let at = &coordinator.member.address;
         self.run(&format!("ramkeep status --coordinators {at} {flags}"))
     }
 
@@ -189,7 +174,7 @@ fn the_documented_renewal_keeps_the_key_and_needs_no_restart() {
 fn a_renewed_certificate_is_used_by_the_first_new_connection() {
     let office = Office::new(CLUSTER);
     let coordinator = office.start(COORDINATOR, "c1");
-    let at = &coordinator.address;
+    let at = &coordinator.member.address;
     for _ in 0..3 {
         // A copy may keep the time at which the old file was written.
         let shown = office.must(&format!(

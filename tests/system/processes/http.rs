@@ -8,12 +8,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ramkeep_client::Client;
+use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::Supervised;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{CommandOutput, await_that, ramkeep, run, send, spawn, suspend};
+use crate::harness::{CommandOutput, await_that, ramkeep, run, send, suspend};
 use crate::ports::reserved_address;
 use crate::support::exit_status;
 
@@ -36,11 +37,9 @@ impl Shown {
         command.args(line.split(' ')).env("RAMKEEP_DATA", data.path().join("d"));
         // The port must stay the same when the process replaces itself.
         command.args(["--json", "--listen=127.0.0.1:0", "--http", &reserved_address().to_string()]);
-        let process = Supervised::start(&mut command).unwrap();
-        let event: Value = process.line().unwrap().parse().unwrap();
-        let [address, http] =
-            ["address", "http"].map(|name| event[name].as_str().unwrap().to_owned());
-        Self { process, address, http, data }
+        let process = Supervised::start(&mut command).unwrap().killed_on_drop();
+        let Announcement { address, http, .. } = process.announcement().unwrap();
+        Self { process, address, http: http.unwrap().to_string(), data }
     }
 
     fn server(&self) -> Self {
@@ -69,13 +68,6 @@ impl Shown {
 
     fn await_ready(&self) {
         await_that("it is ready", || self.get("/readyz").0 == 200);
-    }
-}
-
-impl Drop for Shown {
-    fn drop(&mut self) {
-        drop(self.process.child.kill());
-        drop(self.process.child.wait());
     }
 }
 
@@ -264,7 +256,7 @@ fn pages_only_read_and_answer_no_foreign_host() {
 
 /// Debian's Prometheus, which scrapes every second.
 struct Prometheus {
-    child: std::process::Child,
+    _process: Supervised,
     url: String,
 }
 
@@ -276,8 +268,9 @@ impl Prometheus {
         let mut command = Command::new("prometheus");
         command.current_dir(folder);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);
-        let child = spawn(command.arg(format!("--web.listen-address={address}")));
-        Self { child, url: format!("http://{address}") }
+        command.arg(format!("--web.listen-address={address}"));
+        let process = Supervised::start(&mut command).unwrap().killed_on_drop();
+        Self { _process: process, url: format!("http://{address}") }
     }
 
     fn query(&self, expression: &str) -> CommandOutput {
@@ -289,13 +282,6 @@ impl Prometheus {
         await_that(expression, || {
             self.query(expression).stdout().contains(&format!("=> {value} @"))
         });
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
     }
 }
 
@@ -374,8 +360,8 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
     let job = job.replace("10.77.0.1:7180, 10.77.0.1:7190", &shown.http);
     cert("resp front1 --hosts db.example.com");
     let front = encrypting_front(&at("front1"), &shown.address);
-    let announced: Value = front.line().unwrap().parse().unwrap();
-    let job = job.replace("10.77.0.5:7170", announced["http"].as_str().unwrap());
+    let http = front.announcement().unwrap().http.unwrap();
+    let job = job.replace("10.77.0.5:7170", &http.to_string());
     let prometheus = Prometheus::start(folder.path(), &job);
     let newest = ramkeep_wire::ProtocolVersion::NEWEST.0;
     prometheus.await_value("ramkeep_cluster_version", newest.into());

@@ -27,7 +27,7 @@ fn command(cluster: &Cluster, data: &Path, instances: u32) -> std::process::Comm
 }
 
 fn announced(parent: &Supervised) -> Member {
-    Member::read(&parent.line().unwrap().parse().unwrap())
+    parent.announcement().unwrap().into()
 }
 
 fn start(mut command: std::process::Command, instances: u32) -> (Supervised, Vec<Member>) {

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ramkeep_client::Client;
+use ramkeep_cluster::Announcement;
 use ramkeep_rpc::{Identity, Link, clock, poll_until};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, ResponseItem, Status};
@@ -111,7 +112,7 @@ async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_anoth
 
     let event = cluster.next_event();
     assert_eq!(event["event"], "process");
-    let new = Member::read(&event);
+    let new = Member::from(Announcement::parse(&event.to_string()).unwrap());
     assert_eq!(new.pid, sleeper.pid, "the same process");
     assert!(new.id > sleeper.id, "and another server");
     await_that("the new server is in service", || {

@@ -44,14 +44,9 @@ fn contained(arguments: &str) -> Command {
     command
 }
 
-/// A container that is killed with its test. `unshare` ignores SIGTERM.
-struct Container(Supervised);
-
-impl Drop for Container {
-    fn drop(&mut self) {
-        drop(self.0.child.kill());
-        drop(self.0.child.wait());
-    }
+/// Starts a container that is killed with its test, because `unshare` ignores SIGTERM.
+fn start_container(command: &mut Command) -> Supervised {
+    Supervised::start(command).unwrap().killed_on_drop()
 }
 
 #[test]
@@ -61,18 +56,18 @@ fn clients_and_servers_in_pid_namespaces_reach_each_other() {
         shell("mount -t tmpfs none /mnt");
         let start = |arguments: &str| {
             let mut command = contained(arguments);
-            Container(Supervised::start(command.env("TMPDIR", "/mnt")).unwrap())
+            start_container(command.env("TMPDIR", "/mnt"))
         };
         let up = start(
             "up --json --port 0 --memory 32MiB --coordinators 1 --servers 2 --replicas 1 \
              --suspect-after 5s",
         );
-        let coordinator = up.0.until_ready().unwrap().1.remove(0);
+        let coordinator = up.until_ready().unwrap().1.remove(0);
         let cluster = format!("--coordinators {coordinator}");
         let server = start(&format!(
             "server --json --listen 127.0.0.1:0 --memory 32MiB --data $TMPDIR/s {cluster}"
         ));
-        assert!(server.0.line().unwrap().contains(r#""id":3"#));
+        assert!(server.line().unwrap().contains(r#""id":3"#));
         let run =
             |line: &str| CommandOutput(contained(&format!("{line} {cluster}")).output().unwrap());
         run("table create t --json").json();
@@ -115,8 +110,8 @@ fn a_large_server_runs_on_a_small_tmpfs_and_names_a_full_one() {
             command.args(["--coordinators", &cluster.coordinators]);
             command
         };
-        let first = Container(Supervised::start(&mut server("/dev/shm/a")).unwrap());
-        assert!(first.0.line().unwrap().contains(r#""id":2"#));
+        let first = start_container(&mut server("/dev/shm/a"));
+        assert!(first.line().unwrap().contains(r#""id":2"#));
         drop(first);
 
         shell("! cat /dev/zero >/dev/shm/filler 2>/dev/null");
@@ -124,8 +119,8 @@ fn a_large_server_runs_on_a_small_tmpfs_and_names_a_full_one() {
         refused.assert_failed(5, "No space left on device");
         assert_eq!(fs::read_dir("/dev/shm/b").unwrap().count(), 0);
 
-        let again = Container(Supervised::start(&mut server("/dev/shm/a")).unwrap());
-        assert!(again.0.line().unwrap().contains(r#""id":3"#));
+        let again = start_container(&mut server("/dev/shm/a"));
+        assert!(again.line().unwrap().contains(r#""id":3"#));
         shell("! cat /dev/zero >>/dev/shm/filler 2>/dev/null");
         cluster.json(&["table", "create", "t"]);
         let value = "v".repeat(100_000);

@@ -8,7 +8,6 @@ use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
-use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT};
 use ramkeep_command_runtime::panics::PLANTED_PANIC;
 use rustix::process::Signal;
@@ -52,7 +51,7 @@ impl DoomedProcess {
 
     /// Waits until the process has announced its address.
     fn address(&self) -> String {
-        Announcement::parse(&self.process.line().unwrap()).unwrap().address
+        self.process.announcement().unwrap().address
     }
 
     fn assert_aborts(mut self) {

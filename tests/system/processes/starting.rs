@@ -9,7 +9,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{CommandOutput, Member, await_that, ramkeep, run, send};
+use crate::harness::{CommandOutput, await_that, run, send};
+use crate::support::shell_in;
 
 const UP: &str = "up --json --coordinators 1 --poll never";
 const ALONE: &str = "--servers 1 --replicas 0 --memory 64MiB";
@@ -25,10 +26,7 @@ impl Workshop {
     }
 
     fn shell(&self, line: &str) -> Command {
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", line]).current_dir(&self.0).env_clear();
-        shell.env("PATH", std::env::var("PATH").unwrap()).env("R", ramkeep().get_program());
-        shell
+        shell_in(self.0.path(), line)
     }
 
     fn run(&self, line: &str) -> CommandOutput {
@@ -48,7 +46,7 @@ impl Workshop {
 }
 
 fn address(process: &Supervised) -> String {
-    Member::read(&process.line().unwrap().parse().unwrap()).address
+    process.announcement().unwrap().address
 }
 
 /// The value, source and origin in the last row of `config show` with this name.

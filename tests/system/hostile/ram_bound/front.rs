@@ -1,16 +1,15 @@
 //! A front whose cgroup allows just its bound of RAM is short of CPU, while thousands of clients read large values.
 
 use std::io::{self, BufRead, Read};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
-use ramkeep_cluster::blocking::Supervised;
 use rustix::thread::{CpuSet, Pid, sched_getcpu, sched_setaffinity};
 
 use super::MIB;
-use crate::harness::{Apart, Cluster, Member, await_that, ramkeep};
+use crate::harness::{Apart, Cluster, await_that, ramkeep};
 use crate::hostile::cgroup::Cgroup;
 use crate::redis::support::{Connection, connect, encode, info};
 
@@ -50,9 +49,8 @@ impl StarvedFront {
             &cluster.coordinators,
         ]);
         let cgroup = Cgroup::new(BOUND);
-        let process = Supervised::start(&mut cgroup.run(&command)).unwrap();
-        let member = Member::read(&process.line().unwrap().parse().unwrap());
-        Self { front: Apart { process, member }, cgroup, _cluster: cluster }
+        let front = Apart::launch(&mut cgroup.run(&command), Stdio::piped());
+        Self { front, cgroup, _cluster: cluster }
     }
 
     fn connect(&self) -> Connection {

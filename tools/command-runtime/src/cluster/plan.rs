@@ -10,8 +10,7 @@
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use paxos::limits::GROUP_SIZES;
 use ramkeep_backup::shell;
@@ -206,13 +205,7 @@ fn planned(
         Role::Operator => "resp",
         _ => "server",
     };
-    let mut process = Planned {
-        program: None,
-        arguments: vec![command.into(), "--json".into()],
-        directory: PathBuf::new(),
-        namespace,
-        longest_seal: Duration::ZERO,
-    };
+    let mut process = Planned { namespace, ..Planned::new(command) };
     let credentials = credentials(args, role, name, root)?;
     if role != Role::Operator {
         process.directory = root.directory(name)?;

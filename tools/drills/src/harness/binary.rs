@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use humantime::format_duration;
 use ramkeep_cluster::{ClusterError, command};
 use ramkeep_command_runtime::Failure;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
+use crate::harness::workload::ClusterAccess;
 
 /// Timeout for the `--version` probe of a binary.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -84,14 +83,7 @@ impl DrillBinary {
         arguments: &[&str],
     ) -> Result<Command, Failure> {
         let mut command = command(self.path())?;
-        command
-            .args(arguments)
-            .args(["--json", "--coordinators", &access.addresses.join(",")])
-            .arg(format!("--deadline={}", format_duration(RECOVERY_DEADLINE)))
-            .stderr(Stdio::piped());
-        if let Some(certificate) = &access.credentials.certificate {
-            command.arg("--certificate").arg(certificate);
-        }
+        command.args(arguments).arg("--json").args(access.flags()).stderr(Stdio::piped());
         Ok(command)
     }
 

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use ramkeep_cluster::ChildProcess;
 use ramkeep_command_runtime::Failure;
 
 use crate::harness::background::Background;
@@ -16,7 +17,7 @@ use crate::harness::bank::Bank;
 use crate::harness::bank::hashes::{ALL_FIELDS, HashAccounts, found_by_check};
 use crate::harness::bank::journal::{BankPlan, EntryOutcome};
 use crate::harness::bank::native::{ACCOUNTS, NativeAccounts, TALLIES};
-use crate::harness::front::DrillFront;
+use crate::harness::front::start_front;
 use crate::harness::report::{Report, facts};
 use crate::harness::workload::{AllowedLoss, ClusterAccess};
 
@@ -29,7 +30,7 @@ const COUNTERS: u64 = 200;
 
 /// The workload.
 pub(super) struct AccountLoad {
-    front: DrillFront,
+    front: ChildProcess,
     are_fast: bool,
     native: BankPlan,
     hashes: BankPlan,
@@ -57,14 +58,14 @@ impl AccountLoad {
             client.keep_together(table, seed % 5 < 3).await?;
             client.create_table(table).await?;
         }
-        let front = DrillFront::start(access, are_fast).await?;
+        let front = start_front(access, are_fast).await?;
         let native = plan(COUNTERS, 1, seed);
         let hashes = plan(ALL_FIELDS, 2, !seed);
         NativeAccounts::open(client, native).await?.fill().await?;
         HashAccounts::fill(&front, hashes).await?;
         let running = Vec::from_iter((0..2 * TASKS).map(|task| {
             let access = access.clone();
-            let address = front.address().to_owned();
+            let address = front.address();
             Background::start(move |stop| async move {
                 let plan = if task < TASKS { native } else { hashes };
                 let bank = if task < TASKS {
@@ -86,7 +87,7 @@ impl AccountLoad {
         for mut task in self.running.drain(..) {
             self.journals.push(task.finish().await?);
         }
-        self.front.kill().await
+        Ok(self.front.kill().await?)
     }
 
     /// Audits all accounts, and adds the results to the report.
@@ -101,7 +102,7 @@ impl AccountLoad {
         let counters =
             NativeAccounts::open(access.connect_for_recovery().await?, self.native).await?;
         let native = self.native.audit(native, &counters.balances(TASKS).await?, &may);
-        let contents = HashAccounts::contents(&DrillFront::start(access, false).await?).await?;
+        let contents = HashAccounts::contents(&start_front(access, false).await?).await?;
         let hashes = self.hashes.audit(hashes, &contents.balances, &may);
         let damaged = contents.damaged.max(found_by_check(access).await?);
         report.add(facts! {

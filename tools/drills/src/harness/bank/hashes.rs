@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ramkeep_cluster::ChildProcess;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::Failure;
 use ramkeep_resp::client::RedisClient;
@@ -11,7 +12,6 @@ use tokio::net::TcpStream;
 
 use super::journal::{BankPlan, JournalEntry};
 use crate::harness::binary::DrillBinary;
-use crate::harness::front::DrillFront;
 use crate::harness::workload::ClusterAccess;
 
 pub(super) const HASHES: u64 = 16;
@@ -56,8 +56,8 @@ impl HashAccounts {
         replies.map_err(|error| Failure::new(format_args!("the front does not answer: {error}")))
     }
 
-    pub(crate) async fn fill(front: &DrillFront, plan: BankPlan) -> Result<(), Failure> {
-        let mut connection = Self::connect(front.address()).await?;
+    pub(crate) async fn fill(front: &ChildProcess, plan: BankPlan) -> Result<(), Failure> {
+        let mut connection = Self::connect(&front.address()).await?;
         for hash in 0..HASHES {
             let mut command = vec!["HSET".to_owned(), key(hash)];
             for account in accounts_of(hash) {
@@ -68,8 +68,8 @@ impl HashAccounts {
         Ok(())
     }
 
-    pub(crate) async fn contents(front: &DrillFront) -> Result<HashContents, Failure> {
-        let mut connection = Self::connect(front.address()).await?;
+    pub(crate) async fn contents(front: &ChildProcess) -> Result<HashContents, Failure> {
+        let mut connection = Self::connect(&front.address()).await?;
         let mut contents = HashContents { balances: vec![None; ALL_FIELDS as usize], damaged: 0 };
         for hash in 0..HASHES {
             let command = vec!["HGETALL".to_owned(), key(hash)];

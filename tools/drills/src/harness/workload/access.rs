@@ -1,7 +1,9 @@
 //! How a drill's clients connect to its cluster, and their deadlines.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
+use humantime::format_duration;
 use ramkeep_client::{Builder, Client};
 use ramkeep_cluster::Namespace;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
@@ -39,6 +41,19 @@ impl ClusterAccess {
     /// The addresses and credentials, as the settings of a client.
     pub(crate) fn builder(&self) -> Builder {
         self.credentials.apply_to(Client::builder().coordinators(self.addresses.clone()))
+    }
+
+    /// The addresses and credentials, as the flags of a command that outwaits a recovery.
+    pub(crate) fn flags(&self) -> Vec<OsString> {
+        let mut flags: Vec<OsString> = vec![
+            "--coordinators".into(),
+            self.addresses.join(",").into(),
+            format!("--deadline={}", format_duration(RECOVERY_DEADLINE)).into(),
+        ];
+        if let Some(certificate) = &self.credentials.certificate {
+            flags.extend(["--certificate".into(), certificate.into()]);
+        }
+        flags
     }
 
     /// Connects a client whose operations outwait a recovery.
