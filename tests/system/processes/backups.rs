@@ -103,7 +103,8 @@ fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let log = directory.path().join("log");
-    let cluster = Cluster::start(&["--servers", "1", "--backups", "1", "--replicas", "1"]);
+    let cluster =
+        Cluster::start(&["--coordinators=1", "--servers=1", "--backups=1", "--replicas=1"]);
     cluster.json(&["table", "create", "t"]);
     let mut backup = Apart::start_logging(
         &[

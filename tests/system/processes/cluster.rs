@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, await_that};
+use crate::support::single_server;
 
 #[test]
 fn what_is_put_is_got_counted_scanned_and_removed() {
@@ -42,7 +43,7 @@ fn what_is_put_is_got_counted_scanned_and_removed() {
 
 #[test]
 fn bytes_that_are_no_text_pass_through_and_appear_as_base64() {
-    let cluster = Cluster::start(&["--servers", "1", "--replicas", "0"]);
+    let cluster = single_server();
     cluster.json(&["table", "create", "t"]);
     let bytes = [0xff, 0x00, b'\n', 0xfe];
     let put = cluster.run_with(&["put", "t", "k", "-"], &bytes);
@@ -55,7 +56,7 @@ fn bytes_that_are_no_text_pass_through_and_appear_as_base64() {
 
 #[test]
 fn a_condition_that_does_not_hold_is_a_failure_and_changes_nothing() {
-    let cluster = Cluster::start(&["--servers", "1", "--replicas", "0"]);
+    let cluster = single_server();
     cluster.json(&["table", "create", "t"]);
     cluster.run(&["put", "t", "k", "v", "--if-exists"]).assert_failed(3, "no such object");
     let version = cluster.json(&["put", "t", "k", "1", "--if-absent"])["version"].to_string();

@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use crate::harness::{Cluster, await_that};
+use crate::support::single_server;
 
 fn with_table() -> Cluster {
-    let cluster = Cluster::start(&[]);
+    let cluster = single_server();
     cluster.json(&["table", "create", "t"]);
     cluster
 }

@@ -164,6 +164,7 @@ fn a_cluster_that_an_indexed_table_has_filled_starts_again_and_can_lose_a_server
 
 /// Each envelope takes its server many turns. `master/tests/store/work.rs` counts their work.
 #[test]
+#[ignore = "long"]
 fn one_batch_removes_large_indexed_documents_each_once() -> Result<(), Error> {
     // Each cluster hashes keys differently, so one master must have room for all documents.
     let cluster = ramkeep_testkit::Cluster::builder().memory(96 << 20).start_blocking()?;

@@ -13,7 +13,7 @@ use crate::harness::{
     Cluster, CommandOutput, Member, arguments_of, await_that, binary, is_gone, ramkeep, send,
 };
 use crate::ports::reserved_address;
-use crate::support::exit_status;
+use crate::support::{exit_status, single_server};
 
 fn command(cluster: &Cluster, data: &Path, instances: u32) -> std::process::Command {
     let mut command = ramkeep();
@@ -175,7 +175,7 @@ fn sound_instances_serve_beside_damaged_ones_and_the_doctor_names_each_dead_one(
 
 #[test]
 fn a_setting_that_the_cluster_refuses_ends_the_parent_with_its_error() {
-    let cluster = Cluster::start(&["--servers=3", "--coordinators=1"]);
+    let cluster = single_server();
     for (flags, code, words) in [
         ("--memory=192MiB --segment-size=4MiB", 5, "with --segment-size 2097152"),
         ("--memory=8MiB", 2, "--memory 4MiB: "),

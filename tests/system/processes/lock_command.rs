@@ -7,9 +7,9 @@ use ramkeep_cluster::blocking::{Supervised, is_gone};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
-use super::waiting::{LONG, await_waiters, with_table};
+use super::waiting::{LONG, add_table, await_waiters, with_table};
 use crate::harness::{Cluster, await_that, ramkeep, send, suspend};
-use crate::support::exit_status;
+use crate::support::{exit_status, single_server};
 
 /// Lets a shell in a process group of its own run `before`, and then become a `lock` that runs `script`.
 fn lock_after(cluster: &Cluster, before: &str, script: &str) -> Supervised {
@@ -46,7 +46,7 @@ fn a_waiter_that_gives_up_names_the_holder_and_leaves_nothing() {
 
 #[test]
 fn each_signal_reaches_the_command_once_and_the_lock_stays() {
-    let (cluster, table) = with_table("3");
+    let (cluster, table) = add_table(single_server());
     let script = "for name in HUP INT QUIT USR1 USR2 ALRM; do trap \"echo $name\" $name; done
         echo holds; while :; do sleep 0.05; done";
     let mut holder = lock_after(&cluster, "", script);
@@ -71,7 +71,7 @@ fn each_signal_reaches_the_command_once_and_the_lock_stays() {
 
 #[test]
 fn an_interrupted_waiter_or_holder_cleans_up_and_dies_of_the_signal() {
-    let (cluster, table) = with_table("3");
+    let (cluster, table) = add_table(single_server());
     let holder = lock_after(&cluster, "", "echo holds; while :; do sleep 0.05; done");
     assert_eq!(holder.line().unwrap(), "holds");
     let waiter = lock_after(&cluster, "", "true");
@@ -85,7 +85,7 @@ fn an_interrupted_waiter_or_holder_cleans_up_and_dies_of_the_signal() {
 
 #[test]
 fn an_inherited_child_is_neither_signalled_nor_awaited_but_an_orphan_of_the_command_is() {
-    let (cluster, _) = with_table("3");
+    let (cluster, _) = add_table(single_server());
     let script = "echo $(sleep 600 >/dev/null & echo $!); exec sleep 600";
     let mut holder = lock_after(&cluster, "sleep 600 & echo $!", script);
     let [inherited, orphan] = [(); 2].map(|()| holder.line().unwrap().parse().unwrap());
@@ -109,7 +109,7 @@ fn lock_with_family(cluster: &Cluster) -> (Supervised, [i32; 4]) {
 
 #[test]
 fn a_script_ends_with_all_its_descendants_when_lock_is_killed() {
-    let (cluster, table) = with_table("3");
+    let (cluster, table) = add_table(single_server());
     let (mut holder, pids) = lock_with_family(&cluster);
     holder.end(Signal::KILL).unwrap();
     await_that("all have ended", || pids.into_iter().all(is_gone));
@@ -119,7 +119,7 @@ fn a_script_ends_with_all_its_descendants_when_lock_is_killed() {
 
 #[test]
 fn a_child_that_outlives_a_signal_and_its_script_ends_when_lock_is_killed() {
-    let (cluster, table) = with_table("3");
+    let (cluster, table) = add_table(single_server());
     let (mut holder, [_, script, orphan, stubborn]) = lock_with_family(&cluster);
     send(holder.pid() as i32, Signal::TERM);
     await_that("the others have ended", || is_gone(script) && is_gone(orphan));
@@ -130,7 +130,7 @@ fn a_child_that_outlives_a_signal_and_its_script_ends_when_lock_is_killed() {
 
 #[test]
 fn a_command_ends_when_its_reaper_is_killed() {
-    let (cluster, _) = with_table("3");
+    let (cluster, _) = add_table(single_server());
     let mut holder = lock_after(&cluster, "", "echo $PPID; echo $$; exec sleep 600");
     let [reaper, command] = [(); 2].map(|()| holder.line().unwrap().parse().unwrap());
     send(reaper, Signal::KILL);
@@ -140,7 +140,7 @@ fn a_command_ends_when_its_reaper_is_killed() {
 
 #[test]
 fn a_command_inherits_input_and_ignored_signals_and_may_leave_a_daemon() {
-    let (cluster, table) = with_table("3");
+    let (cluster, table) = add_table(single_server());
     let before = "trap '' HUP; exec <<END\nboarding\nEND";
     let script = "kill -HUP $$; cat; sleep 600 >/dev/null & echo $!";
     let mut holder = lock_after(&cluster, before, script);

@@ -88,7 +88,8 @@ fn a_scan_or_range_goes_on_after_a_timeout() -> Result<(), Error> {
 
 #[test]
 fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
-    let cluster = Cluster::start(&["--coordinators", "1"]);
+    let cluster =
+        Cluster::start(&["--coordinators=1", "--servers=3", "--replicas=1", "--poll=never"]);
     let place = tempfile::tempdir().unwrap();
     let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
     let keys = |line: &str| {
@@ -110,7 +111,7 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     assert!(run("find z latitude --from 5,5").stderr().contains("is no number"));
     assert!(run("index create z typo").stderr().contains("has the field typo"));
 
-    keys("move z --range 0000000000000000-7fffffffffffffff --to 4");
+    keys("move z --range 0000000000000000-7fffffffffffffff --to 3");
     let place = place.path().to_str().unwrap();
     cluster.json(&["snapshot", "create", place]);
     cluster.json(&["snapshot", "restore", place, "--table", "z", "--as", "copy"]);

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, CommandOutput, await_that, run};
-
-fn cluster() -> Cluster {
-    Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "1"])
-}
+use crate::support::single_server;
 
 fn load(cluster: &Cluster, table: &str, flags: &[&str], input: &str) -> CommandOutput {
     let load = ["load", "-", "--table", table, "--keep-versions", "--json"];
@@ -31,7 +28,7 @@ fn scan(cluster: &Cluster, table: &str) -> BTreeSet<String> {
 
 #[test]
 fn a_load_that_was_cut_short_fails_and_is_completed_by_the_next() {
-    let cluster = cluster();
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "1"]);
     // Falling versions, in several batches.
     let lines = (0..1_500).map(|n| line(&format!("key {n}"), "value", 9_000 - n));
     let lines: Vec<String> = lines.collect();
@@ -51,7 +48,7 @@ fn a_load_that_was_cut_short_fails_and_is_completed_by_the_next() {
 
 #[test]
 fn a_load_says_when_it_replaces_an_object_of_a_lower_version() {
-    let cluster = cluster();
+    let cluster = single_server();
     let first = load(&cluster, "t", &[], &line("k", "precious", 3));
     assert_eq!((&first.json()["replaced"], &*first.stderr()), (&json!(0), ""));
     let second = load(&cluster, "t", &[], &(line("k", "other", 5) + &line("new", "v", 5)));
@@ -62,7 +59,7 @@ fn a_load_says_when_it_replaces_an_object_of_a_lower_version() {
 
 #[test]
 fn bytes_counters_and_times_to_live_arrive_with_their_versions() {
-    let cluster = cluster();
+    let cluster = single_server();
     let kept = [
         json!({ "key_base64": "/wA=", "value_base64": "AP8=", "version": 3 }),
         json!({ "key": "empty", "value": "", "version": 1_u64 << 60 }),
@@ -95,7 +92,7 @@ fn bytes_counters_and_times_to_live_arrive_with_their_versions() {
 
 #[test]
 fn a_key_that_has_reached_the_version_in_another_way_fails_the_load_and_stays() {
-    let cluster = cluster();
+    let cluster = single_server();
     let input = line("a", "first", 4) + &line("a", "kept", 5) + &line("b", "gone", 7);
     assert_eq!(counts(&load(&cluster, "t", &[], &input)), [3, 0]);
     cluster.json(&["rm", "t", "b"]);
@@ -111,7 +108,7 @@ fn a_key_that_has_reached_the_version_in_another_way_fails_the_load_and_stays() 
 
 #[test]
 fn input_that_is_no_scan_is_refused_with_its_line() {
-    let cluster = cluster();
+    let cluster = single_server();
     for (bad, words) in [
         (r#"{"key":"b","value":"v"}"#, "it has no `version`"),
         (r#"{"key":"b","value":"v","version":0}"#, "`version` must"),

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use rustix::process::Signal;
 
 use crate::harness::{Cluster, arguments_of, await_that, is_gone, ramkeep, run, send};
-use crate::support::value_of;
+use crate::support::{single_server, value_of};
 
 #[test]
 fn no_child_survives_a_killed_parent_and_the_next_one_removes_its_files() {
@@ -18,7 +18,7 @@ fn no_child_survives_a_killed_parent_and_the_next_one_removes_its_files() {
     for member in &cluster.members {
         await_that("the child is gone", || is_gone(member.pid));
     }
-    let _next = Cluster::start(&["--servers", "1", "--replicas", "0"]);
+    let _next = single_server();
     assert!(!Path::new(&left).exists());
 }
 
@@ -36,7 +36,7 @@ fn a_stopped_parent_takes_its_children_and_its_files_along() {
 
 #[test]
 fn the_end_of_a_child_is_told_and_the_others_go_on() {
-    let cluster = Cluster::start(&["--servers", "1", "--backups", "3"]);
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "1", "--backups", "3"]);
     cluster.json(&["table", "create", "t"]);
     let victim = cluster.of_role("backup")[0].clone();
     victim.kill();
@@ -105,7 +105,8 @@ fn the_memory_of_no_process_is_dumped_unless_that_is_asked_for() {
     };
     let inherited = limit(std::process::id().cast_signed());
     for (flags, expected) in [(&[][..], "1"), (&["--core-dumps"], &inherited)] {
-        let cluster = Cluster::start(&[&["--servers", "1", "--replicas", "0"], flags].concat());
+        let smallest = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
+        let cluster = Cluster::start(&[&smallest, flags].concat());
         for member in &cluster.members {
             assert!([expected, "0"].contains(&&*limit(member.pid)), "{flags:?}");
         }

@@ -14,7 +14,10 @@ use crate::harness::{Cluster, await_that, binary, send, suspend};
 pub(super) const LONG: Duration = Duration::from_secs(600);
 
 pub(super) fn with_table(servers: &str) -> (Cluster, BlockingTable) {
-    let cluster = Cluster::start(&["--coordinators", "1", "--servers", servers, "--poll", "never"]);
+    add_table(Cluster::start(&["--coordinators", "1", "--servers", servers, "--poll", "never"]))
+}
+
+pub(super) fn add_table(cluster: Cluster) -> (Cluster, BlockingTable) {
     let client = BlockingClient::connect(cluster.coordinators.split(',')).unwrap();
     let table = client.with_deadline(WAIT_TIMEOUT).create_spread_table("t").unwrap();
     (cluster, table)
