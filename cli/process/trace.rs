@@ -14,11 +14,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 const QUIET: &str = "warn,audit=info";
 /// How the targets of this program begin.
 const OWN_TARGETS: [&str; 3] = ["ramkeep", "paxos", "audit"];
-/// Targets of released filters, each with the crate that it selects.
-const ALIASES: [(&str, &str); 2] = [
-    ("ramkeep_control", "ramkeep_coordinator_client"),
-    ("ramkeep_cli_support", "ramkeep_command_runtime"),
-];
 
 /// Starts tracing with `--trace` (as in `info,ramkeep_master=debug`). The default is `debug` with
 /// `--verbose`, else warnings and audit events.
@@ -43,9 +38,7 @@ fn targets(filter: &str, mut warn: impl FnMut(String)) -> Targets {
     let parts = filter.split(',').filter(|part| is_directive(part, &mut warn));
     // A target without a level passes everything, also with a `=` after it.
     let valid: Vec<_> = parts.map(|part| part.trim_end_matches('=')).collect();
-    let filter =
-        ALIASES.iter().fold(valid.join(","), |text, (alias, name)| text.replace(alias, name));
-    let parsed = filter.parse().ok().filter(|_| !valid.is_empty());
+    let parsed = valid.join(",").parse().ok().filter(|_| !valid.is_empty());
     parsed.unwrap_or_else(|| Targets::new().with_default(Level::ERROR))
 }
 
@@ -118,7 +111,6 @@ mod tests {
             ("info,ramkeep_master=debug", MASTER, Level::DEBUG),
             ("info,ramkeep_master=debug", "ramkeep_drills", Level::INFO),
             ("ramkeep=info", "ramkeep_loadgen::run", Level::INFO),
-            ("ramkeep_control=debug", "ramkeep_coordinator_client::client", Level::DEBUG),
             ("ramkeep_master", MASTER, Level::TRACE),
             ("warn,ramkeep_master=", MASTER, Level::TRACE),
             ("WARN,,ramkeep_master=loud", MASTER, Level::WARN),

@@ -4,7 +4,6 @@
 //! 1. Every metric of a whole cluster is a gauge: a new leader starts with empty soft state, so any
 //!    value can fall.
 //! 2. An unreported value is omitted, never shown as 0.
-//! 3. A released name stays. A renamed metric keeps its old name as a deprecated alias.
 
 mod registry;
 pub mod scrape;
@@ -19,7 +18,7 @@ use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{Ballot, ServerId};
 
-use self::registry::{Labels, Metrics, deprecated, label};
+use self::registry::{Labels, Metrics, label};
 use crate::adoptions::adopted;
 use crate::availability::Availability;
 use crate::disks::{self, disk_state, limit_flag};
@@ -284,26 +283,18 @@ impl Metrics {
         self.count("disk_limited", help).set(limits);
     }
 
-    /// Adds the shortages. Their deprecated alias differs in a label's value, so it is a separate
-    /// metric.
     fn shortages(&mut self, status: &ClusterStatus) {
-        const NAME: &str = "resource_shortage";
-        let each = |after_crash: &'static str| {
-            status.shortages.iter().map(move |short| {
-                let when = if short.is_now { "now" } else { after_crash };
-                let labels = vec![
-                    ("kind", shortage_kind(short.kind).to_owned()),
-                    ("server", short.server.to_string()),
-                    ("when", when.to_owned()),
-                ];
-                (labels, 1)
-            })
-        };
+        let each = status.shortages.iter().map(|short| {
+            let when = if short.is_now { "now" } else { "after_crash" };
+            let labels = vec![
+                ("kind", shortage_kind(short.kind).to_owned()),
+                ("server", short.server.to_string()),
+                ("when", when.to_owned()),
+            ];
+            (labels, 1)
+        });
         let help = "1 for a resource that is short now, or would be after a crash of the server";
-        self.count(NAME, help).set(each("after_crash"));
-        if self.has_aliases() {
-            self.count("shortage", &deprecated(NAME, None)).set(each("should_it_die"));
-        }
+        self.count("resource_shortage", help).set(each);
     }
 
     fn server_stats(&mut self, status: &ClusterStatus) {

@@ -15,15 +15,6 @@ use ramkeep_wire::report::{LATENCY_BOUNDS_US, Latencies};
 const PREFIX: &str = "ramkeep";
 const MICROS: f64 = 1e6;
 
-/// Names with their deprecated aliases, both without the prefix and the unit.
-const DEPRECATED_ALIASES: [(&str, &str); 5] = [
-    ("frames_required", "frames_bound"),
-    ("memory_recovery_headroom", "memory_room"),
-    ("recovery_age", "recovery_under_way"),
-    ("recovery_duration", "recovery_took"),
-    ("segments_corrupt", "segments_rotten"),
-];
-
 /// Metrics that only grow within one process, which exports them as counters.
 const CUMULATIVE: [&str; 11] = [
     "cleaner_waited",
@@ -77,7 +68,7 @@ impl Labelled {
 }
 
 /// Histograms that were measured elsewhere.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Histograms(Vec<(Labels, Latencies)>);
 
 impl EncodeMetric for Histograms {
@@ -100,12 +91,6 @@ impl EncodeMetric for Histograms {
     }
 }
 
-/// The help of a deprecated alias of the metric `name`.
-pub(super) fn deprecated(name: &str, unit: Option<&Unit>) -> String {
-    let unit = unit.map_or(String::new(), |unit| format!("_{}", unit.as_str()));
-    format!("Deprecated: use {PREFIX}_{name}{unit}")
-}
-
 /// The metrics of one scrape.
 pub(super) struct Metrics {
     registry: Registry,
@@ -113,7 +98,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    /// Gauges with their deprecated aliases, as OpenMetrics.
+    /// Gauges, as OpenMetrics.
     pub(super) fn of_cluster() -> Self {
         let registry = Registry::with_prefix(PREFIX);
         Self { registry, is_per_process: false }
@@ -124,25 +109,10 @@ impl Metrics {
         Self { is_per_process: true, ..Self::of_cluster() }
     }
 
-    pub(super) fn has_aliases(&self) -> bool {
-        !self.is_per_process
-    }
-
-    /// Registers a metric, and its alias if it has one. Clones of a metric share its values.
-    fn register(
-        &mut self,
-        name: &str,
-        help: &str,
-        unit: Option<&Unit>,
-        metric: &(impl Metric + Clone),
-    ) {
-        let alias = DEPRECATED_ALIASES.iter().find(|(new, _)| *new == name && self.has_aliases());
-        let alias = alias.map(|(_, old)| (*old, deprecated(name, unit)));
-        for (name, help) in [(name, help.to_owned())].into_iter().chain(alias) {
-            match unit.cloned() {
-                Some(unit) => self.registry.register_with_unit(name, help, unit, metric.clone()),
-                None => self.registry.register(name, help, metric.clone()),
-            }
+    fn register(&mut self, name: &str, help: &str, unit: Option<&Unit>, metric: impl Metric) {
+        match unit.cloned() {
+            Some(unit) => self.registry.register_with_unit(name, help, unit, metric),
+            None => self.registry.register(name, help, metric),
         }
     }
 
@@ -158,13 +128,13 @@ impl Metrics {
             return Labelled { divisor, ..self.counter_of(name, help, unit) };
         }
         let family = Family::default();
-        self.register(name, help, unit, &family);
+        self.register(name, help, unit, family.clone());
         Labelled { family: LabelledFamily::Gauges(family), divisor }
     }
 
     fn counter_of(&mut self, name: &str, help: &str, unit: Option<&Unit>) -> Labelled {
         let family = Family::default();
-        self.register(name, help, unit, &family);
+        self.register(name, help, unit, family.clone());
         Labelled { family: LabelledFamily::Counters(family), divisor: 1.0 }
     }
 
@@ -189,11 +159,11 @@ impl Metrics {
     pub(super) fn single(&mut self, name: &str, help: &str, value: u64) {
         let gauge = Gauge::<f64, AtomicU64>::default();
         gauge.set(value as f64);
-        self.register(name, help, None, &gauge);
+        self.register(name, help, None, gauge);
     }
 
     pub(super) fn histograms(&mut self, name: &str, help: &str, each: Vec<(Labels, Latencies)>) {
-        self.register(name, help, Some(&Unit::Seconds), &Histograms(each));
+        self.register(name, help, Some(&Unit::Seconds), Histograms(each));
     }
 
     pub(super) fn text(&self) -> Result<String, fmt::Error> {
@@ -230,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_twin_has_the_same_values_and_names_the_new_metric() {
+    fn a_cluster_exports_gauges_in_their_units() {
         let mut metrics = Metrics::of_cluster();
         let took = (label("master", &7), 1_500_000);
         metrics.seconds("recovery_duration", "Time").set([took]);
@@ -239,11 +209,7 @@ mod tests {
             &metrics,
             &[
                 r#"ramkeep_recovery_duration_seconds{master="7"} 1.5"#,
-                r#"ramkeep_recovery_took_seconds{master="7"} 1.5"#,
-                "# HELP ramkeep_recovery_took_seconds Deprecated: use ramkeep_recovery_duration_seconds.",
                 "ramkeep_frames_required 3.0",
-                "ramkeep_frames_bound 3.0",
-                "# HELP ramkeep_frames_bound Deprecated: use ramkeep_frames_required.",
             ],
         );
     }
