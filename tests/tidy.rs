@@ -59,7 +59,7 @@ const MASTER_LAYERS: [&[&str]; 7] = [
 ];
 /// The one crate with `unsafe` in it.
 const UNSAFE_CRATE: &str = "base/memory/";
-/// The crates that programs may use. `tests/interface/` holds their public items.
+/// The crates that programs may use. `tests/interface/` runs programs that do.
 const PROMISED_CRATES: [&str; 2] = ["client", "testkit"];
 /// Files longer than this usually hold two ideas.
 const MAX_LINES: usize = 800;
@@ -644,7 +644,7 @@ fn no_tuple_packs_bindings_or_parameters() {
     assert!(packs_into_a_tuple("pub fn add(&self, (one, other): (u8, u8)) {"));
     assert!(!packs_into_a_tuple("let (even, odd) = (0..9).partition(is_even);"));
     let mut findings = Vec::new();
-    for source in sources().iter().filter(|one| !one.path.starts_with("tests/interface/frozen")) {
+    for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
             if packs_into_a_tuple(line) {
                 findings.push(format!("{}:{}", source.path, number + 1));

@@ -143,6 +143,31 @@ impl Shown {
     }
 }
 
+/// The command and the variable of each flag that has one.
+fn variables(names: &Names) -> Vec<(&str, &str)> {
+    let flags = names.iter().filter_map(|line| {
+        let (command, rest) = line.strip_prefix("flag ")?.split_once("--")?;
+        Some((command, rest.split(' ').find(|word| word.starts_with("RAMKEEP_"))?))
+    });
+    flags.collect()
+}
+
+/// A script that sets a variable, or a top-level key, for one command must not change another.
+fn check_that_no_released_command_reads_a_further_released_variable(shown: &Names) {
+    let released = names::released();
+    let added = shown - &released;
+    let released = variables(&released);
+    assert!(released.len() > 100);
+    for (command, variable) in variables(&added) {
+        let is_released = released.iter().any(|one| one.0 == command);
+        let is_taken = released.iter().any(|one| one.1 == variable);
+        assert!(
+            !(is_released && is_taken),
+            "{command}would obey {variable}: give its flag a variable of its own with `env`"
+        );
+    }
+}
+
 #[test]
 fn commands_flags_variables_and_keys_are_as_listed() {
     let mut shown = Shown::default();
@@ -151,6 +176,7 @@ fn commands_flags_variables_and_keys_are_as_listed() {
     OWN_PARSERS.iter().for_each(|one| shown.add_values(one));
     let kinds = ["command ", "argument ", "flag ", "key "];
     names::check(&shown.names, |line| kinds.iter().any(|kind| line.starts_with(kind)));
+    check_that_no_released_command_reads_a_further_released_variable(&shown.names);
 }
 
 /// Reads the table in the source, because no quick run meets every failure.

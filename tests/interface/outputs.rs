@@ -2,6 +2,7 @@
 //!
 //! Commands run only when the cluster has settled, so that every run sees the same names.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Output};
 
@@ -11,6 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::names::{self, Names};
+use crate::page;
 
 /// Fields whose values are names too.
 const NAMING: [&str; 3] = [".event", ".role", ".warning"];
@@ -236,6 +238,15 @@ fn all_tablets_are(state: &str, status: &Value) -> bool {
     status["tablets"].as_array().unwrap().iter().all(|one| one["state"] == state)
 }
 
+/// Only this test sees all metrics, because some appear only after a crash.
+fn check_that_the_manual_lists_every_metric(names: &Names) {
+    let metrics = names.iter().filter_map(|line| line.strip_prefix("metric ramkeep_"));
+    let printed = BTreeSet::from_iter(metrics.filter_map(|rest| rest.split(' ').next()));
+    let text = page::read("monitoring");
+    let cells = page::rows(page::section(&text, "Metrics")).flatten();
+    assert_eq!(BTreeSet::from_iter(cells.flat_map(page::spans)), printed);
+}
+
 #[test]
 fn json_fields_and_metrics_are_as_listed() {
     let mut reader = Reader::new();
@@ -297,6 +308,7 @@ fn json_fields_and_metrics_are_as_listed() {
     reader.read_shutdown();
     let is_meant = |line: &str| line.starts_with("metric ") || line.starts_with("json ");
     names::check(&reader.names, |line| is_meant(line) && !line.starts_with("json drill "));
+    check_that_the_manual_lists_every_metric(&reader.names);
 }
 
 /// The other drills share most fields with these. `tests/system/processes/drills.rs` reads their own.

@@ -5,27 +5,16 @@ use std::collections::BTreeSet;
 use super::page;
 use crate::harness::Cluster;
 
-/// The promised names. `tests/interface/` checks that the binary prints these and no others, also
-/// the metrics that only a crash brings out.
-const NAMES: &str = include_str!("../../interface/names.txt");
-
-fn all_metrics() -> BTreeSet<&'static str> {
-    let lines = NAMES.lines();
-    let metrics = lines.filter_map(|line| line.strip_prefix("metric ramkeep_"));
-    metrics.filter_map(|rest| rest.split(' ').next()).collect()
-}
-
-/// The metrics in the page's tables.
+/// The metrics in the page's tables. `tests/interface/outputs.rs` checks that none is missing.
 fn listed_metrics(text: &str) -> BTreeSet<&str> {
     let cells = page::rows(page::section(text, "Metrics")).flatten();
     cells.flat_map(page::spans).collect()
 }
 
 #[test]
-fn the_page_lists_every_metric_and_alerts_on_no_other() {
+fn the_page_alerts_only_on_metrics_that_it_lists() {
     let text = page::read("monitoring");
     let mut listed = listed_metrics(&text);
-    assert_eq!(listed, all_metrics());
     // `tests/system/processes/http.rs` compares these with what processes export.
     listed.extend(
         page::rows(page::section(&text, "Only at /metrics")).flatten().flat_map(page::spans),
