@@ -241,3 +241,40 @@ impl Error {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_passing_failure_that_applied_nothing_is_safe_to_repeat() {
+        let safe = [
+            Error::OutOfMemory,
+            Error::NotEnoughBackups,
+            Error::QuotaExceeded,
+            Error::Conflict,
+            Error::Timeout { maybe_applied: false },
+            Error::Unavailable { reason: String::new() },
+        ];
+        let others = [
+            Error::Timeout { maybe_applied: true },
+            Error::Rejected { version: Some(Version(1)) },
+            Error::TableNotFound,
+            Error::UnknownTable(String::new()),
+            Error::TooLarge,
+            Error::EmptyKey,
+            Error::InvalidTableName,
+            Error::Denied,
+            Error::NotACounter,
+            Error::Overflow,
+            Error::Crowded,
+            Error::Forked,
+            Error::LimitReached(String::new()),
+            Error::KeyFile(String::new()),
+            Error::Protocol(String::new()),
+            Error::Config(String::new()),
+        ];
+        assert!(safe.iter().all(Error::is_safe_to_repeat));
+        assert!(!others.iter().any(Error::is_safe_to_repeat));
+    }
+}

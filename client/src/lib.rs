@@ -56,8 +56,8 @@
 //! | work without an async runtime | [`blocking`] |
 //! | test your program | the crate `ramkeep-testkit`, which starts a cluster in one line |
 //!
-//! A program that uses this crate keeps compiling with every later release. The other crates of
-//! Ramkeep, except the testkit, are internal.
+//! A program that follows the manual keeps working with the next release, unless the changelog gives a
+//! step to take. The other crates of Ramkeep, except the testkit, are internal.
 //!
 //! # Latency
 //! On Linux, a call that is alone polls the socket itself, so one read at a time costs little more than a bare

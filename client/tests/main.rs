@@ -9,6 +9,8 @@ extern crate self as ramkeep_testkit;
 #[cfg(not(target_os = "linux"))]
 use remote::Cluster;
 
+#[cfg(target_os = "linux")]
+mod access;
 mod blocking;
 #[cfg(target_os = "linux")]
 mod common;

@@ -158,29 +158,15 @@ impl Client {
     /// call never returns a table that was dropped before it began. Keep the [`Table`] for reuse.
     ///
     /// # Errors
-    /// [`Error::TableNotFound`], and those of any request.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: the call changes nothing.
-    pub async fn table(&self, name: &str) -> Result<Table, Error> {
-        check_name(name)?;
-        match self.with_fresh_map(|session| session.table_named(name)).await? {
-            Some(id) => Ok(self.open(id, name.to_owned())),
-            None => Err(Error::TableNotFound),
-        }
-    }
-
-    /// As [`Client::table`], with an error that names a missing table.
-    ///
-    /// # Errors
     /// [`Error::UnknownTable`], and those of any request.
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn open_table(&self, name: &str) -> Result<Table, Error> {
-        match self.table(name).await {
-            Err(Error::TableNotFound) => Err(Error::UnknownTable(name.to_owned())),
-            opened => opened,
+        check_name(name)?;
+        match self.with_fresh_map(|session| session.table_named(name)).await? {
+            Some(id) => Ok(self.open(id, name.to_owned())),
+            None => Err(Error::UnknownTable(name.to_owned())),
         }
     }
 

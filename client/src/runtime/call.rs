@@ -118,9 +118,9 @@ impl CallSubject<'_> {
         let call = session.open(false);
         let begun = match self {
             _ if now >= deadline => Err(DEADLINE_EXCEEDED.into()),
-            Self::Data(operation) => session
-                .begin_any(now, call, operation, deadline)
-                .map(|op| (op, Turn::sending(call))),
+            Self::Data(operation) => {
+                session.begin(now, call, operation, deadline).map(|op| (op, Turn::sending(call)))
+            }
             Self::Commit(prepares) => {
                 session.commit(now, call, prepares, deadline).map(|op| (op, Turn::sending(call)))
             }

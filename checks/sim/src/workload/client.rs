@@ -265,7 +265,7 @@ impl ClientDriver {
         let mut begun = Vec::new();
         let deadline = context.now + self.config.deadline;
         let operations = asked.iter().map(AskedOp::operation);
-        session.begin_many_any(context.now, id, operations, deadline, &mut begun);
+        session.begin_many(context.now, id, operations, deadline, &mut begun);
         for op in asked.split_off(begun.len()) {
             op.end(context.history, Observed::Failed, None);
         }
@@ -300,7 +300,7 @@ impl ClientDriver {
         let call = ExpiringCall::begin(context, &self.tables, self.workload.draws_newer());
         context.log(format_args!("asks {call:?}"));
         let operation = call.operation(&context.history.lifetimes);
-        let begun = session.begin_any(context.now, id, operation, deadline);
+        let begun = session.begin(context.now, id, operation, deadline);
         let begun = begun.map_err(not_started);
         self.keep(number, id, vec![begun], Purpose::Expiring(call))
     }

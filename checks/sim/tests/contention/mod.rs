@@ -122,7 +122,7 @@ impl Task {
     fn fetch(&mut self, rig: &mut Rig, stage: TaskStage, fetches: Vec<EncodedOperation>) {
         let deadline = self.attempt.read_deadline(rig.now);
         for fetch in &fetches {
-            let begun = rig.session.begin_any(rig.now, self.call, fetch.into(), deadline);
+            let begun = rig.session.begin(rig.now, self.call, fetch, deadline);
             self.begun.push(begun);
         }
         self.stage = stage;

@@ -143,11 +143,6 @@ impl BlockingClient {
         BlockingTransaction(self.0.transaction())
     }
 
-    /// Waits for [`Client::table`].
-    pub fn table(&self, name: &str) -> Result<BlockingTable, Error> {
-        block_on(self.0.table(name)).map(BlockingTable)
-    }
-
     /// Waits for [`Client::open_table`].
     pub fn open_table(&self, name: &str) -> Result<BlockingTable, Error> {
         block_on(self.0.open_table(name)).map(BlockingTable)
@@ -274,11 +269,6 @@ impl BlockingTable {
         BlockingWatch(self.0.watch(key))
     }
 
-    /// [`Table::watch_leader`] as an iterator.
-    pub fn watch_leader(&self, key: impl AsRef<[u8]>) -> BlockingWatch {
-        BlockingWatch(self.0.watch_leader(key))
-    }
-
     /// Waits for [`Table::lock`].
     pub fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<BlockingLockGuard, Error> {
         block_on(self.0.lock(key, ttl)).map(BlockingLockGuard)
@@ -291,16 +281,6 @@ impl BlockingTable {
         ttl: Duration,
     ) -> Result<Option<BlockingLockGuard>, Error> {
         Ok(block_on(self.0.try_lock(key, ttl))?.map(BlockingLockGuard))
-    }
-
-    /// Waits for [`Table::campaign`].
-    pub fn campaign(
-        &self,
-        key: impl AsRef<[u8]>,
-        value: impl AsRef<[u8]>,
-        ttl: Duration,
-    ) -> Result<BlockingLockGuard, Error> {
-        block_on(self.0.campaign(key, value, ttl)).map(BlockingLockGuard)
     }
 }
 

@@ -18,7 +18,7 @@ use super::lock::random_number;
 use super::{KeyWatch, LockGuard, Table};
 use crate::Error;
 
-/// An election on one key. Unlike with [`Table::campaign`], the key's value also has the leader's term.
+/// An election on one key. The leader holds that key as a lock, whose value has the leader's term and value.
 #[derive(Clone, Debug)]
 pub struct Election {
     table: Table,
@@ -30,7 +30,7 @@ pub struct Election {
 #[non_exhaustive]
 pub struct Leader {
     /// Differs for each new leader, and stays when a leader changes its value. It is random, so it is no fencing
-    /// token. `None` if the leader has used [`Table::campaign`].
+    /// token. `None` if the key's value has no term, as when [`Table::lock`] has taken the key.
     pub term: Option<u64>,
     /// The leader's value.
     pub value: Bytes,
@@ -81,14 +81,14 @@ impl Election {
     ) -> Result<LockGuard, Error> {
         let prefix = prefix_of(random_number()?);
         let stored = [prefix.as_bytes(), value.as_ref()].concat();
-        let mut guard = self.table.campaign(&self.key, stored, ttl).await?;
+        let mut guard = self.table.lock_with_value(&self.key, &stored, ttl).await?;
         guard.value_prefix = prefix;
         Ok(guard)
     }
 
     /// Follows the leaders. It tells a new one from the old one, even if their values are equal.
     pub fn watch_leader(&self) -> LeaderWatch {
-        LeaderWatch(self.table.watch_leader(&self.key))
+        LeaderWatch(self.table.watch_value(&self.key))
     }
 }
 

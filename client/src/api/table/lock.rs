@@ -74,7 +74,7 @@ impl Table {
     /// # Cancel safety
     /// Cancel safe: the caller loses its place in the queue, and a lock that was just taken is released.
     pub async fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<LockGuard, Error> {
-        self.campaign(key, holder_name(), ttl).await
+        self.lock_with_value(key.as_ref(), holder_name().as_bytes(), ttl).await
     }
 
     /// Takes a lock only if nobody holds it or waits for it.
@@ -92,23 +92,14 @@ impl Table {
         self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false, None).await
     }
 
-    /// Waits until this caller is the leader. That is a lock whose key has the leader's `value`, such as its
-    /// address. Others read the key, or use [`Table::watch_leader`].
-    ///
-    /// # Errors
-    /// As [`Table::lock`].
-    ///
-    /// # Cancel safety
-    /// Cancel safe, as [`Table::lock`] is.
-    pub async fn campaign(
+    /// Waits for a lock, and stores `value` in its key.
+    pub(super) async fn lock_with_value(
         &self,
-        key: impl AsRef<[u8]>,
-        value: impl AsRef<[u8]>,
+        key: &[u8],
+        value: &[u8],
         ttl: Duration,
     ) -> Result<LockGuard, Error> {
-        self.contend(key.as_ref(), value.as_ref(), ttl, true, None)
-            .await?
-            .ok_or_else(keeper_has_failed)
+        self.contend(key, value, ttl, true, None).await?.ok_or_else(keeper_has_failed)
     }
 
     pub(super) async fn contend(

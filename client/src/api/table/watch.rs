@@ -83,9 +83,8 @@ impl Table {
         }
     }
 
-    /// Follows who has won [`Table::campaign`]. It is a watch that skips changes which keep the value. So it
-    /// can miss a new leader with an equal value, which an [`Election`](crate::Election) does not.
-    pub fn watch_leader(&self, key: impl AsRef<[u8]>) -> KeyWatch {
+    /// A watch that skips the changes which keep the value, such as the renewals of a lock.
+    pub(super) fn watch_value(&self, key: &[u8]) -> KeyWatch {
         KeyWatch { skips_renewals: true, ..self.watch(key) }
     }
 }

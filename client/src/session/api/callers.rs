@@ -19,7 +19,7 @@ use crate::session::measuring::RetryableCommit;
 use crate::session::slots::StepOwner;
 use crate::session::{CallId, NotStarted, OpId};
 use crate::transaction::Prepares;
-use crate::types::{Operation, Outcome};
+use crate::types::Outcome;
 
 impl<L: Clone> ClientSession<L> {
     /// Opens an empty call. With `may_poll`, [`ClientSession::choose_poller`] may choose it.
@@ -33,28 +33,14 @@ impl<L: Clone> ClientSession<L> {
     /// # Errors
     /// If the session is at capacity, or the operation cannot succeed.
     #[inline]
-    pub fn begin(
+    pub fn begin<'o>(
         &mut self,
         now: Micros,
         call: CallId,
-        operation: Operation<'_>,
+        operation: impl Into<AnyOperation<'o>>,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        self.begin_any(now, call, operation.into(), deadline)
-    }
-
-    /// [`ClientSession::begin`] for any operation.
-    ///
-    /// # Errors
-    /// If the session is at capacity, or the operation cannot succeed.
-    #[inline]
-    pub fn begin_any(
-        &mut self,
-        now: Micros,
-        call: CallId,
-        operation: AnyOperation<'_>,
-        deadline: Micros,
-    ) -> Result<OpId, NotStarted> {
+        let operation = operation.into();
         let mut buffer = [0; 8];
         self.begin_item(now, call, operation, &mut operation.item(&mut buffer), deadline)
     }
@@ -80,24 +66,12 @@ impl<L: Clone> ClientSession<L> {
         &mut self,
         now: Micros,
         call: CallId,
-        operations: impl Iterator<Item = Operation<'o>>,
-        deadline: Micros,
-        begun: &mut Vec<Result<OpId, Error>>,
-    ) {
-        self.begin_many_any(now, call, operations.map(Into::into), deadline, begun);
-    }
-
-    /// [`ClientSession::begin_many`] for any operations.
-    pub fn begin_many_any<'o>(
-        &mut self,
-        now: Micros,
-        call: CallId,
         operations: impl Iterator<Item = AnyOperation<'o>>,
         deadline: Micros,
         begun: &mut Vec<Result<OpId, Error>>,
     ) {
         for operation in operations {
-            begun.push(match self.begin_any(now, call, operation, deadline) {
+            begun.push(match self.begin(now, call, operation, deadline) {
                 Ok(op) => Ok(op),
                 Err(NotStarted::Refused(error)) => Err(error),
                 Err(NotStarted::Full) => return,
@@ -126,14 +100,12 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// The master that the cached map names for a key.
-    #[doc(hidden)]
     #[must_use]
     pub fn master_of(&self, table: TableId, key: &[u8]) -> Option<ServerId> {
         self.cluster.routes().owner_of(table, key)
     }
 
     /// Whether the cached map has a whole table on one master.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_on_one_master(&self, table: TableId) -> bool {
         self.cluster.routes().is_on_one_master(table)
@@ -237,7 +209,7 @@ impl<L: Clone> ClientSession<L> {
 
 #[cfg(feature = "shell")]
 impl<L: Clone> ClientSession<L> {
-    /// Like [`ClientSession::begin_many_any`], but begins only the first window of the operations.
+    /// Like [`ClientSession::begin_many`], but begins only the first window of the operations.
     pub(crate) fn begin_window<'o>(
         &mut self,
         now: Micros,

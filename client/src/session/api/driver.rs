@@ -83,12 +83,6 @@ impl<L: Clone> ClientSession<L> {
         self.connections.has_requests()
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_wishes(&self) -> bool {
-        self.has_connect_requests()
-    }
-
     /// A requested connection is up. Its other end belongs to `cluster`.
     pub fn connected(&mut self, target: Target, number: u64, link: L, cluster: ClusterId) {
         if self.connections.handle_up(target, number, link) {
@@ -210,12 +204,6 @@ impl<L: Clone> ClientSession<L> {
         Some((link, bytes))
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn farewell(&self) -> Option<(L, Vec<u8>)> {
-        self.close_request()
-    }
-
     /// Handles an envelope from the connection `number`.
     ///
     /// # Errors
@@ -288,11 +276,6 @@ impl<L: Clone> ClientSession<L> {
     /// waiting call may poll.
     pub fn choose_poller(&mut self) -> Option<CallId> {
         self.calls.choose_poller()
-    }
-
-    #[doc(hidden)]
-    pub fn pass_lead(&mut self) -> Option<CallId> {
-        self.choose_poller()
     }
 
     /// Wakes one task.

@@ -132,12 +132,6 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.conversation().peers().last_error()
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        self.last_error()
-    }
-
     /// The addresses of the configured and the discovered coordinators.
     #[cfg(feature = "shell")]
     pub(crate) fn coordinator_addresses(&self) -> Vec<String> {

@@ -185,7 +185,7 @@ impl SimHost {
         let all = Vec::from_iter((0..count).map(|at| operation(at).into()));
         let now = self.now();
         let begin =
-            |session: &mut FrontSession, call, at| session.begin_any(now, call, all[at], deadline);
+            |session: &mut FrontSession, call, at| session.begin(now, call, all[at], deadline);
         self.call(count, begin).await
     }
 

@@ -68,7 +68,7 @@ impl<L: Clone> Desk<'_, '_, L> {
     fn begin<'o>(&mut self, operation: impl Into<AnyOperation<'o>>) -> JobStep {
         let now = self.context.now;
         let call = self.call;
-        self.begun.push(self.session.begin_any(now, call, operation.into(), self.deadline));
+        self.begun.push(self.session.begin(now, call, operation, self.deadline));
         JobStep::Waits
     }
 

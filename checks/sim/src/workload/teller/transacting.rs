@@ -120,7 +120,7 @@ impl Transacting {
             AttemptStage::Validating | AttemptStage::Committing => self.attempt.deadline(),
         };
         for operation in &self.in_flight {
-            let begun = desk.session.begin_any(now, desk.call, operation.into(), deadline);
+            let begun = desk.session.begin(now, desk.call, operation, deadline);
             desk.begun.push(begun);
         }
         JobStep::Waits
