@@ -29,7 +29,7 @@ const REPLICA_MEMORY: &str = "--replica-memory 304MiB";
 
 pub(crate) fn run(disk: &Path) -> BenchResult<()> {
     print_head("objects | ramkeep, MiB | its frames, MiB | redis, MiB | ratio");
-    let cluster = BenchCluster::start("--replicas 2")?.without_balancing()?;
+    let cluster = BenchCluster::start("--min-replicas 2")?.without_balancing()?;
     let (primary, redis) = redis::start()?;
     let ours = cluster.all_pids();
     let theirs: Vec<u32> = redis.iter().map(|node| node.process.pid()).collect();
@@ -57,7 +57,7 @@ pub(crate) fn run(disk: &Path) -> BenchResult<()> {
 fn with_replica_memory(disk: &Path, load: &str, theirs: &[u32]) -> BenchResult<()> {
     let directory = on_disk(disk)?;
     let data = as_word(directory.path())?;
-    let flags = format!("--replicas 2 {REPLICA_MEMORY} --new-cluster --data {data}");
+    let flags = format!("--min-replicas 2 {REPLICA_MEMORY} --new-cluster --data {data}");
     let cluster = BenchCluster::start(&flags)?.without_balancing()?;
     cluster.fill(OBJECTS, VALUE_BYTES as u64)?;
     cluster.age(load, LAPS)?;

@@ -190,7 +190,7 @@ fn start_coordinator(files: &ClusterDirectory) -> Result<Running, Error> {
             new_cluster: true,
             partition_bytes: None,
             accepts_power_losses: false,
-            min_replicas: None,
+            min_replicas: Some(REPLICAS - 1),
         };
         match Running::start(&config) {
             Err(ShellError::Bind(_)) if attempts < MAX_BIND_ATTEMPTS => {}

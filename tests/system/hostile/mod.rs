@@ -70,7 +70,7 @@ struct Target {
 
 impl Target {
     fn start() -> Self {
-        let cluster = Cluster::start(&["--servers", "2", "--backups", "1", "--replicas", "2"]);
+        let cluster = Cluster::start(&["--servers", "2", "--backups", "1", "--min-replicas", "2"]);
         cluster.create_spread_table("t");
         let put = cluster.run_with(&["put", "t", "big", "-"], &vec![b'x'; MAX_VALUE]);
         assert_eq!(put.code(), 0, "{put:?}");

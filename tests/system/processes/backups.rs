@@ -19,7 +19,7 @@ use crate::harness::{Apart, Cluster, Member, arguments_of, await_that, ramkeep, 
 async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    let flags = ["--servers", "1", "--backups", "2", "--replicas", "2", "--data", data];
+    let flags = ["--servers", "1", "--backups", "2", "--min-replicas", "2", "--data", data];
     let cluster = Cluster::start(&flags);
     let master = ServerId(cluster.of_role("server")[0].id);
     cluster.json(&["table", "create", "t"]);
@@ -44,7 +44,8 @@ async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
 #[test]
 #[ignore = "long"]
 fn with_too_few_backups_writes_are_refused_and_reads_go_on() {
-    let flags = ["--servers", "1", "--backups", "2", "--replicas", "2", "--backup-wait", "300ms"];
+    let flags =
+        ["--servers", "1", "--backups", "2", "--min-replicas", "2", "--backup-wait", "300ms"];
     let cluster = Cluster::start(&flags);
     cluster.json(&["table", "create", "t"]);
     cluster.json(&["put", "t", "k", "v"]);

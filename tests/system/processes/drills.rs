@@ -221,7 +221,7 @@ fn a_drill_that_cannot_succeed_is_refused_before_it_starts() {
     for (flags, cause) in [
         ("--svg /nonexistent/crash.svg", "--svg /nonexistent/crash.svg: No such file"),
         ("--servers 2", "3 or more"),
-        ("--servers 4 --replicas 3", "5 or more"),
+        ("--servers 3 --replicas 3", "4 or more"),
         ("--svg /tmp", "is a directory"),
         ("--size 1GiB --memory 64MiB", "raise --memory"),
         ("--size 64TiB", "are available"),

@@ -216,7 +216,7 @@ fn a_full_disk_is_as_documented() {
 fn a_dead_backup_is_as_documented() {
     let without_backup = |wait| {
         let mut shell = ExampleShell::new();
-        let flags = "--coordinators 1 --servers 1 --backups 2 --replicas 2 --backup-wait";
+        let flags = "--coordinators 1 --servers 1 --backups 2 --min-replicas 2 --backup-wait";
         let cluster = shell.up(&format!("{flags} {wait}"));
         shell.prepare("ramkeep table create t; ramkeep put t k v");
         cluster.of_role("backup")[0].kill();

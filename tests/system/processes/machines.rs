@@ -1,9 +1,10 @@
 //! Three machines are enough, and any one of them may go.
 
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::drills::passing_drill;
-use crate::harness::{Cluster, await_that, binary, run};
+use crate::harness::{Apart, Cluster, await_that, binary, run};
 use crate::redis::support::{cluster_with_front, connect};
 use crate::support::add_server;
 
@@ -29,8 +30,40 @@ fn two_of_three_servers_write_and_tell_that_copies_are_missing() {
 }
 
 #[test]
-fn explicit_replicas_are_strict_until_an_operator_lowers_the_minimum() {
-    let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1", "--replicas", "2"]);
+fn with_explicit_replicas_writes_go_on_while_one_server_is_down() {
+    for replicas in [2, 3] {
+        let servers = format!("--servers={}", replicas + 1);
+        let cluster =
+            Cluster::start(&[&servers, "--coordinators=1", &format!("--replicas={replicas}")]);
+        assert_eq!(cluster.json(&["min-replicas"])["min_replicas"], replicas - 1);
+        cluster.create_spread_table("t");
+        cluster.of_role("server")[0].kill();
+        await_that("the cluster is degraded", || cluster.json(&["status"])["degraded"] == true);
+        cluster.json(&["put", "t", "k", "v"]);
+    }
+}
+
+#[test]
+fn a_coordinator_gives_only_a_new_cluster_the_default_minimum() {
+    let minimum_after_start = |data: &TempDir, flags: &str| {
+        let line = format!("coordinator --listen 127.0.0.1:0 --replicas 2 {flags} --data");
+        let mut arguments = Vec::from_iter(line.split_whitespace());
+        arguments.push(data.path().to_str().unwrap());
+        let coordinator = Apart::start(&arguments);
+        let shown = run(&["min-replicas", "--json", "--coordinators", &coordinator.member.address]);
+        shown.json()["min_replicas"].clone()
+    };
+    assert_eq!(minimum_after_start(&TempDir::new().unwrap(), "--new-cluster"), 1);
+
+    let strict = TempDir::new().unwrap();
+    assert_eq!(minimum_after_start(&strict, "--new-cluster --min-replicas 2"), 2);
+    assert_eq!(minimum_after_start(&strict, "--new-cluster"), 2);
+    assert_eq!(minimum_after_start(&strict, ""), 2);
+}
+
+#[test]
+fn a_strict_cluster_refuses_writes_until_an_operator_lowers_the_minimum() {
+    let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1", "--min-replicas", "2"]);
     assert_eq!(cluster.json(&["min-replicas"]), json!({ "replicas": 2, "min_replicas": 2 }));
     cluster.create_spread_table("t");
     cluster.of_role("server")[0].kill();

@@ -37,7 +37,7 @@ fn nested_document(key: usize, round: usize) -> String {
 /// Starts a cluster in which a saturated server keeps its lease, and is not declared crashed.
 fn start(servers: usize, memory: u64) -> (Cluster, BlockingClient) {
     let flags = format!(
-        "--servers={servers} --replicas=2 --coordinators=1 --workers=1 --poll=never --lease=2s \
+        "--servers={servers} --min-replicas=2 --coordinators=1 --workers=1 --poll=never --lease=2s \
          --suspect-after=30s"
     );
     let cluster = Cluster::start_with(memory, &Vec::from_iter(flags.split(' ')));

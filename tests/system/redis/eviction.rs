@@ -41,7 +41,8 @@ fn a_cache_takes_three_times_the_memory_and_survives_a_crash_when_it_is_full() {
 #[ignore = "slow"]
 fn a_full_cache_has_ready_standbys_and_is_whole_again_after_a_takeover() {
     // Three strict servers survive no further crash, so they evict nothing to make room for one.
-    let flags = ["--coordinators", "1", "--standby-from", "0", "--poll", "never", "--replicas=2"];
+    let flags =
+        ["--coordinators", "1", "--standby-from", "0", "--poll", "never", "--min-replicas=2"];
     let cluster = Cluster::start_with(48 << 20, &flags);
     let lenient_front = front(&cluster, &["--deadline", "25s"]);
     let mut redis = connect(&lenient_front.member.address);

@@ -36,6 +36,7 @@ pub mod units;
 pub use cluster::args::UpArgs;
 pub use cluster::settings::{
     ClusterSettingArgs, DEFAULT_REPLICAS, ResourceArgs, StandbyFrom, SuspicionArgs,
+    default_min_replicas,
 };
 pub use columns::Columns;
 pub use connect::ConnectArgs;

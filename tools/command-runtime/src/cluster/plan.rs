@@ -79,7 +79,7 @@ pub fn plan_cluster(
             .flag("--listen", format!("{}:{port}", host.ip))
             .flag("--id", id.to_string())
             .flag("--peers", &peers);
-        args.settings.pass_to(&mut coordinator);
+        args.settings.pass_to(&mut coordinator, makes);
         coordinators.push(coordinator);
     }
     let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));

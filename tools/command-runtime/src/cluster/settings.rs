@@ -3,8 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::Args;
 use humantime::format_duration;
 use ramkeep_cluster::Planned;
 use ramkeep_rpc::PollMode;
@@ -16,12 +15,16 @@ use crate::units::{self, Size};
 
 /// The default of `--replicas` in every command that makes a cluster.
 pub const DEFAULT_REPLICAS: u8 = 2;
-/// The default of `--min-replicas`, unless `--replicas` is given.
-const DEFAULT_MIN_REPLICAS: u8 = 1;
 /// The default of `--scrub-every`.
 const DEFAULT_SCRUB_INTERVAL: &str = "24h";
 /// The default of `--standby-from`.
 const DEFAULT_STANDBY_FROM: &str = "16MiB";
+
+/// The default of `--min-replicas`. A cluster of k + 1 servers then writes while one server is down, and no
+/// write lacks more than one copy. The last backup cannot be spared, because only a backup can fence a master.
+pub fn default_min_replicas(replicas: u8) -> u8 {
+    if replicas > 1 { replicas - 1 } else { replicas }
+}
 
 /// The bytes of live data from which a master has a standby; `None` for `never`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,9 +47,6 @@ impl FromStr for StandbyFrom {
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterSettingArgs {
-    // It comes first, because clap removes each value that it has read.
-    #[command(flatten)]
-    replicas_source: ReplicasSource,
     /// A crashed master gets one recovery master for each such amount of its data [default: for each
     /// 256MiB or million objects, as far as the machines have cores]
     #[arg(long, value_name = "SIZE")]
@@ -61,7 +61,7 @@ pub struct ClusterSettingArgs {
           value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
     pub replicas: u8,
     /// The fewest of those copies with which writes go on while servers are down; `ramkeep min-replicas`
-    /// changes it later [default: 1, or --replicas if that is given]
+    /// changes it later [default: one fewer than --replicas, but not below 1]
     #[arg(long, value_name = "REPLICAS")]
     pub min_replicas: Option<u8>,
     /// Length of a master's lease from its backups
@@ -75,53 +75,27 @@ pub struct ClusterSettingArgs {
     pub suspicion: SuspicionArgs,
 }
 
-/// Whether `--replicas` was given. It adds no flag.
-#[derive(Clone, Copy, Debug)]
-struct ReplicasSource {
-    is_given: bool,
-}
-
-impl FromArgMatches for ReplicasSource {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self { is_given: matches.value_source("replicas") != Some(ValueSource::DefaultValue) })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|source| *self = source)
-    }
-}
-
-impl Args for ReplicasSource {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
-
 impl ClusterSettingArgs {
-    fn given_replicas(&self) -> Option<u8> {
-        (self.replicas_source.is_given || self.replicas != DEFAULT_REPLICAS)
-            .then_some(self.replicas)
-    }
-
     /// The minimum of replicas for a new cluster.
     pub fn min_replicas(&self) -> Result<u8, Failure> {
-        let minimum = self.min_replicas.or(self.given_replicas()).unwrap_or(DEFAULT_MIN_REPLICAS);
+        let minimum = self.min_replicas.unwrap_or(default_min_replicas(self.replicas));
         check_min_replicas(minimum, self.replicas)
             .map_err(|why| Failure::usage(format_args!("--min-replicas: {why}")))?;
         Ok(minimum)
     }
 
-    /// Gives these flags to a coordinator.
-    pub(super) fn pass_to(&self, coordinator: &mut Planned) {
+    /// Gives these flags to a coordinator. A new cluster always gets its minimum, because a drill may start
+    /// another release, whose default can differ.
+    pub(super) fn pass_to(&self, coordinator: &mut Planned, is_new_cluster: bool) {
+        let default = is_new_cluster.then(|| default_min_replicas(self.replicas));
         coordinator
             .switch("--accept-power-loss", self.accept_power_loss)
             .optional("--partition-size", self.partition_size.map(|size| size.0.to_string()))
-            .optional("--replicas", self.given_replicas().map(|count| count.to_string()))
-            .optional("--min-replicas", self.min_replicas.map(|count| count.to_string()))
+            .flag("--replicas", self.replicas.to_string())
+            .optional(
+                "--min-replicas",
+                self.min_replicas.or(default).map(|count| count.to_string()),
+            )
             .flag("--lease", format_duration(self.lease).to_string())
             .flag("--suspect-after", format_duration(self.suspicion.suspect_after).to_string())
             .flag("--backup-wait", format_duration(self.backup_wait).to_string());
@@ -177,5 +151,15 @@ impl ResourceArgs {
             let from = self.standby_from.0.map_or("never".to_owned(), |bytes| bytes.to_string());
             server.flag("--standby-from", from);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_minimum_spares_one_copy_but_never_the_last() {
+        assert_eq!([0, 1, 2, 3, 7].map(default_min_replicas), [0, 1, 1, 2, 6]);
     }
 }

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, SuspicionArgs};
+use ramkeep_command_runtime::{
+    DEFAULT_REPLICAS, Failure, Size, SuspicionArgs, default_min_replicas,
+};
 
 /// The flags of a drill's cluster that do not depend on its data.
 #[derive(Clone, Copy, Debug, Args)]
@@ -26,11 +28,10 @@ pub(crate) struct DrillClusterFlags {
 }
 
 impl DrillClusterFlags {
-    /// Checks that writes go on after this many `kills`. With the default replicas, they may lack one
-    /// copy until a victim restarts.
+    /// Checks that writes go on after this many `kills`. They may lack one copy until a victim restarts.
     pub(crate) fn check_survivors(self, kills: u32) -> Result<(), Failure> {
-        let replicas = u32::from(self.replicas);
-        let needed = kills + replicas + u32::from(self.replicas != DEFAULT_REPLICAS);
+        let replicas = self.replicas;
+        let needed = kills + 1 + u32::from(default_min_replicas(replicas));
         if self.servers < needed {
             return Err(Failure::usage(format_args!(
                 "--servers: with {replicas} replicas, a drill that loses {kills} needs {needed} or more"
