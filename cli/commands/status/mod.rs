@@ -16,7 +16,6 @@ use ramkeep_command_runtime::survey::{REPORT_TIMEOUT, query};
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
 use ramkeep_monitor::adoptions::Adoption;
 use ramkeep_monitor::availability::Availability;
-use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
@@ -160,10 +159,9 @@ fn cluster_json(
     json["cluster_version"] = seen.view.version.0.into();
     json["waiting_indexes"] = WaitingIndexes::of(&seen.processes).json(tables);
     json["power_losses"] = power_losses(&seen.view.power_losses);
-    json["domains"] = domains.as_ref().map(Domains::json).into();
-    let draining = moves.iter().flat_map(|report| &report.draining);
-    json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
-    json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
+    json["domains"] = domains.json();
+    json["draining"] = Vec::from_iter(moves.draining.iter().map(|server| server.0)).into();
+    json["balance"] = progress::json(status, moves);
     let failovers = Failover::of_view(&seen.view, &seen.processes);
     json["standbys"] = failovers.iter().map(Failover::json).collect();
     let adoptions = Adoption::of_view(&seen.view, &seen.processes);
@@ -171,7 +169,7 @@ fn cluster_json(
     json["repair_left"] =
         WorkLeft::of_repair(&seen.view, &seen.processes).unwrap_or(WorkLeft::NONE).json();
     failures::add_json(&mut json, status, &seen.view.failures);
-    failures::add_checkups_json(&mut json, &seen.view.checkups.clone().unwrap_or_default());
+    failures::add_checkups_json(&mut json, &seen.view.checkups);
     with_reports(json, args, &seen.certificates, &seen.processes)
 }
 

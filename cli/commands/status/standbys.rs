@@ -32,7 +32,7 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
     }
     if let Some(left) = WorkLeft::of_repair(view, processes) {
         // A replica that leaves a draining server counts as lacking, although no copy is missing.
-        let drains = view.moves.as_ref().is_some_and(|moves| !moves.draining.is_empty());
+        let drains = !view.moves.draining.is_empty();
         let cause = if drains && view.redundancy.is_healed { "Drain" } else { "Repair" };
         text += &format!("{cause}: {left}\n");
     }

@@ -45,13 +45,11 @@ pub(super) fn status(
     let _ = writeln!(text, "Coordinators\n{}", coordinators(view));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
     text += &super::standbys::text(view, processes, health);
-    text.extend(
-        domains
-            .as_ref()
-            .map(|domains| super::domains::text(domains, status.settings.replicas, all)),
-    );
-    let moves = moves.as_ref().map(|moves| progress::text(status, moves));
-    text.extend(moves.filter(|lines| !lines.is_empty()).map(|lines| lines + "\n"));
+    text += &super::domains::text(domains, status.settings.replicas, all);
+    let moves = progress::text(status, moves);
+    if !moves.is_empty() {
+        let _ = writeln!(text, "{moves}");
+    }
     text += &disks::text(processes, health);
     if !listed.is_empty() {
         let _ = writeln!(text, "Tables\n{}", tables(listed, availability));

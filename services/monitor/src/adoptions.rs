@@ -54,7 +54,7 @@ pub struct Adoption {
 impl Adoption {
     /// All adoptions, by the crashed master.
     pub fn of_view(view: &ClusterView, processes: &[Process]) -> Vec<Self> {
-        Self::all(&view.status, view.moves.as_ref(), processes)
+        Self::all(&view.status, Some(&view.moves), processes)
     }
 
     pub(crate) fn all(

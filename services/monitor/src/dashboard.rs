@@ -60,7 +60,6 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         .recovered
         .iter()
         .map(|report| json!({ "master": report.master.0, "took_us": report.moments.committed_us }));
-    let moves = view.moves.iter().flat_map(|report| &report.moves);
     json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
@@ -75,9 +74,9 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         "recoveries": Vec::from_iter(recoveries),
         "recovered": Vec::from_iter(recovered),
         "adoptions": Vec::from_iter(Adoption::of_view(view, processes).iter().map(adoption)),
-        "moves": Vec::from_iter(moves.map(move_json)),
+        "moves": Vec::from_iter(view.moves.moves.iter().map(move_json)),
         "work_left": work_left(view, processes),
-        "obstacle": view.moves.as_ref().and_then(|report| report.obstacle.as_ref()),
+        "obstacle": view.moves.obstacle,
     })
 }
 
@@ -85,11 +84,9 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
 fn work_left(view: &ClusterView, processes: &[Process]) -> Vec<Value> {
     let repair = WorkLeft::of_repair(view, processes);
     let repair = repair.map(|left| json!({ "what": "repairing", "text": left.to_string() }));
-    let drains = view.moves.iter().flat_map(|moves| {
-        moves.draining.iter().filter_map(|server| {
-            let left = WorkLeft::of_drain(*server, &view.status, moves)?;
-            Some(json!({ "what": "draining", "text": format!("Server {server}: {left}") }))
-        })
+    let drains = view.moves.draining.iter().filter_map(|server| {
+        let left = WorkLeft::of_drain(*server, &view.status, &view.moves)?;
+        Some(json!({ "what": "draining", "text": format!("Server {server}: {left}") }))
     });
     repair.into_iter().chain(drains).collect()
 }
@@ -101,7 +98,7 @@ fn listed_servers(view: &ClusterView) -> BTreeMap<ServerId, &ServerReport> {
 }
 
 fn domain(view: &ClusterView, id: ServerId) -> Option<String> {
-    let mut domains = view.domains.iter().flat_map(|all| &all.servers);
+    let mut domains = view.domains.servers.iter();
     let current = domains.find(|(_, all)| all.contains(&id)).map(|(name, _)| name.to_string());
     let crashed = view.failures.crashed.iter().find(|(server, _)| *server == id);
     current.or_else(|| crashed.map(|(_, name)| name.to_string()))

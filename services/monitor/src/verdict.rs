@@ -93,7 +93,7 @@ pub fn server_state(
 ) -> (&'static str, Level) {
     let id = report.entry.server;
     let backup = report.heartbeat.as_ref().and_then(|heartbeat| heartbeat.backup);
-    let drains = view.moves.as_ref().is_some_and(|moves| moves.draining.contains(&id));
+    let drains = view.moves.draining.contains(&id);
     let is_empty = backup.is_none_or(|backup| backup.used == 0)
         && view.status.tablets.iter().all(|tablets| tablets.owner != id);
     let service = health.availability.of_master(id);
@@ -122,11 +122,7 @@ pub fn server_state(
 
 /// Describes which failures a healthy cluster survives.
 fn limits(view: &ClusterView, processes: &[Process]) -> Vec<String> {
-    let replicas = view.status.settings.replicas;
-    let domains = match &view.domains {
-        Some(domains) => domains.sentence() + ".",
-        None => format!("Data survives the loss of any {replicas} of the servers."),
-    };
+    let domains = view.domains.sentence() + ".";
     let disks = Vec::from_iter(processes.iter().filter_map(Process::disk));
     let reboot = match disks.iter().any(|disk: &&DiskReport| disk.is_in_memory) {
         _ if disks.is_empty() => None,

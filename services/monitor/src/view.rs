@@ -20,16 +20,16 @@ pub struct ClusterView {
     pub version: ProtocolVersion,
     /// The logs that wait for an operator after a power failure.
     pub power_losses: Vec<PowerLoss>,
-    /// The failure domains. `None` in a cluster of version 12.
-    pub domains: Option<Domains>,
-    /// The moves and drains. `None` in a cluster of version 12.
-    pub moves: Option<MovesReport>,
-    /// The links and servers that fail. Empty in a cluster below version 14.
+    /// The failure domains.
+    pub domains: Domains,
+    /// The moves and drains.
+    pub moves: MovesReport,
+    /// The links and servers that fail.
     pub failures: FailureReport,
     /// How many backups the writes reach.
     pub redundancy: Redundancy,
-    /// The disks, journals and clocks that fail. `None` in a cluster below version 16.
-    pub checkups: Option<CheckupReport>,
+    /// The disks, journals and clocks that fail.
+    pub checkups: CheckupReport,
 }
 
 impl ClusterView {
@@ -40,7 +40,7 @@ impl ClusterView {
 
     /// Whether a coordinator answers, but stores no decisions.
     pub fn has_hung_journal(&self, peer: PeerId) -> bool {
-        self.checkups.iter().flat_map(|report| &report.journals).any(|(id, _)| *id == peer)
+        self.checkups.journals.iter().any(|(id, _)| *id == peer)
     }
 
     /// The live servers, and those whose recovery or adoption is not over.

@@ -35,7 +35,7 @@ impl WorkLeft {
         let status = &view.status;
         let adopted = Adoption::of_view(view, processes).into_iter().filter_map(|adoption| {
             let (standby, progress) = adoption.progress?;
-            let sent = view.moves.as_ref().and_then(|moves| sent_by(standby, moves));
+            let sent = sent_by(standby, &view.moves);
             let left = data_of(standby, status, progress.left.saturating_sub(sent.unwrap_or(0)));
             let time = match sent {
                 Some(_) => left.move_time(status.settings.replicas),

@@ -98,7 +98,7 @@ function showTables({ tables, table_count }) {
  * @param {Cluster} cluster
  * @param {Entry[]} events
  */
-function showActivity({ recoveries, adoptions, moves, obstacle, work_left = [] }, events) {
+function showActivity({ recoveries, adoptions, moves, obstacle, work_left }, events) {
   /** @type {Entry[]} */
   const entries = work_left.map(({ what, text }) => ({ when: what, text, level: "risk" }));
   for (const { master, phase, stuck } of recoveries) {

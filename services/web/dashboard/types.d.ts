@@ -51,8 +51,7 @@ export interface Cluster {
   recovered: { master: number; took_us: number | null }[];
   adoptions: { master: number; text: string; waits: string | null }[];
   moves: { id: number; from: number; to: number; bytes: number; closed: boolean; why: string | null }[];
-  /** A leader of an earlier release leaves it out. */
-  work_left?: { what: string; text: string }[];
+  work_left: { what: string; text: string }[];
   obstacle: string | null;
 }
 

@@ -50,9 +50,9 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
         ballot: response.ballot,
         version: coordinators.cluster_version(),
         status,
-        domains: Some(domains),
-        moves: Some(moves),
-        checkups: Some(checkups),
+        domains,
+        moves,
+        checkups,
     })
 }
 

@@ -98,7 +98,7 @@ impl<'a> ExportSource<'a> {
                 continue;
             }
             expiring_bytes += object.value.len();
-            expiring.push((key, object));
+            expiring.push(key);
             if expiring.len() >= MAX_ITEMS || expiring_bytes >= BATCH_BYTES {
                 self.add_expiring(std::mem::take(&mut expiring), &mut pending, write).await?;
                 expiring_bytes = 0;
@@ -112,14 +112,14 @@ impl<'a> ExportSource<'a> {
     /// shows are minutes old if the output is a slow pipe. A peek is no use of the key for eviction.
     async fn add_expiring(
         &self,
-        scanned: Vec<(Bytes, Object)>,
+        keys: Vec<Bytes>,
         pending: &mut PendingRoots,
         write: &mut WriteLine<'_>,
     ) -> Result<(), Failure> {
         let read_at = self.now().await?;
-        let peek = |at: usize| AnyOperation::Peek { table: self.table.id(), key: &scanned[at].0 };
-        let peeked = run_all(&self.table, scanned.len(), peek).await;
-        for ((key, _), peeked) in scanned.into_iter().zip(peeked) {
+        let peek = |at: usize| AnyOperation::Peek { table: self.table.id(), key: &keys[at] };
+        let peeked = run_all(&self.table, keys.len(), peek).await;
+        for (key, peeked) in keys.into_iter().zip(peeked) {
             let object = match peeked {
                 Ok(Outcome::Read(Some(object))) => object,
                 Ok(_) => continue,

@@ -53,10 +53,10 @@ impl<'a> Evidence<'a> {
             status: Some(&view.status),
             version: Some(view.version),
             redundancy: Some(view.redundancy),
-            domains: view.domains.as_ref(),
-            moves: view.moves.as_ref(),
+            domains: Some(&view.domains),
+            moves: Some(&view.moves),
             failures: Some(&view.failures),
-            checkups: view.checkups.as_ref(),
+            checkups: Some(&view.checkups),
             processes,
             ..Self::default()
         }

@@ -31,9 +31,7 @@ pub fn has_started(view: &ClusterView, server: ServerId, list: ListVersion) -> R
         lacking_segments(&view.status, list).ok_or("some servers do not know of this one yet")?;
     // A degraded cluster lacks copies until more servers start, and those may wait for this one.
     let has_all_possible = view.is_degraded()
-        && view.domains.as_ref().is_some_and(|all| {
-            all.promise.survived.servers >= view.redundancy.of_new_writes.into()
-        });
+        && view.domains.promise.survived.servers >= view.redundancy.of_new_writes.into();
     if lacking == 0 || has_all_possible {
         Ok(())
     } else {

@@ -25,7 +25,7 @@ use crate::disks::{self, disk_state, limit_flag};
 use crate::figures::frames_bound;
 use crate::health::{Concern, Evidence, Health, evaluate};
 use crate::json::{server_state, shortage_kind, tablet_state};
-use crate::promise::{Losses, Promise};
+use crate::promise::Losses;
 use crate::recoveries::ACCEPT_POWER_LOSS;
 use crate::standbys::{Failover, StandbyStatus};
 use crate::{ClusterView, Process};
@@ -142,12 +142,10 @@ impl Metrics {
         self.single("cluster_version", help, version.0.into());
         let help = format!("Recoveries that wait for `{ACCEPT_POWER_LOSS}`");
         self.single("power_losses", &help, power_losses.len() as u64);
-        if let Some(domains) = domains {
-            let help = "Failure domains with a living server";
-            self.single("domains", help, domains.servers.len() as u64);
-        }
-        if let Some(promise) = domains.as_ref().map(|all| all.promise).filter(Promise::is_known) {
-            let Losses { servers, domains } = promise.survived;
+        let help = "Failure domains with a living server";
+        self.single("domains", help, domains.servers.len() as u64);
+        if domains.promise.is_known() {
+            let Losses { servers, domains } = domains.promise.survived;
             let help = "Whole domains that may be lost at once";
             self.single("domain_losses_survived", help, domains as u64);
             let help = "Servers that may be lost at once";

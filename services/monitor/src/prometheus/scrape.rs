@@ -69,7 +69,7 @@ pub fn coordinator(
         metrics.coordinators_down(&view.status);
         metrics.failures(view);
         metrics.single("client_leases", "Client leases that are open", group.client_leases);
-        view.moves.iter().for_each(|moves| metrics.moves(moves));
+        metrics.moves(&view.moves);
     }
     metrics.text()
 }

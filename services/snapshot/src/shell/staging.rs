@@ -27,7 +27,8 @@ impl<'a> StagingName<'a> {
         Self { run, number: 2 * index, target: &target[..target.floor_char_boundary(room)] }
     }
 
-    /// The name for the table that this one replaces, in a cluster of version 13.
+    /// The name that a restore of an earlier release gave to the table that this one replaces. A
+    /// cluster may still have such a table.
     #[must_use]
     pub fn replaced(self) -> Self {
         let number = self.number | 1;

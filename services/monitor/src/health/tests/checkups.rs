@@ -1,11 +1,10 @@
 //! Machines that are sick while their processes answer.
 
-use ramkeep_wire::checkup::{CheckupReport, DiskVitals};
+use ramkeep_wire::checkup::DiskVitals;
 use ramkeep_wire::copies::CopyCount;
 use ramkeep_wire::disk::DiskState;
 
 use super::*;
-use crate::domains::Domains;
 use crate::verdict::server_state;
 
 const SICK: ServerId = ServerId(2);
@@ -13,7 +12,7 @@ const SICK: ServerId = ServerId(2);
 fn view_with(change: impl FnOnce(&mut CheckupReport)) -> ClusterView {
     let mut report = CheckupReport::default();
     change(&mut report);
-    ClusterView { checkups: Some(report), ..view_of(whole()) }
+    ClusterView { checkups: report, ..view_of(whole()) }
 }
 
 fn with_disk(state: DiskState) -> ClusterView {
@@ -65,7 +64,7 @@ fn a_cluster_is_not_whole_while_a_log_has_no_copy_in_another_domain() {
         let each = [1, 2, 3].map(|id| (ServerId(id), Domain::Named(id.to_string())));
         let count = CopyCount { list: LIST, backups: 2, domains, drain: None };
         let copies = [1, 2, 3].map(|id| (ServerId(id), count));
-        let domains = Some(Domains::of(&whole(), &each, &[], &copies));
+        let domains = Domains::of(&whole(), &each, &[], &copies);
         verdict(&ClusterView { domains, ..view_of(whole()) }, &[]).health.missing().is_none()
     };
     assert_eq!([0, 1, 2].map(is_whole), [false, true, true]);

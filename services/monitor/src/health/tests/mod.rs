@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
     BackedOffServer, ClusterStatus, CoordinatorReport, Domain, FailingLink, FailureReport,
     Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry, ServerReport, ServerState,
     Settings, Shortage, ShortageKind, TabletCount, TabletState,
 };
 use ramkeep_wire::copies::Redundancy;
+use ramkeep_wire::moves::{Balancing, MovesReport};
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Ballot, ClusterId, ListVersion, PeerId, ProtocolVersion, ServerId};
 
 use super::*;
+use crate::domains::Domains;
 use crate::verdict::{Level, verdict};
 use crate::{ClusterView, Process};
 
@@ -70,8 +73,19 @@ fn whole() -> ClusterStatus {
 
 fn view_of(status: ClusterStatus) -> ClusterView {
     let replicas = status.settings.replicas;
+    let up = crate::figures::up_servers(&status).map(|server| server.entry.server);
+    let each = Vec::from_iter(up.map(|id| (id, Domain::Named(id.to_string()))));
+    let domains = Domains::of(&status, &each, &[], &[]);
+    let moves = MovesReport {
+        moves: Vec::new(),
+        draining: Vec::new(),
+        balancing: Balancing::Off,
+        is_even: true,
+        rates: Vec::new(),
+        obstacle: None,
+    };
     ClusterView {
-        checkups: None,
+        checkups: CheckupReport::default(),
         redundancy: Redundancy {
             min_replicas: replicas,
             of_new_writes: replicas,
@@ -82,8 +96,8 @@ fn view_of(status: ClusterStatus) -> ClusterView {
         ballot: Ballot { round: 1, peer: PeerId(1) },
         version: ProtocolVersion::OLDEST,
         power_losses: Vec::new(),
-        domains: None,
-        moves: None,
+        domains,
+        moves,
         failures: FailureReport::default(),
     }
 }
@@ -277,9 +291,11 @@ fn the_verdict_gives_each_risk_once_and_the_most_urgent_first() {
     let view = view_of(status);
     let verdict = verdict(&view, &[]);
     assert_eq!(verdict.level, Level::Risk);
+    let promise = "Data may not survive the loss of one more server, because segments of server 1 \
+                   lack a copy: if that stays, add servers.";
     assert_eq!(
         verdict.reasons,
-        ["Segments that lack a copy: 5.", "Coordinator 2 does not follow."]
+        ["Segments that lack a copy: 5.", promise, "Coordinator 2 does not follow."]
     );
 }
 
@@ -300,9 +316,10 @@ fn a_failing_link_is_named_before_its_effects_and_a_back_off_only_warns() {
 
 #[test]
 fn the_dashboard_lists_a_dead_server_until_it_has_a_successor() {
-    let mut view = view_of(whole());
-    view.status.servers[1].entry.state = ServerState::Crashed;
-    view.status.servers[1].entry.recovered = true;
+    let mut status = whole();
+    status.servers[1].entry.state = ServerState::Crashed;
+    status.servers[1].entry.recovered = true;
+    let mut view = view_of(status);
     view.failures.crashed.push((ServerId(2), Domain::Named("west".to_owned())));
     let second = |view: &ClusterView| {
         crate::dashboard::json(view, &[], &Default::default())["servers"][1].clone()

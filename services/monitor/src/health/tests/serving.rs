@@ -1,12 +1,11 @@
 //! Clusters that lack servers: what they serve, and what the operator is told to do.
 
-use ramkeep_wire::checkup::{CheckupReport, DiskVitals};
+use ramkeep_wire::checkup::DiskVitals;
 use ramkeep_wire::disk::DiskState;
 
 use super::*;
 use crate::availability::UnservedCause::{NoAnswer, NoBackup, SilentBackup};
 use crate::availability::{Availability, MasterService};
-use crate::domains::Domains;
 
 const READ_ONLY: MasterService = MasterService::ReadOnly { working: 1, required: 2 };
 
@@ -30,9 +29,9 @@ fn cluster(servers: &str, min_replicas: u8) -> ClusterView {
     status.servers = servers.chars().zip(1..).map(server).collect();
     let up = crate::figures::up_servers(&status);
     let each = Vec::from_iter(up.map(|it| (it.entry.server, Domain::Named("here".to_owned()))));
-    let domains = Some(Domains::of(&status, &each, &[], &[]));
+    let domains = Domains::of(&status, &each, &[], &[]);
     let absent = servers.find('x').map(|at| ServerId(at as u64 + 1));
-    let checkups = Some(CheckupReport { absent, ..CheckupReport::default() });
+    let checkups = CheckupReport { absent, ..CheckupReport::default() };
     let mut view = ClusterView { domains, checkups, ..view_of(status) };
     let others = servers[1..].matches(['a', 'b']).count() as u8;
     view.redundancy.min_replicas = min_replicas;
@@ -94,9 +93,9 @@ fn a_backup_on_probation_or_that_needs_its_failed_disk_grants_no_lease() {
     for (servers, wanted) in [("aax", MasterService::Unserved(NoBackup)), ("aaa", READ_ONLY)] {
         let mut view = cluster(servers, 1);
         let failed = DiskVitals { state: DiskState::Failed, ..DiskVitals::default() };
-        view.checkups.as_mut().unwrap().disks.push((ServerId(2), failed));
+        view.checkups.disks.push((ServerId(2), failed));
         assert_eq!(service(&view, &[]), MasterService::Full, "it acknowledges from its memory");
-        view.checkups.as_mut().unwrap().disks[0].1.holds_acks = true;
+        view.checkups.disks[0].1.holds_acks = true;
         assert_eq!(service(&view, &[]), wanted);
         assert!(!told(&view, HealthCheck::Copies).contains("min-replicas"));
     }
@@ -133,7 +132,7 @@ fn a_dead_server_is_named_and_a_drain_is_advised_only_if_that_makes_the_cluster_
     view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
     assert!(missing(&view).unwrap().starts_with("without server 4"));
     assert!(told(&view, HealthCheck::Processes).contains("`ramkeep drain 4`"));
-    view.checkups.as_mut().unwrap().absent = None;
+    view.checkups.absent = None;
     assert_eq!(missing(&view), None);
 }
 

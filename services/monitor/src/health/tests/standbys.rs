@@ -1,13 +1,12 @@
 //! The effect of standbys and adoptions on the findings and the promise.
 
 use ramkeep_wire::copies::CopyCount;
-use ramkeep_wire::moves::{Balancing, Move, MoveReport, MoveStage, MovesReport};
+use ramkeep_wire::moves::{Move, MoveReport, MoveStage};
 use ramkeep_wire::report::{ProcessReport, TrafficReport};
 use ramkeep_wire::standby::{Absorbing, FailoverReport, FollowProgress, Readiness, StandbyState};
 use ramkeep_wire::{MoveId, SegmentId};
 
 use super::*;
-use crate::domains::Domains;
 use crate::standbys::Failover;
 use crate::work_left::WorkLeft;
 
@@ -92,7 +91,6 @@ fn a_standby_that_the_leader_would_pass_over_is_not_ready() {
     for (why, fragment) in [
         (obstacle(|_, it| it.report = None), "does not answer"),
         (obstacle(|it, _| it.servers[1].entry.state = ServerState::Crashed), "has crashed"),
-        (obstacle(|it, _| it.coordinators[1].silent_us = None), "a coordinator is missing"),
         (obstacle(|it, _| (1..3).for_each(|at| heartbeat(it, at).master = None)), "the other"),
     ] {
         assert!(why.contains(fragment), "{why}");
@@ -136,14 +134,7 @@ fn an_adoption_that_cannot_go_on_has_a_remedy() {
     let stuck = |progress: Absorbing, obstacle: Option<&str>| {
         let mut view = view_of(whole());
         crash(&mut view.status, 4, false);
-        view.moves = Some(MovesReport {
-            moves: Vec::new(),
-            draining: Vec::new(),
-            balancing: Balancing::Off,
-            is_even: true,
-            rates: Vec::new(),
-            obstacle: obstacle.map(str::to_owned),
-        });
+        view.moves.obstacle = obstacle.map(str::to_owned);
         let adopted = Some((ServerId(4), progress));
         let processes = [reporting(2, FailoverReport { adopted, ..FailoverReport::default() })];
         let health = evaluate(&Evidence::of_view(&view, &processes));
@@ -196,7 +187,7 @@ fn the_work_that_is_left_falls_with_a_move_and_has_no_time_while_it_is_blocked()
         rates: Vec::new(),
         obstacle: None,
     };
-    view.moves = Some(moves.clone());
+    view.moves = moves.clone();
     let later = WorkLeft::of_repair(&view, &processes).unwrap();
     assert!(later.bytes == first.bytes - GIB / 4 && later.time < first.time, "{later}");
     let page = crate::dashboard::json(&view, &processes, &std::collections::BTreeMap::new());

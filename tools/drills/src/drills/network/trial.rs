@@ -77,7 +77,7 @@ impl NetworkTrial<'_> {
     /// Drains the victim, so that bulk data shares the links with the workload.
     async fn drain(&mut self) -> Result<(), Failure> {
         let server = ServerId(self.server().id);
-        let coordinators = self.connect().await?;
+        let coordinators = self.connect()?;
         let began = Instant::now();
         self.record(&format!("drain: server {server}"));
         let cluster = self.args.common.cluster;
@@ -143,7 +143,7 @@ impl NetworkTrial<'_> {
 
     /// Waits up to `--within` until the leader names a failing link of the victim.
     async fn is_cut_named(&self) -> Result<bool, Failure> {
-        let coordinators = self.connect().await?;
+        let coordinators = self.connect()?;
         let began = Instant::now();
         while began.elapsed() < self.args.within {
             let ids = self.victim_ids(&self.status().await?);
@@ -188,13 +188,10 @@ impl NetworkTrial<'_> {
         own.map(|entry| entry.server).collect()
     }
 
-    async fn connect(&self) -> Result<CoordinatorClient, Failure> {
+    fn connect(&self) -> Result<CoordinatorClient, Failure> {
         let access = &self.testbed.access;
         let identity = access.credentials.identity()?;
-        let coordinators = CoordinatorClient::new(&access.addresses, identity)?;
-        // The cluster version comes with the first answer.
-        coordinators.status().await?;
-        Ok(coordinators)
+        CoordinatorClient::new(&access.addresses, identity)
     }
 
     async fn status(&self) -> Result<ClusterStatus, Failure> {
