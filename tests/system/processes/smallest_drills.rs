@@ -107,14 +107,31 @@ fn overwrites_keep_the_frames_within_their_bound() {
     assert!(report["frames"].as_u64() <= report["frames_bound"].as_u64(), "{report}");
 }
 
+fn assert_rolls(fill: f64) {
+    let report = drill(&format!("rolling --servers 3 --memory 32MiB --fill {fill} --within 1m"));
+    assert_eq!(report["restarts"], 3 + 3, "{report}");
+}
+
+fn assert_scales(fill: f64) {
+    let report =
+        drill(&format!("scale --up-to 4 --steady 0s --memory 32MiB --fill {fill} --within 1m"));
+    assert_eq!([&report["grown"]["servers"], &report["shrunk"]["servers"]], [4, 3], "{report}");
+}
+
 #[test]
 fn a_rolling_restart_fails_no_operation() {
-    let report = drill("rolling --servers 3 --memory 32MiB --fill 0.1 --within 1m");
-    assert_eq!(report["restarts"], 3 + 3, "{report}");
+    assert_rolls(0.01);
 }
 
 #[test]
 fn a_cluster_grows_and_shrinks() {
-    let report = drill("scale --up-to 4 --steady 0s --memory 32MiB --fill 0.1 --within 1m");
-    assert_eq!([&report["grown"]["servers"], &report["shrunk"]["servers"]], [4, 3], "{report}");
+    assert_scales(0.01);
+}
+
+/// Masters count as even within 2 MiB, so only more data than that shows whether bytes are balanced.
+#[test]
+#[ignore = "long"]
+fn rolling_and_scaling_leave_the_masters_even() {
+    assert_rolls(0.1);
+    assert_scales(0.1);
 }
