@@ -1,6 +1,8 @@
 //! Small drills: every promise is kept while processes are killed, stopped and robbed of their
 //! disks. Asserts on what was found, never on how long it took.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use ramkeep_cluster::Binary;
@@ -199,10 +201,15 @@ fn shares_and_links_that_are_none_are_wrong_usage() {
 
 #[test]
 fn an_upgrade_drill_says_what_is_wrong_with_its_old_binary() {
+    let directory = tempfile::tempdir().unwrap();
+    let too_old = directory.path().join("ramkeep");
+    fs::write(&too_old, "#!/bin/sh\necho ramkeep 0.1.5\n").unwrap();
+    fs::set_permissions(&too_old, fs::Permissions::from_mode(0o755)).unwrap();
     for (from, words) in [
         ("no such file", "No such file"),
         ("Cargo.toml", "it cannot be run"),
         ("/bin/true", "it is not a ramkeep binary"),
+        (too_old.to_str().unwrap(), "it is release 0.1.5, and only"),
     ] {
         run(&["drill", "upgrade", "--from", from]).assert_failed(2, words);
     }
