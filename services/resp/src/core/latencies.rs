@@ -4,7 +4,8 @@
 //! on the network and on the disks, and the front measures both ways. No result depends on it.
 //!
 //! Under load, a write mostly waits in queues. A transaction passes fewer of those, so it would look faster, and
-//! then lock hot keys until the disks have synced. So only a write on a quiet front can show a longer distance.
+//! then lock hot keys until the disks have synced. So the latency estimate rises only from writes that ran
+//! alone.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -25,10 +26,10 @@ const MIN_STALL: Duration = Duration::from_millis(100);
 
 /// The latest latency samples of one strategy. With too few samples, it counts as fast.
 #[derive(Debug, Default)]
-pub(super) struct RecentTimes(Cell<[Duration; SAMPLES]>);
+struct RecentTimes(Cell<[Duration; SAMPLES]>);
 
 impl RecentTimes {
-    pub(super) fn record(&self, took: Duration) {
+    fn record(&self, took: Duration) {
         let mut times = self.0.get();
         times.rotate_right(1);
         times[0] = took;
@@ -54,9 +55,9 @@ impl RecentTimes {
 #[derive(Debug, Default)]
 pub(super) struct WriteLatencies {
     /// A write as one operation.
-    alone: RecentTimes,
+    one_write: RecentTimes,
     /// A pipeline as one transaction across masters.
-    pub(super) together: RecentTimes,
+    across_masters: RecentTimes,
     choices: Cell<u32>,
     /// When the chosen transactions began, oldest first.
     open: RefCell<VecDeque<Weak<Micros>>>,
@@ -64,11 +65,36 @@ pub(super) struct WriteLatencies {
     running: Rc<()>,
 }
 
-/// A write that is being timed.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TimedWrite {
-    began: Micros,
+/// The latency that the duration of a group measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LatencySample {
+    OneWrite,
+    AcrossMasters,
+}
+
+/// A group that is being timed.
+#[derive(Debug)]
+pub(super) struct TimedGroup {
+    sample: LatencySample,
+    began: Rc<Micros>,
     was_quiet: bool,
+}
+
+/// The latencies of a cluster that is far enough for a transaction across masters to save time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DistantLatencies {
+    pub(super) one_write: Duration,
+    pub(super) across_masters: Duration,
+    /// Whether the next choice takes the slower strategy, to measure it again.
+    pub(super) is_probe: bool,
+}
+
+impl DistantLatencies {
+    /// Whether this number of slices should run as one transaction.
+    pub(super) fn prefers_transaction(self, slices: usize) -> bool {
+        let is_faster = self.across_masters < self.one_write * slices as u32;
+        is_faster != self.is_probe
+    }
 }
 
 impl WriteLatencies {
@@ -82,61 +108,71 @@ impl WriteLatencies {
         Rc::strong_count(&self.running) <= 2
     }
 
-    pub(super) fn begin_write(&self, now: Micros) -> TimedWrite {
-        TimedWrite { began: now, was_quiet: self.is_quiet() }
+    /// Begins to time a group. A transaction counts as open until the result is dropped.
+    pub(super) fn begin(&self, now: Micros, sample: LatencySample) -> TimedGroup {
+        let began = Rc::new(now);
+        if sample == LatencySample::AcrossMasters {
+            let mut open = self.open.borrow_mut();
+            while open.pop_front_if(|began| began.strong_count() == 0).is_some() {}
+            open.push_back(Rc::downgrade(&began));
+        }
+        TimedGroup { sample, began, was_quiet: self.is_quiet() }
     }
 
-    pub(super) fn end_write(&self, now: Micros, write: TimedWrite) {
-        let took = now.since(write.began);
-        if write.was_quiet && self.is_quiet() {
-            self.alone.record(took);
-        } else {
-            self.alone.record_at_most(took);
+    pub(super) fn end(&self, now: Micros, group: &TimedGroup) {
+        let took = now.since(*group.began);
+        match group.sample {
+            LatencySample::AcrossMasters => self.across_masters.record(took),
+            LatencySample::OneWrite if group.was_quiet && self.is_quiet() => {
+                self.one_write.record(took);
+            }
+            LatencySample::OneWrite => self.one_write.record_at_most(took),
         }
     }
 
-    /// Counts a chosen transaction as open until the result is dropped.
-    pub(super) fn begin(&self, now: Micros) -> Rc<Micros> {
-        let began = Rc::new(now);
-        self.open.borrow_mut().push_back(Rc::downgrade(&began));
-        began
+    /// The latencies for a choice. `None` if the cluster is near, or a master seems to be down.
+    pub(super) fn distant(&self, now: Micros) -> Option<DistantLatencies> {
+        let one_write = self.one_write.minimum();
+        (one_write >= SLOW_WRITE && !self.has_stalled(now)).then(|| DistantLatencies {
+            one_write,
+            across_masters: self.across_masters.minimum(),
+            is_probe: self.choices.get() + 1 == PROBE_INTERVAL,
+        })
+    }
+
+    /// Counts a choice that has followed [`Self::distant`].
+    pub(super) fn count_choice(&self) {
+        self.choices.update(|choices| (choices + 1) % PROBE_INTERVAL);
     }
 
     /// Whether a master seems to be down. Further transactions would lock the keys of healthy masters.
-    pub(super) fn has_stalled(&self, now: Micros) -> bool {
-        let mut open = self.open.borrow_mut();
-        while open.pop_front_if(|began| began.strong_count() == 0).is_some() {}
-        let limit = MIN_STALL.max(self.alone.minimum() * STALL_WRITES);
-        open.front().and_then(Weak::upgrade).is_some_and(|began| now.since(*began) > limit)
-    }
-
-    /// Chooses whether `len` commands or slices run as one transaction.
-    pub(super) fn choose_transaction(&self, len: usize) -> bool {
-        let alone = self.alone.minimum();
-        if alone < SLOW_WRITE {
-            return false;
-        }
-        self.choices.update(|choices| (choices + 1) % PROBE_INTERVAL);
-        let is_probe = self.choices.get() == 0;
-        let is_faster = self.together.minimum() < alone * len as u32;
-        is_faster != is_probe
+    fn has_stalled(&self, now: Micros) -> bool {
+        let limit = MIN_STALL.max(self.one_write.minimum() * STALL_WRITES);
+        let oldest = self.open.borrow().iter().find_map(Weak::upgrade);
+        oldest.is_some_and(|began| now.since(*began) > limit)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::LatencySample::{AcrossMasters, OneWrite};
     use super::*;
+
+    fn choose_transaction(latencies: &WriteLatencies, slices: usize) -> bool {
+        let distant = latencies.distant(Micros(0)).inspect(|_| latencies.count_choice());
+        distant.is_some_and(|distant| distant.prefers_transaction(slices))
+    }
 
     /// How many of [`PROBE_INTERVAL`] pipelines become transactions at these latencies
     /// (microseconds).
     fn transactions(latencies: &WriteLatencies, alone: u64, together: u64) -> u32 {
         let mut count = 0;
         for _ in 0..PROBE_INTERVAL {
-            if latencies.choose_transaction(3) {
-                latencies.together.record(Duration::from_micros(together));
+            if choose_transaction(latencies, 3) {
+                latencies.across_masters.record(Duration::from_micros(together));
                 count += 1;
             } else {
-                latencies.alone.record(Duration::from_micros(alone));
+                latencies.one_write.record(Duration::from_micros(alone));
             }
         }
         count
@@ -145,21 +181,21 @@ mod tests {
     #[test]
     fn queues_are_not_taken_for_distance() {
         let latencies = WriteLatencies::default();
-        let write = |micros| latencies.end_write(Micros(micros), latencies.begin_write(Micros(0)));
+        let write = |micros| latencies.end(Micros(micros), &latencies.begin(Micros(0), OneWrite));
         let _own = latencies.run();
         let other = latencies.run();
         [1_500, 1_500, 1_500, 1_500, 300, 1_500, 1_500, 1_500].into_iter().for_each(write);
-        assert!(!latencies.choose_transaction(11));
+        assert!(!choose_transaction(&latencies, 11));
         drop(other);
         [40_000; SAMPLES].into_iter().for_each(write);
-        assert!(latencies.choose_transaction(11));
+        assert!(choose_transaction(&latencies, 11));
     }
 
     #[test]
     fn a_stall_lasts_until_its_transaction_ends() {
         let latencies = WriteLatencies::default();
-        drop(latencies.begin(Micros(0)));
-        let hanging = latencies.begin(Micros(1_000_000));
+        drop(latencies.begin(Micros(0), AcrossMasters));
+        let hanging = latencies.begin(Micros(1_000_000), AcrossMasters);
         assert!(!latencies.has_stalled(Micros(1_050_000)));
         assert!(latencies.has_stalled(Micros(1_200_000)));
         drop(hanging);

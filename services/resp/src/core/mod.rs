@@ -5,7 +5,7 @@
 //! A command takes the cheapest path that keeps the semantics of Redis:
 //!
 //! ```text
-//!  pipeline --> grouping --+--> native     one GET, SET, INCR or DEL: one operation
+//!  pipeline --> planning --+--> native     one GET, SET, INCR or DEL: one operation
 //!                          +--> settled    several reads: one round trip
 //!                          +--> writing    several SETs, also among GETs: one commit
 //!                          +--> queues --> transaction --> attempt    all else
@@ -29,7 +29,6 @@ mod eviction;
 mod fault;
 mod fetching;
 mod garbage;
-mod grouping;
 mod host;
 mod jobs;
 mod key_cache;
@@ -42,6 +41,7 @@ mod objects;
 mod overlaps;
 mod pacing;
 mod pipeline;
+mod planning;
 mod predictor;
 mod pubsub;
 mod purger;
