@@ -56,7 +56,15 @@ pub(super) fn pipelines(turn: &mut StoreTurn) -> BenchResult<()> {
     turn.start("")?;
     closed_loops(
         turn,
-        &[("A", 1, 1), ("A", 1, 4), ("A", 1, 16), ("write", 1, 1), ("write", 1, 16), ("A", 50, 16)],
+        &[
+            ("A", 1, 1),
+            ("A", 1, 4),
+            ("A", 1, 16),
+            ("B", 1, 64),
+            ("write", 1, 1),
+            ("write", 1, 16),
+            ("A", 50, 16),
+        ],
     )
 }
 

@@ -7,7 +7,7 @@
 //! ```text
 //!  pipeline --> planning --+--> native     one GET, SET, INCR or DEL: one operation
 //!                          +--> settled    several reads: one round trip
-//!                          +--> writing    several SETs: one commit
+//!                          +--> writing    several SETs, also among GETs: one commit
 //!                          +--> queues --> transaction --> attempt    all else
 //! ```
 //!

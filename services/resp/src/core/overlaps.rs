@@ -52,12 +52,12 @@ impl Overlaps {
         }
     }
 
-    fn mark_contended(&self, now: Micros, db: u8) {
+    pub(super) fn mark_contended(&self, now: Micros, db: u8) {
         self.registers_until[usize::from(db)].set(now + REGISTRATION_PERIOD);
     }
 
     /// Whether the pipelines of a database register their keys.
-    fn is_contended(&self, now: Micros, db: u8) -> bool {
+    pub(super) fn is_contended(&self, now: Micros, db: u8) -> bool {
         self.registers_until.get(usize::from(db)).is_some_and(|until| now < until.get())
     }
 

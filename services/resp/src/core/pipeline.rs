@@ -17,6 +17,7 @@ use super::latencies::DistantLatencies;
 use super::native::NativeOperation;
 use super::planning::{GroupWay, PlanFacts, plan};
 use super::settled::ROUNDS;
+use super::writing::GetOrSet;
 use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
 use crate::commands::CommandName;
 use crate::data::{PartPlacement, ReadWindow, object_key};
@@ -83,9 +84,10 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 self.answer_alike(reply, 1, waiting)
             }
             GroupWay::Writes(all) => {
-                let reply = Box::pin(front.write_atomically(self.user, *self.db, &all)).await;
+                let reply = Box::pin(front.write_atomically(self.user, *self.db, &all, &[])).await;
                 self.answer_alike(reply, all.len(), waiting)
             }
+            GroupWay::Mixed(commands) => Box::pin(self.answer_mixed(&commands, waiting)).await,
             GroupWay::Transaction { len } => len,
         };
         if left > 0 {
@@ -133,6 +135,22 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             return len;
         };
         std::iter::repeat_n(reply, len).for_each(|reply| self.answer_next(reply, waiting));
+        0
+    }
+
+    /// Answers `GET`s and `SET`s. Returns how many need a transaction.
+    async fn answer_mixed(
+        &mut self,
+        commands: &[GetOrSet],
+        waiting: &mut VecDeque<ParsedRequest>,
+    ) -> usize {
+        let front = self.front;
+        let Some(replies) = front.run_mixed(self.user, *self.db, commands).await else {
+            // The next pipelines would probably fail in the same way.
+            front.queues.overlaps.mark_contended(front.host.now(), *self.db);
+            return commands.len();
+        };
+        replies.into_iter().for_each(|reply| self.answer_next(reply, waiting));
         0
     }
 
@@ -228,6 +246,10 @@ impl<H: FrontHost> PlanFacts for DatabaseFacts<'_, H> {
 
     fn is_queued(&self, key: &Bytes) -> bool {
         self.front.queues.has(self.db, key)
+    }
+
+    fn has_conflicts(&self) -> bool {
+        self.front.queues.overlaps.is_contended(self.front.host.now(), self.db)
     }
 
     fn distant_latencies(&self) -> Option<DistantLatencies> {

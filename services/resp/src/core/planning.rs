@@ -16,12 +16,18 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use super::jobs::{ParsedRequest, Step};
 use super::latencies::{DistantLatencies, LatencySample};
 use super::native::NativeOperation;
-use super::slicing::{
-    gains_from_slices, is_get, is_plain_set, must_split, slice_count, slice_len, writes,
-};
+use super::slicing::{gains_from_slices, is_get, must_split, slice_count, slice_len, writes};
+use super::writing::GetOrSet;
 use crate::commands::{Keys, NativeForm};
 use crate::data::{StoredValue, object_key};
 use crate::limits::{MAX_GROUP, MAX_GROUP_BYTES};
+
+/// Minimum length of a mixed group. A shorter one often finds its keys in the cache, and so saves a round
+/// trip as a transaction.
+const MIN_MIXED: usize = 6;
+/// A mixed group may have this many writes, or one for each [`COMMANDS_PER_WRITE`] commands.
+const FEW_WRITES: usize = 3;
+const COMMANDS_PER_WRITE: usize = 8;
 
 /// What a plan depends on, beside the commands. The methods change nothing. They are called only when
 /// needed, so that a single command pays for no lookup in the tablet map.
@@ -44,6 +50,9 @@ pub(super) trait PlanFacts {
     /// Whether transactions of this front wait for the object with this key.
     fn is_queued(&self, key: &Bytes) -> bool;
 
+    /// Whether pipelines of the database have conflicted lately.
+    fn has_conflicts(&self) -> bool;
+
     /// The measured latencies, if the cluster is far enough for two phases to save time.
     fn distant_latencies(&self) -> Option<DistantLatencies>;
 }
@@ -58,7 +67,7 @@ pub(super) struct GroupPlan {
     pub(super) follows_latencies: bool,
 }
 
-/// The ways to run a group. The first four bypass the transaction engine, and fall back to it if needed.
+/// The ways to run a group. The first five bypass the transaction engine, and fall back to it if needed.
 #[derive(Debug)]
 pub(super) enum GroupWay {
     /// One operation for each command. All are sent at once.
@@ -69,6 +78,8 @@ pub(super) enum GroupWay {
     ManyKeys(Vec<Bytes>),
     /// The keys and objects of several plain `SET`s.
     Writes(Vec<(Bytes, StoredValue)>),
+    /// `GET`s with a few plain `SET`s.
+    Mixed(Vec<GetOrSet>),
     /// The commands share a transaction.
     Transaction { len: usize },
 }
@@ -95,6 +106,7 @@ pub(super) enum GroupWay {
 /// | one `GET`, `SET`, `INCR` or `DEL` | an operation |
 /// | one `MGET`, or several `GET`s | dated reads (`settled.rs`) |
 /// | several plain `SET`s | one commit (`writing.rs`) |
+/// | many `GET`s with a few plain `SET`s, on one master, without conflicts | reads and one commit |
 /// | any other | a transaction |
 pub(super) fn plan(waiting: &VecDeque<ParsedRequest>, facts: &impl PlanFacts) -> GroupPlan {
     if let Some(batch) = batch(waiting, facts) {
@@ -146,6 +158,7 @@ fn direct_way(group: &[&Step], facts: &impl PlanFacts) -> Option<GroupWay> {
         return None;
     }
     let len = group.len();
+    let gets = group.iter().filter(|step| is_get(step)).count();
     let now = LazyCell::new(|| facts.now());
     let operations =
         group.iter().map(|step| NativeOperation::of(step, || *now, facts.node_bytes()));
@@ -154,12 +167,25 @@ fn direct_way(group: &[&Step], facts: &impl PlanFacts) -> Option<GroupWay> {
         gather(keys.iter().map(|key| object_key(key).ok())).map(GroupWay::ManyKeys)
     } else if len == 1 {
         gather(operations).map(GroupWay::Operations)
-    } else if group.iter().all(|step| is_get(step)) {
+    } else if gets == len {
         gather(operations.map(|operation| operation?.into_read())).map(GroupWay::Reads)
-    } else if group.iter().all(|step| is_plain_set(step)) {
+    } else if gets == 0 {
         gather(operations.map(|operation| operation?.into_write())).map(GroupWay::Writes)
+    } else if len >= MIN_MIXED
+        && len - gets <= FEW_WRITES.max(len / COMMANDS_PER_WRITE)
+        && !facts.has_conflicts()
+        && facts.is_on_one_master()
+    {
+        gather(operations.map(|operation| get_or_set(operation?))).map(GroupWay::Mixed)
     } else {
         None
+    }
+}
+
+fn get_or_set(operation: NativeOperation) -> Option<GetOrSet> {
+    match operation.is_read() {
+        true => Some((operation.into_read()?, None)),
+        false => operation.into_write().map(|(key, object)| (key, Some(object))),
     }
 }
 
@@ -244,6 +270,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Setting {
         Together,
+        Conflicting,
         Spread,
         /// Spread, and a transaction takes as long as one and a half writes.
         Far,
@@ -273,7 +300,7 @@ mod tests {
         }
 
         fn is_on_one_master(&self) -> bool {
-            self.setting == Together
+            matches!(self.setting, Together | Conflicting)
         }
 
         fn master_of(&self, key: &Bytes) -> Option<ServerId> {
@@ -283,6 +310,10 @@ mod tests {
 
         fn is_queued(&self, key: &Bytes) -> bool {
             key == "hot"
+        }
+
+        fn has_conflicts(&self) -> bool {
+            self.setting == Conflicting
         }
 
         fn distant_latencies(&self) -> Option<DistantLatencies> {
@@ -315,6 +346,7 @@ mod tests {
                 GroupWay::Reads(all) => ("reads", all.len()),
                 GroupWay::ManyKeys(_) => ("mget", 1),
                 GroupWay::Writes(all) => ("writes", all.len()),
+                GroupWay::Mixed(all) => ("mixed", all.len()),
                 GroupWay::Transaction { len } => ("tx", len),
             };
             waiting.drain(..len);
@@ -360,6 +392,10 @@ mod tests {
         (Together, "set a 1; set b 1", "writes 2"),
         (Together, "get a; get b; get c; get d", "reads 4"),
         (Together, "get a; get b; set c 1; get d", "tx 4"),
+        (Together, "get a; get b; set c 1; get d; get e; get f", "mixed 6"),
+        (Conflicting, "get a; get b; set c 1; get d; get e; get f", "tx 6"),
+        (Together, "get a; get b; incr c; get d; get e; get f", "tx 6"),
+        (Together, "get a; set b 1; set c 1; set d 1; set e 1; get f", "tx 6"),
         // Some runs gain nothing from slices.
         (Spread, "hget a f; hget b f; get c; mget a b", "tx 4"),
         (Spread, "set a 1; set b 1; mset a 1 c 1; eval script 2 a b", "tx 4"),

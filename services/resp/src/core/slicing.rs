@@ -115,7 +115,7 @@ fn only_key(step: &Step) -> Option<&Bytes> {
 }
 
 /// Whether a command writes a string, whatever its key has.
-pub(super) fn is_plain_set(step: &Step) -> bool {
+fn is_plain_set(step: &Step) -> bool {
     let is_expiry = |name: &Bytes| [b"EX", b"PX"].iter().any(|it| name.eq_ignore_ascii_case(*it));
     match (step.command.native, &step.request[1..]) {
         (Some(NativeForm::WriteExpiring(_)), _) | (Some(NativeForm::Write), [_, _]) => true,

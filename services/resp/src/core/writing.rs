@@ -1,26 +1,88 @@
-//! Commits a run of plain `SET`s without a keyspace, because no write depends on a read.
+//! Commits a run of plain `SET`s without a keyspace, because no write depends on a read. `GET`s among them are
+//! plain reads, whose versions the commit verifies. So all commands take effect at its instant.
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-use ramkeep_client::Error;
 use ramkeep_client::internal::CommitKind;
+use ramkeep_client::{Error, Version};
 use ramkeep_wire::access::Rights;
 
+use super::attempt::GROUP_REPLIES;
 use super::host::wall_micros;
-use super::objects::pending;
+use super::objects::{pending, stored};
 use super::{CommandFault, FrontCore, FrontHost, HostTransaction, User};
-use crate::data::{ObjectChange, StoredValue};
+use crate::data::{KeyType, ObjectChange, StoredValue};
 use crate::protocol::Reply;
 
+/// A `GET` of a key, or a `SET` with its object.
+pub(super) type GetOrSet = (Bytes, Option<StoredValue>);
+
 impl<H: FrontHost> FrontCore<H> {
-    /// Commits the writes, and returns their common reply. With `None` nothing was
+    /// Runs `GET`s and `SET`s, and returns their replies. With `None` they must run as jobs.
+    pub(super) async fn run_mixed(
+        &self,
+        user: &User,
+        db: u8,
+        commands: &[GetOrSet],
+    ) -> Option<Vec<Reply>> {
+        let table = self
+            .databases
+            .known(db)
+            .filter(|_| self.databases.may_read(user, db) && self.databases.may_write(user, db))?;
+        let keys =
+            Vec::from_iter(commands.iter().filter(|(_, set)| set.is_none()).map(|(key, _)| key));
+        let window =
+            Some(self.memory.window(keys.len())).filter(|window| window.objects() == keys.len())?;
+        let objects = match table.multi_read(&keys).await {
+            Ok(objects) => objects,
+            Err(error) => {
+                let reply = error.is_safe_to_repeat().then(|| CommandFault::from(error).into())?;
+                return Some(vec![reply; commands.len()]);
+            }
+        };
+        drop(window);
+        let versions = objects
+            .iter()
+            .map(|object| object.as_ref().map_or(Version(0), |object| object.version));
+        let reads = Vec::from_iter(keys.into_iter().zip(versions));
+        let mut objects = objects.into_iter();
+        let mut writes = Vec::<(Bytes, StoredValue)>::new();
+        let mut values = Vec::with_capacity(reads.len());
+        for (key, set) in commands {
+            match set {
+                Some(object) => writes.push((key.clone(), object.clone())),
+                None => {
+                    let read = objects.next().flatten().map(|object| stored(object, 0));
+                    let written = writes.iter().rfind(|(earlier, _)| earlier == key);
+                    values.push(written.map(|(_, object)| object.clone()).or(read));
+                }
+            }
+        }
+        let bytes: usize = values.iter().flatten().map(|object| object.value.len()).sum();
+        let mut charge = self.memory.charge();
+        let has_pieces = values.iter().flatten().any(|object| object.kind() == KeyType::LongString);
+        // The reply is a second copy.
+        if has_pieces || bytes > GROUP_REPLIES || charge.resize(2 * bytes).is_err() {
+            return None;
+        }
+        let written = self.write_atomically(user, db, &writes, &reads).await?;
+        let mut values = values.into_iter();
+        let reply = |(_, set): &GetOrSet| match set {
+            None if written == Reply::OK => self.reply_to_get(values.next().flatten()),
+            _ => written.clone(),
+        };
+        Some(commands.iter().map(reply).collect())
+    }
+
+    /// Commits the writes if the `reads` still hold, and returns their common reply. With `None` nothing was
     /// changed, and they must run as jobs, which queue on a hot key and isolate a failing command.
     pub(super) async fn write_atomically(
         &self,
         user: &User,
         db: u8,
         writes: &[(Bytes, StoredValue)],
+        reads: &[(&Bytes, Version)],
     ) -> Option<Reply> {
         let table = match self.databases.open(user, db, Rights::WRITE).await {
             Ok(table) => table,
@@ -35,6 +97,10 @@ impl<H: FrontHost> FrontCore<H> {
             // A second run means a conflict. The queues handle a hot key better than retries do.
             if has_run.replace(true) {
                 return Err(CommandFault::Cluster(Error::Conflict));
+            }
+            for (key, version) in reads {
+                let attempt = transaction.attempt().ok_or(Error::Conflict)?;
+                attempt.require_version(table.id, (*key).clone(), *version);
             }
             // To its client, each command is a plain write.
             transaction.set_kind(CommitKind::Fast);
