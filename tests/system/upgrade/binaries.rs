@@ -5,6 +5,9 @@ use std::process::{Command, Output};
 
 use ramkeep_cluster::{Binary, Up};
 
+/// The commit of the release from which a rolling upgrade works.
+pub(crate) const LATEST_RELEASE: &str = "58ddfbfe";
+
 /// The binary of an earlier commit. The test fails if it cannot be built.
 pub(crate) fn of_commit(commit: &str) -> Binary {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/release-binary");

@@ -9,4 +9,3 @@ mod moving;
 mod page;
 mod refusals;
 mod rolling;
-mod strings;
