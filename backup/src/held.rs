@@ -9,7 +9,6 @@
 
 use std::collections::VecDeque;
 
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::envelope::{self, Header};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
@@ -29,8 +28,6 @@ pub struct BackupConnection {
     pub(crate) number: u64,
     /// Held acknowledgements, each with the batch that it waits for.
     held: VecDeque<(u64, Header, ReplicateAck)>,
-    /// Whether the master supports notices. Otherwise it polls until the disk has caught up.
-    supports_notices: bool,
     notices: Vec<AwaitedNotice>,
 }
 
@@ -46,13 +43,7 @@ impl BackupConnection {
     /// The connection that the process accepted as its `number`th.
     #[must_use]
     pub fn new(number: u64) -> Self {
-        Self { number, held: VecDeque::new(), supports_notices: false, notices: Vec::new() }
-    }
-
-    /// Sets the master's protocol version.
-    #[must_use]
-    pub fn of_version(self, version: ProtocolVersion) -> Self {
-        Self { supports_notices: version >= ProtocolVersion::V14, ..self }
+        Self { number, held: VecDeque::new(), notices: Vec::new() }
     }
 
     /// Whether acknowledgements or notices wait. Call [`Self::release`] after each sync then.
@@ -83,12 +74,12 @@ impl BackupConnection {
         }
     }
 
-    /// Queues a notice for when its batch is synced, if the master supports notices.
+    /// Queues a notice for when its batch is synced.
     pub(crate) fn await_notice(&mut self, notice: AwaitedNotice) {
         let is_same = |queued: &AwaitedNotice| {
             queued.batch == notice.batch && queued.replica == notice.replica
         };
-        if self.supports_notices && !self.notices.iter().any(is_same) {
+        if !self.notices.iter().any(is_same) {
             self.notices.push(notice);
         }
     }

@@ -328,23 +328,21 @@ fn with_an_interval_of_zero_acknowledgements_wait_for_their_sync() {
 }
 
 #[test]
-fn a_master_of_version_14_is_told_when_the_sync_that_it_asked_for_has_ended() {
-    for (version, expected) in [(ProtocolVersion::V13, 0), (ProtocolVersion::V14, 1)] {
-        let mut machine = Machine::new(every(SECOND));
-        let mut segment = Segment::new(MASTER, 1);
-        let link = &mut BackupConnection::new(1).of_version(version);
-        answer(&mut machine, link, segment.grow(100), OPEN);
-        assert!(!link.holds(), "nobody has asked");
-        for _ in 0..2 {
-            assert_ne!(answer(&mut machine, link, &segment, flags::ON_DISK), []);
-        }
-        assert_eq!(released(&machine, link), []);
-        assert_eq!(machine.sync(), 2);
-        let notices = released(&machine, link);
-        let acks = Vec::from_iter(notices.iter().map(|notice| (notice.status, notice.length)));
-        assert_eq!(acks, vec![(ReplicateStatus::Synced, 100); expected]);
-        assert!(!link.holds());
+fn a_master_is_told_when_the_sync_that_it_asked_for_has_ended() {
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
+    let link = &mut BackupConnection::new(1);
+    answer(&mut machine, link, segment.grow(100), OPEN);
+    assert!(!link.holds(), "nobody has asked");
+    for _ in 0..2 {
+        assert_ne!(answer(&mut machine, link, &segment, flags::ON_DISK), []);
     }
+    assert_eq!(released(&machine, link), []);
+    assert_eq!(machine.sync(), 2);
+    let notices = released(&machine, link);
+    let acks = Vec::from_iter(notices.iter().map(|notice| (notice.status, notice.length)));
+    assert_eq!(acks, [(ReplicateStatus::Synced, 100)]);
+    assert!(!link.holds());
 }
 
 #[test]

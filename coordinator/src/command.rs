@@ -38,19 +38,15 @@ pub struct Principal {
 /// `by` is the server that takes its tablets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates the cluster. Until then only [`Command::Lead`] has an effect.
+    /// Only in old journals: [`Command::BootstrapAt`] without a version.
     Bootstrap { cluster: ClusterId, secrets: Secrets, settings: Settings },
     /// A coordinator leads under this ballot; orders carry it.
     Lead {
         /// The ballot, which must exceed every earlier one.
         ballot: Ballot,
     },
-    /// A server joins; the one it replaces is declared crashed.
-    Enlist {
-        request: Enlist,
-        /// The server's random certificate key. It is ignored if the nonce is already known.
-        key: CertificateKey,
-    },
+    /// Only in old journals: [`Command::EnlistAt`] without a version.
+    Enlist { request: Enlist, key: CertificateKey },
     /// Declares a server crashed.
     DeclareCrashed { server: ServerId },
     /// A crashed server can neither read nor write any more.
@@ -141,18 +137,19 @@ pub enum Command {
         /// The bytes of keys and values that the table may hold; `None` removes the quota.
         bytes: Option<u64>,
     },
-    /// [`Command::Bootstrap`] of a cluster that starts at a version above 12.
+    /// Creates the cluster. Until then only [`Command::Lead`] has an effect.
     BootstrapAt {
         version: ProtocolVersion,
         cluster: ClusterId,
         secrets: Secrets,
         settings: Settings,
     },
-    /// [`Command::Enlist`] in a cluster whose version is above 12.
+    /// A server joins; the one it replaces is declared crashed.
     EnlistAt {
         /// The cluster version that the server was checked against. Refused if it has risen.
         version: ProtocolVersion,
         request: Enlist,
+        /// The server's random certificate key. It is ignored if the nonce is already known.
         key: CertificateKey,
     },
     /// Raises the cluster version.
@@ -219,7 +216,7 @@ pub enum Command {
         /// The master that has adopted them.
         by: ServerId,
     },
-    /// A crashed standby had taken over by a decision that a rescue has lost. All tablets of its
+    /// Only in old journals: a crashed standby had taken over by a decision that a rescue has lost. All tablets of its
     /// master wait for the standby's log instead.
     AdoptionFound {
         /// The master that crashed first.
@@ -241,7 +238,7 @@ pub enum Command {
     },
     /// Sets the fewest backups with which a write is acknowledged.
     SetMinReplicas(u8),
-    /// Continues the search for moves that a rescue has lost.
+    /// Only in old journals: continues the search for moves that a rescue has lost.
     MoveFound {
         /// The last move that was known.
         after: MoveId,
@@ -301,38 +298,10 @@ impl Command {
     pub fn since(&self) -> ProtocolVersion {
         match self {
             Self::BootstrapAt { version, .. }
+            | Self::BootstrapWithMinimum { version, .. }
             | Self::EnlistAt { version, .. }
-            | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
-            Self::SetIndex { sorted_by: Some(by), .. } if by.is_nested() => ProtocolVersion::V14,
-            Self::RenameTables(_)
-            | Self::SetDomain { .. }
-            | Self::BeginMove { .. }
-            | Self::EndMove { .. }
-            | Self::CloseMove(_)
-            | Self::SetDraining { .. }
-            | Self::SetBalancing(_)
-            | Self::BalanceByDefault
-            | Self::Balanced
-            | Self::SetIndex { .. }
-            | Self::MergeTablets { .. } => ProtocolVersion::V13,
-            Self::ReplaceTables(_)
-            | Self::PartitionAdopted { .. }
-            | Self::AdoptionEnded { .. }
-            | Self::SetEviction { .. }
-            | Self::AdoptionFound { .. } => ProtocolVersion::V14,
-            Self::BootstrapWithMinimum { version, .. } => ProtocolVersion::V15.max(*version),
-            Self::SetMinReplicas(_) | Self::MoveFound { .. } | Self::SetTogether { .. } => {
-                ProtocolVersion::V15
-            }
-            Self::ServerDiverged { .. }
-            | Self::EndProbation(_)
-            | Self::CheckJournals
-            | Self::ForgetServer(_) => ProtocolVersion::V16,
-            Self::CreateOnOneMaster { .. }
-            | Self::SpreadTable { .. }
-            | Self::SetPlacement { .. } => ProtocolVersion::V17,
-            Self::RecordSizes(_) => ProtocolVersion::V18,
-            _ => ProtocolVersion::V12,
+            | Self::RaiseVersion { version, .. } => *version,
+            _ => ProtocolVersion::OLDEST,
         }
     }
 }

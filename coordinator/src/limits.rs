@@ -172,8 +172,6 @@ pub const ORDER_BACKOFF: Backoff =
 pub const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval between progress polls of a move's target.
 pub const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(4);
-/// How long a move waits for every coordinator to learn of it.
-pub const MOVE_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause of draining and balancing after a failed move. A new server list resets it.
 pub const MOVE_BACKOFF: Backoff =
     Backoff { min: Duration::from_secs(3), max: Duration::from_secs(48) };

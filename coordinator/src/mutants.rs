@@ -5,10 +5,6 @@ planted::mutants! {
     ADOPTED_FREED_EARLY = "adopted-freed-early",
     /// Coordinator: offers a standby's log without its adoption as a power loss.
     PREFIX_BEFORE_ADOPTION = "prefix-before-adoption",
-    /// Coordinator: after a rescue, recovers a master again whose tablets its standby serves.
-    RESCUE_FORGETS_ADOPTION = "rescue-forgets-adoption",
-    /// Coordinator: after a rescue, frees the log of a master without tablets before it has read it.
-    RESCUE_FREES_UNREAD = "rescue-frees-unread",
     /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.
     KEEP_OLD_SESSIONS = "keep-old-sessions",
     /// Coordinator: a live server is declared crashed when a copy of its directory enlists.
@@ -29,8 +25,6 @@ planted::mutants! {
     RECOVER_PAST_DIVERGED = "recover-past-diverged",
     /// Coordinator: only the leader that has refused such a server knows of it.
     ELECTION_FORGETS_DIVERGED = "election-forgets-diverged",
-    /// Coordinator: a rescue goes ahead although the backups have freed the log of a master that it lists.
-    RESCUE_IGNORES_LOGS = "rescue-ignores-logs",
     /// Coordinator: a rescue makes a group that the lost coordinators can outvote.
     RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
     /// Coordinator: after a rescue, lists and maps look older than those of the lost coordinators.
@@ -136,8 +130,6 @@ planted::mutants! {
     SNAPSHOT_WITHOUT_VERSION = "snapshot-without-version",
     /// Coordinator: the newest build applies an old command in a way of its own.
     APPLY_BY_BUILD = "apply-by-build",
-    /// Coordinator: tells the cluster version also to peers that cannot read that.
-    ANSWER_IN_OWN_VERSION = "answer-in-own-version",
     /// Leader: takes a log that ends below its floor for one that a power failure cut short.
     PREFIX_BELOW_FLOOR = "prefix-below-floor",
     /// Leader: offers the loss of a power failure while all backups of a head may be away.
@@ -154,12 +146,8 @@ planted::mutants! {
     MOVE_WITHOUT_TAKEOVER = "move-without-takeover",
     /// Coordinator: merges a tablet that has left its owner and returned since the owner's check.
     MERGE_LATE = "merge-late",
-    /// Rescue: takes a move that was copying for one that has not ended.
-    RESCUE_DOUBTS_NO_MOVE = "rescue-doubts-no-move",
     /// Coordinator: a table gets its name while masters still serve the table that it replaces.
     REPLACE_BEFORE_DROP = "replace-before-drop",
-    /// Leader: tells both masters of a move's end at once.
-    END_TO_BOTH_AT_ONCE = "end-to-both-at-once",
     /// Leader: lets an attempt go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
     /// Leader: counts the room of a draining server as room for a recovery.
@@ -172,8 +160,6 @@ planted::mutants! {
     SPREAD_LOSES_OWNERS = "spread-loses-owners",
     /// Leader: offers a power loss while the only backup of degraded writes is away.
     PREFIX_IGNORES_SHORT_HEADS = "prefix-ignores-short-heads",
-    /// Rescue: does not ask the masters for moves that the survivor has missed.
-    RESCUE_SEARCHES_NO_MOVE = "rescue-searches-no-move",
     /// Leader: predicts shortages only for the loss of one server.
     FORECAST_IGNORES_DOMAINS = "forecast-ignores-domains",
     /// Recovery: later partitions take another end than the ones that are served.
@@ -190,6 +176,14 @@ planted::mutants! {
     LEAD_OUT_OF_REACH = "lead-out-of-reach",
     /// Coordinator: takes out a server that it cannot reach, before the followers have tested the leader's paths.
     SICK_LEADER_BLAMES_SERVERS = "sick-leader-blames-servers",
+    /// Coordinator: raises the version of an unopened cluster without probing its servers.
+    OPEN_BESIDE_SERVERS = "open-beside-servers",
+    /// Coordinator: raises the version of an unopened cluster while a coordinator of the latest release runs.
+    OPEN_BESIDE_COORDINATORS = "open-beside-coordinators",
+    /// Coordinator: runs a state in which a rescue without mirrors has left doubts.
+    OPEN_UNSETTLED_RESCUE = "open-unsettled-rescue",
+    /// Coordinator: does not note the logs whose commits did not wait for the disks.
+    OPENING_FORGETS_VERSION = "opening-forgets-version",
     /// Each gap in the heartbeats of a server restarts the timers of its links.
     GAPS_EXCUSE_FOR_EVER = "gaps-excuse-for-ever",
     /// Coordinator: takes out a server whose failed disk has the last copy of a crashed master's log.

@@ -37,8 +37,6 @@ planted::mutants! {
     TAIL_FORGETS_REPLACES = "tail-forgets-replaces",
     /// Recovery: counts every entry of an adopted segment.
     ADOPTED_IGNORES_TAKEOVER = "adopted-ignores-takeover",
-    /// Standby: serves adopted tablets without a mark in its log.
-    TAKEOVER_UNMARKED = "takeover-unmarked",
     /// Standby: a scan shows only the objects that are in its log.
     SCAN_SKIPS_ADOPTED = "scan-skips-adopted",
     /// Standby: a range shows only the objects that are in its log.

@@ -12,7 +12,7 @@ use ramkeep_wire::entry::Entry;
 use ramkeep_wire::limits::{MAX_SNAPSHOT_PAUSE, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOT_PART};
 use ramkeep_wire::segment::entries;
 use ramkeep_wire::snapshot::SnapshotResponse::{Done, NotYet, Refused};
-use ramkeep_wire::snapshot::SnapshotStep::{Advance, End, Fetch, List, Pause, Prepare, Resume};
+use ramkeep_wire::snapshot::SnapshotStep::{Advance, End, List, Pause, Prepare, Resume};
 use ramkeep_wire::snapshot::{
     CutId, SnapshotRefusal, SnapshotRequest, SnapshotResponse, SnapshotStep,
 };
@@ -79,7 +79,9 @@ impl Driver {
 
     fn fetch(&self, segment: SegmentId, length: u32) -> Vec<u8> {
         let offsets = (0..length).step_by(SNAPSHOT_PART);
-        let parts = offsets.map(|offset| self.ask_for_bytes(Fetch { segment, offset }));
+        let parts = offsets.map(|offset| {
+            self.ask_for_bytes(SnapshotStep::FetchUpTo { segment, offset, length: u32::MAX })
+        });
         let bytes: Vec<u8> = parts.flat_map(|(_, bytes)| bytes).collect();
         assert_eq!(bytes.len(), length as usize);
         for (length, end) in [(5, 6), (u32::MAX, bytes.len().min(1 + SNAPSHOT_PART))] {
@@ -167,13 +169,15 @@ fn nothing_is_shown_without_the_lease_or_out_of_turn() {
     assert_eq!(driver.ask(LIST), out_of_turn);
     driver.steps([Resume]);
     assert_eq!(driver.ask(LIST), NotYet);
-    assert_eq!(driver.ask(Fetch { segment, offset: 0 }), out_of_turn);
     assert_eq!(driver.ask(SnapshotStep::FetchUpTo { segment, offset: 0, length: 1 }), out_of_turn);
     driver.rig.grant_lease();
     assert!(matches!(driver.ask(LIST), SnapshotResponse::Segments { .. }));
     assert_eq!(driver.ask(Pause), out_of_turn);
     for (segment, offset) in [(segment, 8 << 10), (segment, u32::MAX), (SegmentId(u64::MAX), 0)] {
-        assert_eq!(driver.ask(Fetch { segment, offset }), out_of_turn);
+        assert_eq!(
+            driver.ask(SnapshotStep::FetchUpTo { segment, offset, length: u32::MAX }),
+            out_of_turn
+        );
     }
     driver.rig.master.fence();
     assert_eq!(driver.ask(LIST), Refused(SnapshotRefusal::NoMaster));

@@ -29,7 +29,7 @@ pub(crate) const DATABASES: [u8; 2] = [0, 3];
 pub(crate) const TABLES: [&str; 4] = ["flights", "flights-before", "kept", "ordered"];
 
 /// The folder of each release that has these features, and what its binary showed.
-fn releases() -> Vec<(PathBuf, Value)> {
+pub(crate) fn releases() -> Vec<(PathBuf, Value)> {
     let with_expected = |release: PathBuf| {
         let expected = fs::read(release.join(EXPECTED)).unwrap();
         (release, serde_json::from_slice(&expected).unwrap())
@@ -144,7 +144,7 @@ fn assert_holds_objects(testbed: &Testbed, redis: &mut Connection, expected: &Va
     }
 }
 
-fn assert_holds(testbed: &Testbed, redis: &mut Connection, expected: &Value) {
+pub(crate) fn assert_holds(testbed: &Testbed, redis: &mut Connection, expected: &Value) {
     assert_holds_objects(testbed, redis, expected);
     assert_eq!(observe_indexes(testbed), expected["indexes"]);
     if version_14::is_recorded(expected) {
@@ -171,12 +171,17 @@ fn assert_collections_change(redis: &mut Connection, expected: &Value) {
 
 /// Starts this build on directories whose machines have rebooted since.
 fn reboot(archive: &Path, coordinator_flags: &str) -> Testbed {
-    let mut testbed = Testbed::new(TODAY, COORDINATOR);
+    let mut testbed = unpack_rebooted(archive);
+    start_cluster(&mut testbed, coordinator_flags);
+    testbed
+}
+
+pub(crate) fn unpack_rebooted(archive: &Path) -> Testbed {
+    let testbed = Testbed::new(TODAY, COORDINATOR);
     Archive::read(archive).unpack(testbed.root());
     for name in SERVERS {
         date_to_boot(&testbed.root().join(name), BootId([0xb0; 16]));
     }
-    start_cluster(&mut testbed, coordinator_flags);
     testbed
 }
 

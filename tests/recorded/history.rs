@@ -229,7 +229,9 @@ fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
     let nobody = Party::NONE;
     let mut exchange = |kind, payload: Vec<u8>, count, answers| {
         let mut bytes = Vec::new();
-        for correlation in 0..count {
+        // A hello names its version in the place of the correlation.
+        let first = u64::from(ramkeep_wire::ProtocolVersion::OLDEST.0);
+        for correlation in first..first + count {
             let header = Header::new(kind, correlation, nobody, nobody);
             envelope::append(&mut bytes, header, &payload);
         }

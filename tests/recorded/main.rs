@@ -1,8 +1,9 @@
-//! What each release stored and sent, and the proof that this build still understands all of it.
+//! What each release stored, what the latest one sent, and the proof that this build still understands all of it.
 //!
 //! # Invariants
 //! 1. A folder of `releases/` comes from that release's own binary and types, and never changes.
-//! 2. Only the recorder needs an old binary.
+//!    Only its transcripts go, when the next release is recorded.
+//! 2. Only the recorder and `refusals.rs` need an old binary.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
@@ -18,8 +19,10 @@ mod directories;
 mod features;
 mod history;
 mod messages;
+mod opening;
 mod payloads;
 mod power;
+mod refusals;
 mod relay;
 mod sampler;
 mod scripts;
@@ -54,6 +57,11 @@ fn releases() -> Vec<PathBuf> {
         assert!(releases.iter().any(|release| release.ends_with(commit)), "{commit}");
     }
     releases
+}
+
+/// The folder of the only release whose processes this build talks to.
+fn latest_release() -> PathBuf {
+    folder().join("releases").join(RELEASES[RELEASES.len() - 1])
 }
 
 /// The folders of the releases from this position in [`RELEASES`] on.

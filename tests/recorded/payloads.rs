@@ -9,7 +9,6 @@ use ramkeep_wire::checkup::{MemberCheckup, MemberVitals};
 use ramkeep_wire::coordinator::{Request, Response};
 use ramkeep_wire::data::{self, Items, Op, ResponseItem, ScanBounds, ScanCursor, ScanObject};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
-use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
 use ramkeep_wire::mirror::MirrorReport;
@@ -22,7 +21,7 @@ use ramkeep_wire::snapshot::{SnapshotRequest, SnapshotResponse};
 use ramkeep_wire::standby::{FollowReply, Listing};
 use ramkeep_wire::stop::{StopForecast, StopRequest, StopResponse};
 use ramkeep_wire::transaction::{Participant, Votes};
-use ramkeep_wire::{ProtocolVersion, TableId, postcards};
+use ramkeep_wire::{TableId, postcards};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -59,11 +58,6 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
             let (it, rest) = BackupResponse::read(payload).unwrap();
             (followed(postcards::encode(&it), rest), first_word(&it))
         }
-        Kind::Extract => {
-            let (it, rest) = ExtractPart::read(payload).unwrap();
-            (followed(postcards::encode(&it), rest), first_word(&it))
-        }
-        Kind::ExtractReply => postcard::<ExtractReply>(payload, first_word),
         Kind::CoordinatorRequest => postcard::<Request>(payload, first_word),
         Kind::CoordinatorResponse => postcard(payload, |it: &Response| first_word(&it.answer)),
         Kind::Order => postcard(payload, |it: &Order| first_word(&it.command)),
@@ -73,7 +67,7 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::StatusResponse => postcard::<ServerStatus>(payload, first_word),
         Kind::ReportResponse => {
             let report = ProcessReport::read(payload).unwrap();
-            (report.to_bytes(ProtocolVersion::NEWEST), first_word(&report))
+            (report.to_bytes(), first_word(&report))
         }
         Kind::ReportRequest if !payload.is_empty() => postcard::<bool>(payload, first_word),
         Kind::SnapshotRequest => postcard(payload, |it: &SnapshotRequest| first_word(&it.step)),
@@ -82,10 +76,7 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::StopResponse => postcard::<StopResponse>(payload, first_word),
         Kind::StopForecastRequest => postcard::<bool>(payload, first_word),
         Kind::StopForecastResponse => postcard::<Option<StopForecast>>(payload, first_word),
-        Kind::Pull => {
-            let pull = Pull::read(payload).unwrap();
-            (pull.to_bytes(), first_word(&pull))
-        }
+        Kind::Pull => postcard::<Pull>(payload, first_word),
         Kind::PullReply => postcard_and_bytes::<PullReply>(payload),
         Kind::InspectRequest => postcard::<InspectRequest>(payload, first_word),
         Kind::InspectResponse => postcard::<InspectResponse>(payload, first_word),

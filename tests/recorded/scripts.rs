@@ -259,7 +259,7 @@ fn servers(script: &mut Script) {
 /// A tablet is split until its table has too many, two parts are merged, and servers drain.
 fn moves_and_drains(script: &mut Script) {
     (1..=4).for_each(|id| script.server(id));
-    script.raise_to(ProtocolVersion::V13);
+    script.raise_to(ProtocolVersion(13));
     script.must(create(1));
     let [from, to, third, fourth] = [1, 2, 3, 4].map(ServerId);
     for server in [from, to, third, fourth] {
@@ -309,7 +309,7 @@ fn moves_and_drains(script: &mut Script) {
 
 fn indexes_and_names(script: &mut Script) {
     script.server(1);
-    script.raise_to(ProtocolVersion::V13);
+    script.raise_to(ProtocolVersion(13));
     (1..=130).for_each(|number| script.must(create(number)));
     let set = |table, name: &str, sorted_by| Command::SetIndex {
         table: TableId(table),
@@ -338,7 +338,7 @@ fn indexes_and_names(script: &mut Script) {
 /// One adoption ends, one lasts, and one is found only after its standby has crashed too.
 fn adoptions(script: &mut Script) {
     (1..=8).for_each(|id| script.server(id));
-    script.raise_to(ProtocolVersion::V14);
+    script.raise_to(ProtocolVersion(14));
     script.must(create(1));
     for master in [1, 2, 3, 4, 6, 7].map(ServerId) {
         script.take_tablets(master);
@@ -367,7 +367,7 @@ fn adoptions(script: &mut Script) {
 /// One replacement ends and one lasts. Then tables get policies until the limit is reached.
 fn eviction_and_replaced_tables(script: &mut Script) {
     script.server(1);
-    script.raise_to(ProtocolVersion::V14);
+    script.raise_to(ProtocolVersion(14));
     (1..=4_101).for_each(|number| script.must(create(number)));
     script.must(Command::ReplaceTables(vec![(TableId(2), "t1".to_owned())]));
     script.must(Command::TablesDropped { owner: ServerId(1), tables: vec![TableId(1)] });
@@ -387,7 +387,7 @@ fn eviction_and_replaced_tables(script: &mut Script) {
 /// Heads have too few backups, a recovery is half done, and tables lie together up to the limit.
 fn degraded_writes_and_tables_together(script: &mut Script) {
     (1..=4).for_each(|id| script.server(id));
-    script.raise_to(ProtocolVersion::V15);
+    script.raise_to(ProtocolVersion(15));
     let [master, a, b, c] = [1, 2, 3, 4].map(ServerId);
     let head = |master, segment, backups| Command::RecordEpoch {
         master,
@@ -434,7 +434,7 @@ fn degraded_writes_and_tables_together(script: &mut Script) {
 /// Servers are on probation, retired, forgotten and diverged, and tables are placed among the rest.
 fn probation_and_retired_servers(script: &mut Script) {
     (1..=7).for_each(|id| script.server(id));
-    let version = ProtocolVersion::V16;
+    let version = ProtocolVersion(16);
     script.raise_to(version);
     let [forgotten, drained, dead] = [1, 2, 3].map(ServerId);
     for server in [forgotten, drained] {
@@ -464,7 +464,7 @@ fn probation_and_retired_servers(script: &mut Script) {
 fn tables_on_one_master(script: &mut Script) {
     (1..=6).for_each(|id| script.server(id));
     script.must(create(1));
-    script.raise_to(ProtocolVersion::V17);
+    script.raise_to(ProtocolVersion(17));
     script.must(Command::SetBalancing(Balancing::On));
     let name = |number: u32| format!("t{number}");
     let by = Principal::default;
@@ -505,7 +505,7 @@ fn tables_on_one_master(script: &mut Script) {
 /// The sizes of masters are recorded and replaced. That of an unknown server is ignored.
 fn sizes_of_masters(script: &mut Script) {
     (1..=4).for_each(|id| script.server(id));
-    script.raise_to(ProtocolVersion::V18);
+    script.raise_to(ProtocolVersion(18));
     let size = |id: u64, bytes: u64| (ServerId(id), Estimate { bytes, objects: bytes / 100 });
     script.must(Command::RecordSizes(vec![size(1, 3 << 20), size(2, 5 << 30), size(99, 1)]));
     script.must(Command::RecordSizes(vec![size(1, 9 << 20), size(3, 0)]));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
@@ -55,6 +55,17 @@ impl Testbed {
         self.relay.insert(Relay::default()).clone()
     }
 
+    /// Runs later processes and commands with another binary.
+    pub(crate) fn switch_to(&mut self, binary: impl AsRef<Path>) {
+        self.binary = Binary::new(binary.as_ref()).with("RAMKEEP_JSON", "1").within(self.root());
+    }
+
+    /// Stops a process without ending it.
+    pub(crate) fn pause(&self, name: &str) {
+        let pid = rustix::process::Pid::from_child(&self.processes[name].child);
+        rustix::process::kill_process(pid, Signal::STOP).unwrap();
+    }
+
     pub(crate) fn root(&self) -> &Path {
         self.root.path()
     }
@@ -82,6 +93,21 @@ impl Testbed {
 
     /// As [`Self::start`], but does not wait. A server is not ready until it has joined a cluster.
     pub(crate) fn spawn(&mut self, name: &str, flags: &str) {
+        let mut command = self.command_of(name, flags);
+        self.supervise(name, &mut command);
+    }
+
+    /// As [`Self::spawn`]. Returns the file that gets the process's log.
+    pub(crate) fn spawn_logging(&mut self, name: &str, flags: &str) -> PathBuf {
+        let log = self.root().join(format!("{name}.log"));
+        let file = std::fs::File::create(&log).unwrap();
+        let process =
+            Supervised::start_logging(&mut self.command_of(name, flags), file.into()).unwrap();
+        self.processes.insert(name.to_owned(), process.killed_on_drop());
+        log
+    }
+
+    fn command_of(&self, name: &str, flags: &str) -> Command {
         let (role, id) = name.split_once('-').unwrap();
         let mut command = self.binary.command();
         let mut listen = format!("{name}.socket");
@@ -97,7 +123,7 @@ impl Testbed {
             _ => command.args(["--id", id]),
         };
         command.args(flags.split_whitespace());
-        self.supervise(name, &mut command);
+        command
     }
 
     /// Starts a process that is killed with the testbed, whose directory is removed then anyway.

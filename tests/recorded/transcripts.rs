@@ -1,4 +1,4 @@
-//! What real processes of a release said to each other. This build reads every envelope, and
+//! What real processes of the latest release said to each other. This build reads every envelope, and
 //! answers the requests of a client and of a master as that release did.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,9 +19,9 @@ use ramkeep_wire::{BootId, Micros, postcards};
 
 use crate::archive::Archive;
 use crate::history::{FRAMES, LEASE_US, SEGMENT_SIZE};
+use crate::latest_release;
 use crate::payloads::{in_hours, page_in_hours, response_items, rewrite};
 use crate::relay::{self, Passed, parse, read_transcript, write_transcript};
-use crate::releases;
 use crate::testbed::{TODAY, Testbed};
 
 /// A new coordinator's directory, and the transcript of clients of its cluster.
@@ -30,8 +30,8 @@ const CLIENT: &str = "client.gz";
 const CLUSTER: &str = "cluster.gz";
 /// The examples of each variant, which differ in length.
 const EXAMPLES: usize = 3;
-/// The kinds of envelopes that the releases have.
-const KINDS: usize = 39;
+/// The kinds of envelopes that its recording has.
+const KINDS: usize = 35;
 
 /// Commands of a client, and whether each succeeds.
 const COMMANDS: &[(&str, bool)] = &[
@@ -162,15 +162,14 @@ pub(crate) fn record_cluster(calm: &[Passed], rest: &[Passed], release: &Path) {
 #[test]
 fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
     let mut kinds = BTreeSet::new();
-    for release in releases() {
-        let [client, cluster] = [CLIENT, CLUSTER].map(|name| Archive::read(&release.join(name)));
-        let files = [client.file("transcript"), cluster.file("examples"), cluster.file("backup")];
-        for relayed in files.iter().flat_map(|file| read_transcript(file)) {
-            let envelope = relayed.envelope();
-            let (bytes, variant) = rewrite(&envelope);
-            assert!(bytes == relayed.bytes, "{:?}: {variant}", envelope.header);
-            kinds.insert(envelope.header.kind as u16);
-        }
+    let release = latest_release();
+    let [client, cluster] = [CLIENT, CLUSTER].map(|name| Archive::read(&release.join(name)));
+    let files = [client.file("transcript"), cluster.file("examples"), cluster.file("backup")];
+    for relayed in files.iter().flat_map(|file| read_transcript(file)) {
+        let envelope = relayed.envelope();
+        let (bytes, variant) = rewrite(&envelope);
+        assert!(bytes == relayed.bytes, "{:?}: {variant}", envelope.header);
+        kinds.insert(envelope.header.kind as u16);
     }
     assert!(kinds.len() >= KINDS, "{kinds:?}");
     for kind in [Kind::QuotaSurveyReply, Kind::MirrorResponse, Kind::MemberVitals] {
@@ -180,36 +179,35 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
 
 #[test]
 fn a_backup_answers_an_old_master_as_the_old_backup_did() {
-    for release in releases() {
-        let archive = Archive::read(&release.join(CLUSTER));
-        let transcript = read_transcript(&archive.file("backup"));
-        let hello: Hello = postcards::decode(transcript[0].envelope().payload).unwrap();
-        let boot = BootId(archive.file("boot").try_into().unwrap());
-        let mut store = MemoryStore::new(Geometry::new(FRAMES, SEGMENT_SIZE).unwrap());
-        Frames::format(&mut store, boot).unwrap();
-        let mut backup = Backup::open(store, boot, Micros(0)).unwrap();
-        let server = hello.to.as_server().unwrap();
-        backup.assign(hello.cluster, server, LEASE_US).unwrap();
+    let release = latest_release();
+    let archive = Archive::read(&release.join(CLUSTER));
+    let transcript = read_transcript(&archive.file("backup"));
+    let hello: Hello = postcards::decode(transcript[0].envelope().payload).unwrap();
+    let boot = BootId(archive.file("boot").try_into().unwrap());
+    let mut store = MemoryStore::new(Geometry::new(FRAMES, SEGMENT_SIZE).unwrap());
+    Frames::format(&mut store, boot).unwrap();
+    let mut backup = Backup::open(store, boot, Micros(0)).unwrap();
+    let server = hello.to.as_server().unwrap();
+    backup.assign(hello.cluster, server, LEASE_US).unwrap();
 
-        let mut answers = std::collections::VecDeque::new();
-        let mut compared = 0;
-        for relayed in &transcript {
-            let envelope = relayed.envelope();
-            if ramkeep_backup::KINDS.contains(&envelope.header.kind) {
-                let now = Micros(60_000_000);
-                let mut answer = Vec::new();
-                backup
-                    .answer(now, &mut BackupConnection::new(1), &envelope, &mut answer, None)
-                    .unwrap();
-                answers.push_back(answer);
-            } else if let Kind::ReplicateAck | Kind::BackupResponse = envelope.header.kind {
-                let is_same = answers.pop_front().as_ref() == Some(&relayed.bytes);
-                assert!(is_same, "{:?}", envelope.header);
-                compared += 1;
-            }
+    let mut answers = std::collections::VecDeque::new();
+    let mut compared = 0;
+    for relayed in &transcript {
+        let envelope = relayed.envelope();
+        if ramkeep_backup::KINDS.contains(&envelope.header.kind) {
+            let now = Micros(60_000_000);
+            let mut answer = Vec::new();
+            backup
+                .answer(now, &mut BackupConnection::new(1), &envelope, &mut answer, None)
+                .unwrap();
+            answers.push_back(answer);
+        } else if let Kind::ReplicateAck | Kind::BackupResponse = envelope.header.kind {
+            let is_same = answers.pop_front().as_ref() == Some(&relayed.bytes);
+            assert!(is_same, "{:?}", envelope.header);
+            compared += 1;
         }
-        assert!(compared > 20, "{compared}");
     }
+    assert!(compared > 20, "{compared}");
 }
 
 /// A connection of a recorded client to a process of this build.
@@ -316,44 +314,38 @@ fn in_gist(bytes: &[u8]) -> String {
 #[test]
 #[ignore = "long"]
 fn processes_answer_an_old_client_as_the_old_processes_did() {
-    for release in releases() {
-        let archive = Archive::read(&release.join(CLIENT));
-        // The failure domain of a server is the boot id of its machine.
-        let recorded_boot = in_gist(&Archive::read(&release.join(CLUSTER)).file("boot"));
-        let this_boot = in_gist(&ramkeep_backup::shell::boot_id().unwrap().0);
-        let mut testbed = pair_stage(TODAY.as_ref());
-        archive.unpack(testbed.root());
-        start_pair(&mut testbed);
-        let mut connections = BTreeMap::new();
-        let mut compared = 0;
-        for relayed in read_transcript(&archive.file("transcript")) {
-            let connection = connections.entry(relayed.connection);
-            let connection = connection.or_insert_with(|| Replayed {
-                stream: relay::connect(&testbed.root().join(format!("{}.socket", relayed.callee))),
-                requests: BTreeMap::new(),
-                early: Vec::new(),
-            });
-            if relayed.is_from_caller {
-                connection.send(relayed.bytes);
-                continue;
-            }
-            let recorded = relayed.envelope();
-            let answer = connection.answer(&recorded);
-            // The recorded client has repeated that request, and the answer to the repetition is compared.
-            if asks_to_repeat(&recorded) {
-                continue;
-            }
-            let expected = connection.gist(&recorded).replace(&recorded_boot, &this_boot);
-            assert_eq!(
-                connection.gist(&parse(&answer)),
-                expected,
-                "connection {}",
-                relayed.connection
-            );
-            compared += 1;
+    let release = latest_release();
+    let archive = Archive::read(&release.join(CLIENT));
+    // The failure domain of a server is the boot id of its machine.
+    let recorded_boot = in_gist(&Archive::read(&release.join(CLUSTER)).file("boot"));
+    let this_boot = in_gist(&ramkeep_backup::shell::boot_id().unwrap().0);
+    let mut testbed = pair_stage(TODAY.as_ref());
+    archive.unpack(testbed.root());
+    start_pair(&mut testbed);
+    let mut connections = BTreeMap::new();
+    let mut compared = 0;
+    for relayed in read_transcript(&archive.file("transcript")) {
+        let connection = connections.entry(relayed.connection);
+        let connection = connection.or_insert_with(|| Replayed {
+            stream: relay::connect(&testbed.root().join(format!("{}.socket", relayed.callee))),
+            requests: BTreeMap::new(),
+            early: Vec::new(),
+        });
+        if relayed.is_from_caller {
+            connection.send(relayed.bytes);
+            continue;
         }
-        assert!(compared > 100, "{compared}");
-        let unasked = connections.values().flat_map(|connection| &connection.early);
-        assert_eq!(unasked.count(), 0, "an old client got more than it knows");
+        let recorded = relayed.envelope();
+        let answer = connection.answer(&recorded);
+        // The recorded client has repeated that request, and the answer to the repetition is compared.
+        if asks_to_repeat(&recorded) {
+            continue;
+        }
+        let expected = connection.gist(&recorded).replace(&recorded_boot, &this_boot);
+        assert_eq!(connection.gist(&parse(&answer)), expected, "connection {}", relayed.connection);
+        compared += 1;
     }
+    assert!(compared > 100, "{compared}");
+    let unasked = connections.values().flat_map(|connection| &connection.early);
+    assert_eq!(unasked.count(), 0, "an old client got more than it knows");
 }

@@ -161,7 +161,7 @@ impl BackupService {
 impl Service for BackupService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         Box::new(BackupSession {
-            connection: BackupConnection::new(peer.number).of_version(peer.version),
+            connection: BackupConnection::new(peer.number),
             wake,
             shared: Arc::clone(&self.shared),
         })

@@ -7,6 +7,10 @@ planted::mutants! {
     IGNORE_SERVER_ID = "ignore-server-id",
     /// Connections: a hello of another cluster is accepted.
     HELLO_ANY_CLUSTER = "hello-any-cluster",
+    /// Handshake: accepts a coordinator whose cluster runs at a version that this build does not speak.
+    HELLO_ANY_CLUSTER_VERSION = "hello-any-cluster-version",
+    /// Handshake: accepts a peer whose version this build does not speak.
+    HELLO_ANY_VERSION = "hello-any-version",
     /// Connections: a link between servers is made though one side does not know its cluster.
     HELLO_UNKNOWN_CLUSTER = "hello-unknown-cluster",
     /// Connections: a connection that has broken is kept.

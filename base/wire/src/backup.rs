@@ -46,7 +46,7 @@ pub enum BackupRequest {
         length: u32,
     },
     /// `Inventory` of a log that has adopted segments. Their closed replicas follow the master's own,
-    /// under its name and their [adopted](SegmentId::adopted) ids. In a cluster of version 14.
+    /// under its name and their [adopted](SegmentId::adopted) ids.
     InventoryWith {
         /// The master of the log.
         master: ServerId,
@@ -55,7 +55,7 @@ pub enum BackupRequest {
         /// Only segments after this one.
         after: Option<SegmentId>,
     },
-    /// `Fetch` of a replica as `InventoryWith` names it. In a cluster of version 14.
+    /// `Fetch` of a replica as `InventoryWith` names it.
     FetchWith {
         /// The master of the log.
         master: ServerId,
@@ -67,14 +67,13 @@ pub enum BackupRequest {
         /// The maximum number of bytes.
         length: u32,
     },
-    /// The master has stopped serving permanently, so recovery need not wait for its lease. Needs
-    /// cluster version 14.
+    /// The master has stopped serving permanently, so recovery need not wait for its lease.
     ReturnLease {
         /// The master, which must be the sender.
         master: ServerId,
     },
     /// Extends a crashed master's last head to the decided end, if a shorter replica is here, and syncs
-    /// all its replicas. The answer is `Done`, `NotYet` or `Lacks`. Needs cluster version 15.
+    /// all its replicas. The answer is `Done`, `NotYet` or `Lacks`.
     SecureEnd {
         /// The crashed master.
         master: ServerId,

@@ -1,5 +1,5 @@
 //! Checkups: how the leader learns of links, disks and clocks that fail while heartbeats still arrive
-//! (`docs/design/failure-detection.md`). They need cluster version 16.
+//! (`docs/design/failure-detection.md`).
 
 use std::time::Duration;
 
@@ -101,7 +101,7 @@ pub struct CheckupReport {
     pub also_absent: Vec<ServerId>,
 }
 
-/// What checkups find from cluster version 17 on.
+/// What checkups find of paths and machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckupDetails {
     /// The servers that get no real work through to a peer, with that peer and the reason.

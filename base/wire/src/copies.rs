@@ -53,19 +53,6 @@ pub struct Redundancy {
     pub is_healed: bool,
 }
 
-impl Redundancy {
-    /// The redundancy of a cluster below version 15, whose writes always reach all their backups.
-    #[must_use]
-    pub fn strict(replicas: u8) -> Self {
-        Self {
-            min_replicas: replicas,
-            of_new_writes: replicas,
-            of_recent_writes: replicas,
-            is_healed: true,
-        }
-    }
-}
-
 /// Refuses a minimum that does not fit `replicas`. Without a backup, nothing could fence a master.
 pub fn check_min_replicas(min_replicas: u8, replicas: u8) -> Result<(), String> {
     let least = replicas.min(1);

@@ -1,7 +1,6 @@
 //! What a backup says about its directory to a server that stops (SAFETY 136).
 //!
-//! These messages are payloads of probes. So they need no cluster version: a server below version 18
-//! answers a question as it answers any probe, with zeros.
+//! These messages are payloads of probes.
 
 use serde::{Deserialize, Serialize};
 

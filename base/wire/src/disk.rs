@@ -27,7 +27,7 @@ pub enum DiskState {
 const STATE_BITS: u8 = 1 | 8 | 32;
 
 impl DiskState {
-    /// The state as flags of an acknowledgement. Version 12 ignores these, and sets none.
+    /// The state as flags of an acknowledgement.
     #[must_use]
     #[inline]
     pub fn to_flags(self) -> u8 {
@@ -98,8 +98,7 @@ pub struct DiskReport {
     pub replica_memory: Option<u64>,
 }
 
-/// The mark that dates a synced replica after a reboot. It replaces the replica's boot id, so a
-/// leader of version 12 treats the replica as one of an earlier boot.
+/// The mark that dates a synced replica after a reboot. It replaces the replica's boot id.
 ///
 /// ```text
 ///  0        6        10           16

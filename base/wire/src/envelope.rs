@@ -12,7 +12,6 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::checksum::{TailSum, crc32c_of, toggle_front};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
-use crate::version::ProtocolVersion;
 
 /// "RKP1", little-endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"RKP1");
@@ -88,10 +87,6 @@ kinds! {
     BackupRequest = 22 by CLUSTER,
     /// Its answer.
     BackupResponse = 23 by SERVERS,
-    /// Only from a recovery master of an older release: [`crate::extract::ExtractPart`].
-    Extract = 24 by SERVERS,
-    /// Its answer: [`crate::extract::ExtractReply`].
-    ExtractReply = 25 by SERVERS,
     /// A request to the coordinator: [`crate::coordinator::Request`].
     CoordinatorRequest = 30 by ALL_ROLES,
     /// Its answer.
@@ -158,33 +153,6 @@ kinds! {
 }
 
 impl Kind {
-    /// The first version that has this kind.
-    #[must_use]
-    pub fn since(self) -> ProtocolVersion {
-        match self {
-            Self::ReportRequest
-            | Self::ReportResponse
-            | Self::SnapshotRequest
-            | Self::SnapshotResponse
-            | Self::Pull
-            | Self::PullReply
-            | Self::InspectRequest
-            | Self::InspectResponse
-            | Self::VoteRequest
-            | Self::VoteResponse
-            | Self::StopRequest
-            | Self::StopResponse => ProtocolVersion::V13,
-            Self::Follow | Self::FollowReply => ProtocolVersion::V14,
-            Self::QuotaSurvey
-            | Self::QuotaSurveyReply
-            | Self::MirrorRequest
-            | Self::MirrorResponse => ProtocolVersion::V16,
-            Self::MemberCheckup | Self::MemberVitals => ProtocolVersion::V17,
-            Self::StopForecastRequest | Self::StopForecastResponse => ProtocolVersion::V18,
-            _ => ProtocolVersion::V12,
-        }
-    }
-
     /// The kind of request that this kind answers.
     #[must_use]
     pub fn answers(self) -> Option<Self> {
@@ -193,7 +161,6 @@ impl Kind {
             Self::ReplicateAck => Some(Self::Replicate),
             Self::BackupResponse => Some(Self::BackupRequest),
             Self::CoordinatorResponse => Some(Self::CoordinatorRequest),
-            Self::ExtractReply => Some(Self::Extract),
             Self::OrderReply => Some(Self::Order),
             Self::StatusResponse => Some(Self::StatusRequest),
             Self::ProbeReply => Some(Self::Probe),

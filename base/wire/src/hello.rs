@@ -11,14 +11,13 @@
 //! sides have said: see [`mac`]. Without a key both macs are zero.
 //!
 //! The headers of `Hello` and `Welcome` name their sender's newest version, in the correlation. The
-//! connection has the lower of the two. Version 12 sends 0 there and ignores what it gets, and it
-//! is answered with 0.
+//! connection has the lower of the two. Each side refuses a peer below [`ProtocolVersion::OLDEST`].
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
 use crate::ids::{ClusterId, Party};
-use crate::version::ProtocolVersion;
+use crate::version::{LATEST_RELEASE, ProtocolVersion, upgrade_step};
 
 /// The shared key of a cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -131,13 +130,31 @@ pub enum Refusal {
     /// A server is not in the other side's server list. This is usual while it joins.
     #[error("{0} is not in the server list yet")]
     Unlisted(Party),
+    /// One side speaks no version from [`ProtocolVersion::OLDEST`] on.
+    #[error(
+        "a process from before ramkeep {LATEST_RELEASE} cannot work with ramkeep {}. {}. Rebuild clients with \
+         {LATEST_RELEASE} or later",
+        env!("CARGO_PKG_VERSION"),
+        upgrade_step()
+    )]
+    OldProcess,
+    /// The coordinator's cluster runs below [`ProtocolVersion::OLDEST`].
+    #[error("the cluster runs below version {}. {}", ProtocolVersion::OLDEST, upgrade_step())]
+    OldCluster,
 }
 
 impl Refusal {
     /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
-        matches!(self, Self::Version(_) | Self::Cluster(_) | Self::Key | Self::Blocked(_))
+        self.is_too_old()
+            || matches!(self, Self::Version(_) | Self::Cluster(_) | Self::Key | Self::Blocked(_))
+    }
+
+    /// Whether the peer or its cluster needs an upgrade first.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        matches!(self, Self::OldProcess | Self::OldCluster)
     }
 }
 
@@ -151,8 +168,7 @@ pub enum Side {
 }
 
 /// The mac of one side over the whole exchange: everything in `hello` and, but for its mac, in
-/// `welcome`. It covers the `versions` in their two headers if both are above 12. Zero without a
-/// key.
+/// `welcome`. It also covers the `versions` in their two headers. Zero without a key.
 #[must_use]
 pub fn mac(
     key: Option<&SharedKey>,
@@ -175,11 +191,8 @@ pub fn mac(
     hasher.update(&hello.from.0.to_le_bytes());
     hasher.update(&hello.to.0.to_le_bytes());
     hasher.update(&welcome.party.0.to_le_bytes());
-    // Version 12 computes its mac without them.
-    if !versions.contains(&ProtocolVersion::V12) {
-        for version in versions {
-            hasher.update(&version.0.to_le_bytes());
-        }
+    for version in versions {
+        hasher.update(&version.0.to_le_bytes());
     }
     *hasher.finalize().as_bytes()
 }
@@ -221,7 +234,7 @@ mod tests {
             Welcome { nonce, ..welcome.clone() },
         ];
         exchanges.extend(others.map(|other| (hello.clone(), other)));
-        let versions = [[12, 12], [13, 13], [13, 14], [14, 13]].map(|two| two.map(ProtocolVersion));
+        let versions = [[18, 18], [19, 19], [18, 19], [19, 18]].map(|two| two.map(ProtocolVersion));
         let mut macs = std::collections::BTreeSet::new();
         for (hello, welcome) in &exchanges {
             for side in [Side::Connecting, Side::Accepting] {

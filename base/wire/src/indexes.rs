@@ -38,7 +38,7 @@ pub enum SortedBy {
 }
 
 impl SortedBy {
-    /// Whether the field lies in a nested object. That needs version 14.
+    /// Whether the field lies in a nested object.
     #[must_use]
     pub fn is_nested(&self) -> bool {
         matches!(self, Self::Field { name, .. } if name.contains(NESTING))

@@ -56,7 +56,7 @@ pub mod standby;
 pub mod stop;
 pub mod time;
 pub mod transaction;
-mod version;
+pub mod version;
 mod window;
 
 pub use attempts::{AttemptId, HeldAttempt};

@@ -79,8 +79,7 @@ pub const MAX_TRANSACTION_BYTES: usize = 40 << 20;
 pub const MAX_ONE_PHASE_KEYS: usize = 1_024;
 /// The bytes of keys and values in such a commit.
 pub const MAX_ONE_PHASE_BYTES: usize = 512 << 10;
-/// Keys of one commit whose prepares or decisions are under way at once. A transaction with more
-/// needs cluster version 14.
+/// Keys of one commit whose prepares or decisions are under way at once.
 pub const COMMIT_WINDOW_KEYS: usize = 4_096;
 /// The bytes of keys and values in the same window.
 pub const COMMIT_WINDOW_BYTES: usize = 4 << 20;

@@ -1,5 +1,5 @@
 //! Mirrors: the copies of the coordinators' journal that servers keep for a rescue
-//! (`docs/design/rescue.md`). Needs cluster version 16.
+//! (`docs/design/rescue.md`).
 //!
 //! A mirror is encrypted, because it has the key of every log. So a server knows only the little that
 //! this module defines: which bytes follow which, and how far the decisions reach.

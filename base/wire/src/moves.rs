@@ -9,16 +9,11 @@ use crate::clients::EndedClients;
 use crate::data::Departure;
 use crate::ids::{LogPosition, MoveId, ServerId, TableId};
 use crate::order::{LastReport, TabletGrant};
-use crate::postcards::{self, Malformed};
 
 /// Ranges in one move.
 pub const MAX_MOVED_RANGES: usize = 256;
 /// Pulls in flight in one move.
 pub const MAX_PULLS: usize = 128;
-
-/// The reason of an abort after a rescue, when neither master could be asked.
-pub const END_UNKNOWN: &str = "both servers stopped before a rescue could ask them: if the move was \
-    committed, objects of its ranges are old or lost";
 
 /// The stage of a move, as the coordinators have decided it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,17 +40,6 @@ pub struct Move {
     pub stage: MoveStage,
 }
 
-/// A master's record of a move whose outcome a rescue may have lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Recalled {
-    /// The master was notified of the commit, with this takeover.
-    Committed(LogPosition),
-    /// The master is the target, has everything since this takeover, and knows of no outcome.
-    Copied(LogPosition),
-    /// Neither.
-    Nothing,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Balancing {
     /// The leader does not balance.
@@ -74,35 +58,10 @@ pub struct Pull {
     pub part: u64,
     /// All that came before the first `Following` is synced at the target, so the source may freeze.
     pub is_ready: bool,
-    /// Follows the other fields from cluster version 14 on. Without it, one pull is in flight.
-    #[serde(skip)]
-    pub window: Option<PullWindow>,
-    /// The target reads [`PullReply::Departures`]. It follows the window from cluster version 16 on.
-    #[serde(skip)]
+    /// Lets several pulls be in flight.
+    pub window: PullWindow,
+    /// The target reads [`PullReply::Departures`]. Every target does, and the byte keeps its place on the wire.
     pub takes_departures: bool,
-}
-
-impl Pull {
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = postcards::encode(self);
-        if let Some(window) = &self.window {
-            bytes.extend(postcards::encode(window));
-            // False is sent as no byte, because an older source refuses bytes after the window.
-            bytes.extend(self.takes_departures.then_some(1));
-        }
-        bytes
-    }
-
-    pub fn read(payload: &[u8]) -> Result<Self, Malformed> {
-        let (pull, rest) = postcards::decode_front::<Self>(payload)?;
-        if rest.is_empty() {
-            return Ok(pull);
-        }
-        let (window, rest) = postcards::decode_front(rest)?;
-        let takes_departures = !rest.is_empty() && postcards::decode(rest)?;
-        Ok(Self { window: Some(window), takes_departures, ..pull })
-    }
 }
 
 /// The flow control state that a source needs if several pulls are in flight.
@@ -135,7 +94,7 @@ pub enum PullReply {
     /// The last entries. The source is frozen.
     Last,
     /// Keys whose expiry or eviction no front has taken yet. The source sends them after it has
-    /// frozen, and only if the pull has set [`Pull::takes_departures`].
+    /// frozen.
     Departures(MovedDepartures),
 }
 
@@ -178,21 +137,4 @@ pub struct MovesReport {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_window_follows_the_bytes_of_version_13() {
-        let plain =
-            Pull { id: MoveId(3), part: 9, is_ready: true, window: None, takes_departures: false };
-        let sized = Pull { window: Some(PullWindow { received: 7, bytes: 100 }), ..plain };
-        assert_eq!(plain.to_bytes(), [3, 9, 1]);
-        assert_eq!(sized.to_bytes(), [3, 9, 1, 7, 100]);
-        let asking = Pull { takes_departures: true, ..sized };
-        assert_eq!(asking.to_bytes(), [3, 9, 1, 7, 100, 1]);
-        for pull in [plain, sized, asking] {
-            assert_eq!(Pull::read(&pull.to_bytes()), Ok(pull));
-        }
-        assert!(Pull::read(&[3, 9, 1, 7]).is_err());
-    }
-}
+mod tests {}

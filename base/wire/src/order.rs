@@ -12,10 +12,10 @@ use crate::coordinator::{BackupStats, ListChanges, MasterStats, ServerList};
 use crate::copies::CopyCount;
 use crate::hash::KeyHash;
 use crate::ids::{
-    Ballot, ListVersion, LogPosition, MoveId, ReplicationEpoch, SegmentId, ServerId, TableId,
+    Ballot, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
 use crate::mirror::{MirrorPart, MirrorProgress};
-use crate::moves::{Move, Recalled};
+use crate::moves::Move;
 use crate::placement::{GrowthLimits, MasterLoad};
 use crate::standby::{Absorbing, AdoptedLog};
 
@@ -89,16 +89,8 @@ pub struct RecoveredTablet {
     pub takeover: LogPosition,
 }
 
-/// A member of [`RecoveryOrder::team`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TeamMember {
-    pub by: ServerId,
-    pub attempt: u32,
-    pub tablets: Vec<TabletGrant>,
-}
-
 /// One partition of a crashed master's tablets, for one recovery master. All of it but
-/// [`ended`](Self::ended), [`last`](Self::last) and [`team`](Self::team) is the same whenever an
+/// [`ended`](Self::ended) and [`last`](Self::last) is the same whenever an
 /// order names the same [`AttemptId`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryOrder {
@@ -122,9 +114,8 @@ pub struct RecoveryOrder {
     /// The crashed master's last report, if the leader has it. A change does not restart the
     /// attempt.
     pub last: Option<LastReport>,
-    /// The attempts that share the reading of the log. Only older releases fill or read this; see
-    /// [`crate::extract`].
-    pub team: Vec<TeamMember>,
+    /// Always 0. It keeps its place on the wire, where it is the length of an empty list.
+    pub unused: u8,
 }
 
 impl RecoveryOrder {
@@ -153,7 +144,7 @@ pub enum OrderCommand {
     /// Serve these replayed tablets from now on; bounded as `TakeTablets`. The server refuses a
     /// tablet whose replay it no longer has, because serving it empty would lose data.
     TakeRecovered(Vec<RecoveredTablet>),
-    /// [`OrderCommand::UpdateServers`] in a cluster of version 13.
+    /// [`OrderCommand::UpdateServers`] for a server whose list the leader knows.
     ChangeServers(ListChanges),
     /// To the source and the target of a move. The leader repeats the order to ask for progress.
     Move(Move),
@@ -171,33 +162,31 @@ pub enum OrderCommand {
         /// The range's maximum size.
         bytes: u64,
     },
-    /// Report the number of operations served.
-    Count,
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused1,
     /// Merge adjacent tablets in these ranges, as far as the log allows.
     Merge(Vec<TabletGrant>),
-    /// Report the known outcome of this move. Nothing changes.
-    Recall(MoveId),
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused2,
     /// [`OrderCommand::Recover`] with the partition's size, so the attempt need not measure the
     /// log.
     RecoverEstimated(RecoveryOrder, Estimate),
-    /// Report the log's replica counts. Nothing changes. Needs cluster version 14.
+    /// Report the log's replica counts. Nothing changes.
     CountCopies,
-    /// [`OrderCommand::Recover`] for a master that had adopted segments. In a cluster of version 14.
+    /// [`OrderCommand::Recover`] for a master that had adopted segments.
     RecoverWith(RecoveryOrder, Option<Estimate>, AdoptedLog),
     /// Report whether the log still needs the segments of this crashed master. Nothing changes.
-    /// Needs cluster version 14.
     Absorb(ServerId),
     /// [`OrderCommand::Recover`] of all tablets, at the first attempt. Only then may a standby
-    /// adopt segments. Needs cluster version 14.
+    /// adopt segments.
     TakeOver(RecoveryOrder, Option<Estimate>),
-    /// Report the first move after this one that was committed here, or is open. Nothing changes. Needs
-    /// cluster version 15.
-    NextMove(MoveId),
-    /// Propose the ranges that are adopted. Nothing changes. Needs cluster version 15.
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused3,
+    /// Propose the ranges that are adopted. Nothing changes.
     OfferAdopted,
-    /// Estimate the live bytes of these tables. Nothing changes. Needs cluster version 15.
+    /// Estimate the live bytes of these tables. Nothing changes.
     Weigh(Vec<TableId>),
-    /// [`OrderCommand::Offer`] without the ranges of some tables. Needs cluster version 15.
+    /// [`OrderCommand::Offer`] without the ranges of some tables.
     OfferExcept {
         /// The bytes of the ranges.
         bytes: u64,
@@ -206,13 +195,13 @@ pub enum OrderCommand {
         /// The tables that stay.
         kept: Vec<TableId>,
     },
-    /// Keep these bytes of the coordinators' journal. Needs cluster version 16.
+    /// Keep these bytes of the coordinators' journal.
     Mirror(MirrorPart),
-    /// Report on links, disk and clock. Needs cluster version 16.
+    /// Report on links, disk and clock.
     Checkup(Checkup),
-    /// [`OrderCommand::Count`], with the time and the tables of the operations. Needs cluster version 17.
+    /// Report the number, the time and the tables of the operations served.
     ReportLoad,
-    /// Follow these limits until the next such order. One that slows inserts must be repeated. Needs cluster version 17.
+    /// Follow these limits until the next such order. One that slows inserts must be repeated.
     LimitGrowth(GrowthLimits),
     /// Estimate the memory that these tables take, as the [account](crate::memory::MemoryAccount) counts it.
     /// Nothing changes. Needs cluster version 19.
@@ -284,8 +273,8 @@ pub enum OrderReply {
     CannotMove(String),
     /// To `Offer`, `OfferHot` and `OfferAdopted`.
     Offered(Vec<TabletGrant>),
-    /// To `Count`: since the master started.
-    Counted(u64),
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused1,
     /// To `Merge`.
     Merged {
         /// The master's tablets in these ranges, with their takeovers.
@@ -293,16 +282,16 @@ pub enum OrderReply {
         /// The master's log position at the merge.
         at: LogPosition,
     },
-    /// To `Recall`.
-    Recalled(Recalled),
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused2,
     /// To `CountCopies`.
     Copies(CopyCount),
     /// To `Recover`: as `Recovered`, but this master's log needs segments of the crashed master.
     Adopted(Vec<LogPosition>),
     /// To `Absorb`: the log still needs them. Otherwise the answer is `Done`.
     Absorbing(Absorbing),
-    /// To `NextMove`.
-    NextMove(Option<Move>),
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused3,
     /// To `Weigh`.
     Weighed {
         /// The live bytes of each table.
@@ -320,7 +309,7 @@ pub enum OrderReply {
     Load(MasterLoad),
     /// To `Checkup`, if real work does not get through to these peers, each with the reason.
     VitalsWithFaults(Box<Vitals>, Vec<(ServerId, String)>),
-    /// The same, with or without faults, from a backup whose directory is lost. Since version 18.
+    /// The same, with or without faults, from a backup whose directory is lost.
     VitalsWithoutDirectory(Box<Vitals>, Vec<(ServerId, String)>),
     /// To `WeighMemory`.
     WeighedMemory {

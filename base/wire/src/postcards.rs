@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  a second variant       OrderCommand::RecoverWith beside OrderCommand::Recover
-//!  bytes after its end    Pull::window, which serde skips and Pull::read decodes
+//!  bytes after its end    TrafficReport::indexes, which serde skips and ProcessReport::read decodes
 //! ```
 
 use std::convert::Infallible;

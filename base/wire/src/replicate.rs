@@ -37,7 +37,7 @@ pub mod flags {
     /// recovery. The master should clean rather than grow.
     pub const FEW_FRAMES: u8 = 16;
     /// In an acknowledgement: the replica's state is not on the backup's disk yet. A backup without
-    /// a disk, or of version 12, never sets it.
+    /// a disk never sets it.
     pub const UNSYNCED: u8 = 64;
     /// Asks the backup to sync soon, and changes nothing. Only a backup that has said `UNSYNCED`
     /// is asked. The acknowledgement repeats the flag, and describes the replica on the disk.
@@ -156,7 +156,7 @@ pub enum ReplicateStatus {
     /// Over the segment's size, or bytes differ from those held.
     Refused = 7,
     /// A notification, which answers no message: a requested sync has finished, and the disk has
-    /// `length` bytes of the replica. Only a connection of version 14 carries it.
+    /// `length` bytes of the replica.
     Synced = 8,
 }
 

@@ -7,7 +7,6 @@ use crate::disk::DiskReport;
 use crate::ids::{BootId, TableId};
 use crate::postcards::{self, Malformed};
 use crate::standby::FailoverReport;
-use crate::version::ProtocolVersion;
 
 /// The upper bounds of the buckets of [`Latencies`], in microseconds. One more bucket takes the rest.
 pub const LATENCY_BOUNDS_US: [u64; 20] = [
@@ -106,19 +105,17 @@ pub struct ProcessReport {
 }
 
 impl ProcessReport {
-    /// The payload for a peer of this version. From version 14 on, an [`IndexReport`] and a
-    /// [`FailoverReport`] follow the report, unless both are empty. From version 18 on, a master's cores
-    /// follow those.
+    /// The payload. An [`IndexReport`] and a [`FailoverReport`] follow the report, unless both are empty, and a
+    /// master's cores follow those.
     #[must_use]
-    pub fn to_bytes(&self, peer: ProtocolVersion) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
         let cores = self.machine.as_ref().map(|machine| machine.cores);
-        let cores = cores.filter(|cores| *cores > 0 && peer >= ProtocolVersion::V18);
+        let cores = cores.filter(|cores| *cores > 0);
         if let Some(traffic) = &self.traffic
             && (cores.is_some()
                 || traffic.indexes != IndexReport::default()
                 || traffic.failover != FailoverReport::default())
-            && peer >= ProtocolVersion::V14
         {
             bytes.extend(postcards::encode(&(&traffic.indexes, &traffic.failover)));
             bytes.extend(cores.iter().flat_map(postcards::encode));
@@ -126,7 +123,7 @@ impl ProcessReport {
         bytes
     }
 
-    /// Reads a payload of any version.
+    /// Reads a payload.
     ///
     /// # Errors
     /// If it is malformed.
@@ -211,16 +208,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_peer_of_version_14_is_told_of_indexes() {
+    fn the_indexes_follow_the_report() {
         let mut report = ProcessReport::default();
         report.traffic.get_or_insert_default();
-        let without = report.clone();
         report.traffic.get_or_insert_default().indexes =
             IndexReport { bytes: 7, waiting: vec![(TableId(3), "by name".to_owned())] };
-        let old = report.to_bytes(ProtocolVersion::V13);
-        assert_eq!(postcards::decode(&old), Ok(without.clone()));
-        assert_eq!(ProcessReport::read(&old), Ok(without));
-        let new = report.to_bytes(ProtocolVersion::V14);
-        assert_eq!(ProcessReport::read(&new), Ok(report));
+        assert_eq!(ProcessReport::read(&report.to_bytes()), Ok(report));
     }
 }

@@ -54,18 +54,14 @@ pub enum SnapshotStep {
         /// Segments that the operator has.
         done: Vec<SegmentId>,
     },
-    /// Send up to [`SNAPSHOT_PART`](crate::limits::SNAPSHOT_PART) bytes of a segment.
-    Fetch {
-        segment: SegmentId,
-        /// The first byte.
-        offset: u32,
-    },
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused1,
     /// End the attempt.
     End {
         /// A segment in which the operator found an entry that does not fit its checksum.
         corrupt: Option<SegmentId>,
     },
-    /// A `Fetch` of a part that may be smaller. It needs cluster version 14.
+    /// Send up to [`SNAPSHOT_PART`](crate::limits::SNAPSHOT_PART) bytes of a segment.
     FetchUpTo {
         segment: SegmentId,
         /// The first byte.

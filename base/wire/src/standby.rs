@@ -1,4 +1,4 @@
-//! The messages of standbys, in postcard (`docs/design/standbys.md`). All are of version 14.
+//! The messages of standbys, in postcard (`docs/design/standbys.md`).
 //!
 //! A master sends its standby a [`Listing`] of its log, and the standby indexes its own replicas of
 //! these segments. After the master's crash, the standby *adopts* them: its digest names them, and it
@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bytes::Reader;
-use crate::certificate::{Certificate, CertificateKey};
+use crate::certificate::CertificateKey;
 use crate::data::TableCounts;
-use crate::entry::DigestItem;
 use crate::ids::{LogPosition, SegmentId, ServerId, TableId};
 use crate::order::{LastReport, LostTablet};
 
@@ -110,7 +108,7 @@ pub enum Readiness {
     HasRoom,
     /// The standby can take over, if other masters take a part of the data afterwards.
     NeedsMoves,
-    /// The standby has taken over. No other server may recover that master.
+    /// The standby has taken over. Only version 18 says so, and the leader ignores it.
     Serves,
 }
 
@@ -126,36 +124,6 @@ pub struct AdoptedLog {
     /// Their takeover at the adopting master. A range that has left and returned has another, and
     /// the adopted segments do not count for it.
     pub takeover: LogPosition,
-}
-
-/// Says that a log has served all tablets of a crashed master. It is the last item of that log's
-/// digests, and outlives coordinators that are lost (SAFETY 99).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TakeoverMark {
-    /// The crashed master.
-    pub master: ServerId,
-    /// The takeover of its tablets.
-    pub takeover: LogPosition,
-}
-
-impl TakeoverMark {
-    /// The mark as an item of a digest. It names no segment.
-    #[must_use]
-    pub fn to_item(self) -> DigestItem {
-        let mut certificate = Certificate::NONE;
-        certificate.hash[..8].copy_from_slice(&self.master.0.to_le_bytes());
-        certificate.hash[8..16].copy_from_slice(&self.takeover.0.to_le_bytes());
-        DigestItem { segment: SegmentId::ADOPTED, length: 0, certificate }
-    }
-
-    /// The mark of a digest, if it has one.
-    #[must_use]
-    pub fn of(digest: &[DigestItem]) -> Option<Self> {
-        let item = digest.last().filter(|item| item.segment == SegmentId::ADOPTED)?;
-        let mut reader = Reader(&item.certificate.hash);
-        let master = ServerId(reader.u64().ok()?);
-        Some(Self { master, takeover: LogPosition(reader.u64().ok()?) })
-    }
 }
 
 /// The remaining work of a master that has adopted segments.

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. One request both seals and ends a process. So an operator's command that dies leaves no
 //!    process that is sealed and goes on.
-//! 2. From version 18 on, the connection of that request closes only when the process exits.
+//! 2. The connection of that request closes only when the process exits.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub enum StopRequest {
     /// Seal, answer and exit. Each repetition gets the same answer.
     Stop,
     /// As `Stop`, but the process exits with 0 whatever it loses, so that no service manager starts it
-    /// again. Since version 18.
+    /// again.
     Discard,
 }
 
@@ -106,7 +106,4 @@ pub enum StopObstacle {
     HungDisk,
     #[error("it has too few free frames")]
     NoRoom,
-    /// Only the command says this, of a server that makes no forecast.
-    #[error("its version cannot do that")]
-    TooOld,
 }

@@ -32,7 +32,7 @@ use crate::bytes::Reader;
 use crate::limits::{
     COMMIT_WINDOW_KEYS, MAX_GROUP, MAX_KEY, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
-use crate::{ClientId, KeyHash, LogPosition, ProtocolVersion, RpcId, TableId, Version, WallTime};
+use crate::{ClientId, KeyHash, LogPosition, RpcId, TableId, Version, WallTime};
 
 const PARTICIPANT_LEN: usize = 12;
 /// Bytes of peers that fit beside the longest value. Further peers reduce the space for the value.
@@ -335,15 +335,14 @@ pub const UNSYNCED_VOTE: &[u8] = &[1];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prepare<'a> {
     pub priority: Priority,
-    /// Whether the transaction adds no data. Anything but the default needs version 14.
+    /// Whether the transaction adds no data.
     pub shrinks: Shrinks,
     /// Whether the master applies the change at once, without a lock or a decision. Only a change
-    /// without peers may ask for that, and `shrinks` does not count for it. Needs version 14.
+    /// without peers may ask for that, and `shrinks` does not count for it.
     pub commits: bool,
-    /// Whether the master may answer with an [`UNSYNCED_VOTE`]. Needs version 15.
+    /// Whether the master may answer with an [`UNSYNCED_VOTE`].
     pub is_fast: bool,
-    /// How much longer than usual the master waits before it ends the transaction by itself. Anything
-    /// but zero needs version 14.
+    /// How much longer than usual the master waits before it ends the transaction by itself.
     pub grace_period: Duration,
     pub intent: Intent<'a>,
 }
@@ -351,7 +350,7 @@ pub struct Prepare<'a> {
 impl<'a> Prepare<'a> {
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
-        // Without the byte of flags, a prepare has the form that version 13 reads.
+        // The byte of flags is left out if none is set.
         if self.flags() != 0 {
             out.push(HAS_FLAGS | self.flags());
         }
@@ -389,16 +388,6 @@ impl<'a> Prepare<'a> {
         })
     }
 
-    /// The first version whose masters understand this value of a prepare.
-    #[must_use]
-    pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Prepare::read(value) {
-            Some(prepare) if prepare.is_fast => ProtocolVersion::V15,
-            Some(prepare) if prepare.flags() != 0 => ProtocolVersion::V14,
-            _ => ProtocolVersion::V13,
-        }
-    }
-
     fn flags(&self) -> u8 {
         let memory = u8::from(self.shrinks.memory) * SHRINKS_MEMORY;
         let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
@@ -418,15 +407,14 @@ pub enum WatchPurpose {
     Read = 0,
     /// The answer has no value, and the reservation ends.
     Validate = 1,
-    /// The answer has the value's length as a `u32`, instead of the value. Needs version 14.
+    /// The answer has the value's length as a `u32`, instead of the value.
     Measure = 2,
-    /// The answer has [`ReadDates`](crate::data::ReadDates) before the value. Needs version 14.
+    /// The answer has [`ReadDates`](crate::data::ReadDates) before the value.
     Date = 3,
     /// The answer has the object even if it is locked, and eviction does not count that as a use.
-    /// Needs version 14.
     Peek = 4,
     /// The answer is the master's wall clock, as a `u64` of microseconds since 1970. The key only selects
-    /// the master. Needs version 16.
+    /// the master.
     Clock = 5,
 }
 
@@ -473,16 +461,6 @@ impl Watch {
         };
         reader.is_empty().then_some(watch)
     }
-
-    /// The first version whose masters understand this value of a watch.
-    #[must_use]
-    pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Self::read(value).unwrap_or_default().purpose {
-            WatchPurpose::Read | WatchPurpose::Validate => ProtocolVersion::V13,
-            WatchPurpose::Measure | WatchPurpose::Date | WatchPurpose::Peek => ProtocolVersion::V14,
-            WatchPurpose::Clock => ProtocolVersion::V16,
-        }
-    }
 }
 
 /// The value of a decide.
@@ -495,7 +473,7 @@ pub enum Decision {
     Abort = 2,
     /// No peer is locked: drop the commit record.
     Forget = 3,
-    /// All have voted yes: answer when the lock is synced, and reject if it is gone. Needs version 15.
+    /// All have voted yes: answer when the lock is synced, and reject if it is gone.
     Confirm = 4,
 }
 

@@ -116,14 +116,13 @@ fn hello_macs_keep_their_bytes() {
         mac: [0; 32],
     };
     let key = SharedKey::from_file_contents(b" the key of a cluster\n").expect("long enough");
-    let macs = [Side::Connecting, Side::Accepting].map(|side| {
-        hello::mac(Some(&key), side, &hello, &welcome, [ramkeep_wire::ProtocolVersion::V12; 2])
-    });
+    let macs = [Side::Connecting, Side::Accepting]
+        .map(|side| hello::mac(Some(&key), side, &hello, &welcome, [18, 19].map(ProtocolVersion)));
     check("hello_macs", macs.as_flattened());
 }
 
 #[test]
-fn items_of_version_13_keep_their_bytes() {
+fn items_with_a_time_to_live_or_a_version_keep_their_bytes() {
     let mut out = Vec::new();
     let micros = |micros| Some(std::time::Duration::from_micros(micros));
     for (op, unless_version, ttl, value) in [
@@ -142,7 +141,6 @@ fn items_of_version_13_keep_their_bytes() {
             value,
             attributes: Attributes { ttl, counter: false },
         };
-        assert_eq!(item.since(), ProtocolVersion::V13);
         item.write(&mut out);
     }
     check("data_items_13", &out);

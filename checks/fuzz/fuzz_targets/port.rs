@@ -151,7 +151,7 @@ fn read_envelope(stream: &mut UnixStream) -> Vec<u8> {
 fn say_hello(stream: &mut UnixStream, from: Party) {
     let hello = Hello { cluster: CLUSTER, from, to: Party::server(SERVER), nonce: [3; 16] };
     let mut out = Vec::new();
-    let header = Header::new(Kind::Hello, 0, hello.to, from);
+    let header = Header::new(Kind::Hello, ramkeep_wire::ProtocolVersion::NEWEST.0.into(), hello.to, from);
     envelope::append(&mut out, header, &postcards::encode(&hello));
     stream.write_all(&out).expect("a hello is taken");
     read_envelope(stream);

@@ -208,7 +208,6 @@ fn control(bytes: &[u8]) {
         5 => message::<BackupRequest>(bytes),
         6 => message::<BackupResponse>(bytes),
         7 => message::<paxos::Envelope>(bytes),
-        9 => message::<ramkeep_wire::extract::ExtractPart>(bytes),
         _ => {
             if let Ok((response, rest)) = BackupResponse::read(bytes) {
                 let mut again = postcards::encode(&response);

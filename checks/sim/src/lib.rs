@@ -13,8 +13,7 @@
 //!   boot.
 //! - A simulated loan is a copy of its frame, so damage reaches it only when the loan is renewed,
 //!   or by a fault of its own. That fault spares seeds with more than k losses.
-//! - Only scenarios have a rescue after a power failure, below version 16, or without the answers
-//!   of several servers.
+//! - Only scenarios have a rescue after a power failure, or without the answers of several servers.
 //! - No seed varies a partition's limit of objects. Only scenarios copy a running server or exhaust
 //!   a battery's budget.
 //! - Seeds with power failures have plenty of frames, one protocol version and no read errors.

@@ -70,34 +70,10 @@ fn a_cluster_is_upgraded_under_faults() {
 }
 
 #[test]
-fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(13, &[1_001, 1_006, 1_011, 1_016]);
-}
-
-#[test]
-fn a_cluster_of_version_14_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(14, &[1_002, 1_007, 1_012, 1_017]);
-}
-
-#[test]
-fn a_cluster_of_version_15_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(15, &[1_003, 1_008, 1_013, 1_018]);
-}
-
-#[test]
-fn a_cluster_of_version_16_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(16, &[1_004, 1_009, 1_014, 1_019]);
-}
-
-#[test]
-fn a_cluster_of_version_17_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(17, &[1_005, 1_015, 1_025, 1_035]);
-}
-
-fn assert_upgrades_from(version: u16, seeds: &[u64]) {
+fn a_cluster_is_upgraded_under_faults_and_transactions() {
     let mut has_gone_back = false;
     let mut has_risen = false;
-    for &seed in seeds {
+    for seed in 1_001..1_009 {
         let report = run_clean(Options {
             mixed: true,
             transactions: true,
@@ -105,8 +81,7 @@ fn assert_upgrades_from(version: u16, seeds: &[u64]) {
             ..Options::of(seed)
         });
         let says = |words: &str| report.lines.iter().any(|line| line.contains(words));
-        assert!(!says("gets version 12"), "seed {seed}");
-        has_gone_back |= says(&format!("gets version {version}"));
+        has_gone_back |= says(&format!("gets version {}", ramkeep_wire::ProtocolVersion::OLDEST));
         has_risen |= report.raised == Some(true);
     }
     assert!(has_gone_back && has_risen);

@@ -84,7 +84,7 @@ fn position(text: &str) -> Result<LogPosition, &'static str> {
 async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let coordinators = CoordinatorClient::of(connect)?;
     let status = coordinators.status().await?;
-    let cut = coordinators.power_losses(&status).await?;
+    let cut = coordinators.power_losses(&status).await?.losses;
     let json = json!({
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "losses": losses(&status),
@@ -127,7 +127,8 @@ impl AcceptLoss {
         loss.segments.sort_unstable();
         let accepted = AcceptedLoss { master: ServerId(self.server), loss };
         // Read before the request, because an accepted loss is no longer listed.
-        let mut power_losses = coordinators.power_losses(&status).await?;
+        let listed = coordinators.power_losses(&status).await?;
+        let mut power_losses = listed.losses;
         power_losses.retain(|loss| loss.accept == accepted);
         let request = Request::AcceptLoss(accepted.clone());
         let asked = coordinators.ask(&request).await?;
@@ -139,7 +140,7 @@ impl AcceptLoss {
         let cause = if power_losses.is_empty() {
             Some("it may have had keys on this server and on others".to_owned())
         } else {
-            tearing::cause(&power_losses, &status, coordinators.cluster_version())
+            tearing::cause(&power_losses, &status, listed.opened)
         };
         if let Some(cause) = cause {
             tearing::warn(&cause, output);

@@ -78,9 +78,12 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
     let mut wait = AbsenceWait { timeout: args.wait_for_absent, began: None };
     let mut last_progress = Instant::now();
     let mut before = Vec::new();
+    let mut opened = None;
     let (status, is_settled) = loop {
         let status = coordinators.status().await?;
-        let listed = coordinators.power_losses(&status).await?;
+        let found = coordinators.power_losses(&status).await?;
+        opened = opened.or(found.opened);
+        let listed = found.losses;
         if let Some(text) = wait.begin(&listed, &status) {
             bar.suspend(|| output.progress("absent_servers", &text));
         }
@@ -111,7 +114,7 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     bar.finish_and_clear();
-    if let Some(cause) = tearing::cause(&accepted, &status, coordinators.cluster_version()) {
+    if let Some(cause) = tearing::cause(&accepted, &status, opened) {
         tearing::warn(&cause, output);
     }
     report(&accepted, &status, output)?;

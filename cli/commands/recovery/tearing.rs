@@ -10,15 +10,19 @@ use ramkeep_monitor::recoveries::absent_backups_text;
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{ClusterStatus, PowerLoss};
 
-/// Why accepting these losses may tear a transaction. `None` if it cannot.
+/// Why accepting these losses may tear a transaction. `None` if it cannot. `opened` is set if the logs were written at
+/// a cluster version whose commits did not wait for the disks.
 pub(super) fn cause(
     losses: &[PowerLoss],
     status: &ClusterStatus,
-    version: ProtocolVersion,
+    opened: Option<ProtocolVersion>,
 ) -> Option<String> {
-    let may_not_sync = !losses.is_empty() && version < ProtocolVersion::V14;
-    let unsynced = "below cluster version 14, a server may commit without waiting for the disks";
-    absent_backups_text(losses, status).or_else(|| may_not_sync.then(|| unsynced.to_owned()))
+    let unsynced = opened.filter(|_| !losses.is_empty()).map(|version| {
+        format!(
+            "the logs are of cluster version {version}, whose commits did not wait for the disks"
+        )
+    });
+    absent_backups_text(losses, status).or(unsynced)
 }
 
 pub(super) fn warn(cause: &str, output: Printer) {

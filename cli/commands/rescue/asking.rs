@@ -10,7 +10,6 @@ use ramkeep_rpc::{Address, Caller, Closed, Identity, Link, PollMode};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::mirror::{MAX_MIRROR, MAX_MIRROR_PART, MirrorReport};
-use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Party, postcards};
 use tokio::time::timeout;
 
@@ -25,6 +24,8 @@ enum NoReport {
     Silent(String),
     /// A process runs there, and does not accept this command's key or certificate.
     Refused(String),
+    /// A server of an earlier release runs there.
+    TooOld(String),
 }
 
 /// Asks at `further` addresses, and at all that the survivor or any mirror knows, except the `skipped`.
@@ -59,6 +60,9 @@ pub(super) async fn ask_all(
                         "--ask {address}: {why}. Nothing was changed"
                     )));
                 }
+                Err(NoReport::TooOld(why)) => {
+                    return Err(Failure::new(format_args!("{why}. Nothing was changed")));
+                }
                 // The report names the silent servers, and the operator decides.
                 Err(NoReport::Silent(_)) => {}
                 Err(NoReport::Refused(why)) => refusals.push((address, why)),
@@ -85,19 +89,15 @@ async fn ask(identity: &Identity, address: &str) -> Result<MirrorReport, NoRepor
     let link = timeout(SERVER_TIMEOUT, link).await.map_err(silent)?.map_err(|error| {
         let is_foreign = matches!(error.refusal(), Some(Refusal::Cluster(_) | Refusal::Version(_)));
         let wants_proof = matches!(error.refusal(), Some(Refusal::Stranger));
-        if (error.is_final() && !is_foreign) || wants_proof {
+        if error.refusal().is_some_and(Refusal::is_too_old) {
+            NoReport::TooOld(error.to_string())
+        } else if (error.is_final() && !is_foreign) || wants_proof {
             NoReport::Refused(error.to_string())
         } else {
             silent(error)
         }
     })?;
     let caller = Caller::new(link);
-    // An older server keeps no mirror, but it still counts as one that has answered.
-    if caller.link().version() < Kind::MirrorRequest.since() {
-        let status = postcards::decode(&call(&caller, Kind::StatusRequest, &[]).await?);
-        let ServerStatus { server, list, .. } = status.map_err(silent)?;
-        return Ok(MirrorReport { server: Some(server), list, ..MirrorReport::default() });
-    }
     let mut bytes = Vec::new();
     loop {
         let offset = postcards::encode(&(bytes.len() as u64));

@@ -3,8 +3,7 @@
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_coordinator::rescue::{DiscardedEra, Rescue, lost};
 use ramkeep_coordinator::shell::rescue::Prepared;
-use ramkeep_coordinator::state::State;
-use ramkeep_wire::{ProtocolVersion, ServerId};
+use ramkeep_wire::ServerId;
 use serde_json::json;
 
 pub(super) fn text(prepared: &Prepared, done: bool) -> String {
@@ -44,12 +43,7 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
             servers_text(&rescue.silent)
         ));
     }
-    match State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST) {
-        Ok(state) if state.cluster_version() < ProtocolVersion::V16 => {
-            lines.extend(losses_without_mirrors(rescue, &state));
-        }
-        _ => lines.extend(losses(rescue)),
-    }
+    lines.extend(losses(rescue));
     lines.push(format!("the group from now on: {}", members.join(", ")));
     if members.len() < rescue.was.members.len() {
         lines.push(format!(
@@ -113,37 +107,6 @@ fn loss_of_era(era: &DiscardedEra) -> String {
         );
     }
     text
-}
-
-/// The losses below cluster version 16, where servers keep no decisions.
-fn losses_without_mirrors(rescue: &Rescue, state: &State) -> Vec<String> {
-    let mut lines = vec![format!(
-        "lost: all that they decided without this coordinator after slot {}: tables made or dropped, servers \
-         that joined or were found dead, changes of backups, recoveries. A server that joined since has \
-         to join again; if a master dies whose backups changed since, its last writes may be lost",
-        rescue.slot
-    )];
-    for doubted in state.moves().doubted() {
-        lines.push(format!(
-            "in doubt: whether move {} gave tablets of server {} to server {}. Keep at least one of the two \
-             running until the new group has asked it; otherwise objects of these tablets may be old or lost",
-            doubted.id, doubted.from, doubted.to
-        ));
-    }
-    if state.moves().searches_after().is_some() {
-        lines.push(
-            "keep the servers running: the new group asks them for the moves that this coordinator has missed. If \
-             both servers of such a move have stopped, or its target started after this coordinator last followed \
-             the leader, objects of its tablets may be old or lost"
-                .to_owned(),
-        );
-    }
-    lines.push(format!(
-        "the cluster is at version {}: if `ramkeep upgrade finish` had run, start the servers and run this \
-         again, because they have kept that decision. Start no older binary",
-        state.cluster_version()
-    ));
-    lines
 }
 
 pub(super) fn json(prepared: &Prepared, done: bool) -> serde_json::Value {

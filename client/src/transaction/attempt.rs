@@ -184,12 +184,6 @@ impl KeyUse {
 }
 
 impl Attempt {
-    /// Whether a session can begin a commit, which needs the hash seed of its first map.
-    #[must_use]
-    pub fn is_allowed<L: Clone>(session: &ClientSession<L>) -> bool {
-        session.has_hash_seed()
-    }
-
     /// Begins the first attempt.
     #[must_use]
     pub fn new(now: Micros) -> Self {

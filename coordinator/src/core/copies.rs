@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Heartbeat;
 use ramkeep_wire::copies::{CopyCount, DrainObstacle, Redundancy};
-use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, ServerId};
 
 use crate::limits::COPIES_HEARTBEATS;
 use crate::state::State;
@@ -35,7 +35,7 @@ impl CopyCounts {
     /// Takes a heartbeat. Returns whether to order a new count, because the last may be outdated.
     pub(super) fn poll(&mut self, now: Micros, state: &State, report: &Heartbeat) -> bool {
         let replicas = state.replicas();
-        if replicas == 0 || state.cluster_version() < ProtocolVersion::V14 {
+        if replicas == 0 {
             return false;
         }
         let Some(stats) = report.master.filter(|_| report.ready) else { return false };

@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, ServerId};
 
-use super::recovery::Recoveries;
 use super::view::LeaderView;
 
 const CLOCK_RATE_PARTS: u32 = ramkeep_wire::limits::CLOCK_RATE_PARTS as u32;
@@ -35,11 +34,7 @@ pub(super) struct Fences(BTreeMap<ServerId, Micros>);
 
 impl Fences {
     /// Returns the servers whose fence must be proposed, each once.
-    pub(super) fn take_due(
-        &mut self,
-        view: &LeaderView<'_>,
-        recoveries: &Recoveries,
-    ) -> Vec<ServerId> {
+    pub(super) fn take_due(&mut self, view: &LeaderView<'_>) -> Vec<ServerId> {
         let lease = view.state.master_lease();
         // The master's clock may run slower than this one, which lengthens its lease.
         let wait = lease + lease / CLOCK_RATE_PARTS + Duration::from_micros(1);
@@ -48,7 +43,6 @@ impl Fences {
         let mut fenceable: Vec<ServerId> = servers
             .filter(|(_, s)| s.is_crashed() && !s.fenced && s.crashed_in <= known)
             .map(|(id, _)| id)
-            .filter(|id| !recoveries.may_need_log_of(view, *id))
             .collect();
         // A command that seemed lost may be decided after all. Stop waiting for fenced servers.
         self.0.retain(|server, at| *at == Micros::NEVER || fenceable.contains(server));

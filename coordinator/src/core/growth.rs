@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::BackupStats;
 use ramkeep_wire::placement::GrowthLimits;
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::moves::Planner;
 use super::view::LeaderView;
@@ -36,9 +36,6 @@ impl GrowthOrders {
         master: ServerId,
         planner: &Planner,
     ) -> Option<GrowthLimits> {
-        if view.state.cluster_version() < ProtocolVersion::V17 {
-            return None;
-        }
         if self.next_review <= view.now {
             self.next_review = view.now + ROOM_INTERVAL;
             self.log_room = room(view);

@@ -9,6 +9,7 @@ use ramkeep_wire::{MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
 #[cfg(doc)]
 use super::Coordinator;
+use super::opening::Unopenable;
 use crate::consensus::{UPGRADE_ADVICE, Unreadable};
 
 #[derive(Clone, Debug)]
@@ -27,7 +28,7 @@ pub struct Config {
     /// Whether this start may make a cluster: if its disk is empty, and so are those of all its
     /// peers.
     pub founds: bool,
-    /// The newest protocol version of this peer. Only tests emulate an earlier release.
+    /// The newest protocol version of this peer. Only tests emulate the latest release.
     pub newest: ProtocolVersion,
     /// 32 random bytes, fresh for this start.
     pub entropy: [u8; 32],
@@ -99,6 +100,8 @@ pub enum CoreOutput {
     Removed,
     /// This build can't read a decision: the process ends.
     Stop(Unreadable),
+    /// This build does not run the cluster: the process ends.
+    Unopenable(Unopenable),
 }
 
 /// Why a coordinator can't be restored from its journal.
@@ -111,4 +114,7 @@ pub enum RecoverError {
     /// The stored records are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// Only an earlier release can continue the stored state.
+    #[error(transparent)]
+    Unopenable(#[from] Unopenable),
 }

@@ -19,7 +19,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Domain, ListChanges, ServerEntry};
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, ServerId};
 
 use crate::limits::FORGOTTEN_KEPT;
 use crate::state::State;
@@ -40,12 +40,8 @@ pub(super) struct ListHistory {
 }
 
 impl ListHistory {
-    /// The changes to the server list since `known`. `None` in a cluster of version 12, whose
-    /// servers read only whole lists.
-    pub(super) fn changes(&mut self, state: &State, known: ListVersion) -> Option<ListChanges> {
-        if state.cluster_version() < ProtocolVersion::V13 {
-            return None;
-        }
+    /// The changes to the server list since `known`.
+    pub(super) fn changes(&mut self, state: &State, known: ListVersion) -> ListChanges {
         self.follow(state);
         let is_too_old = known < self.first;
         planted::hook!(CHANGES_ACROSS_A_GAP => let is_too_old = false);
@@ -56,7 +52,7 @@ impl ListHistory {
         let mut servers: Vec<_> = changed.map(|id| self.servers[id].1.clone()).collect();
         servers.sort_by_key(|(entry, _)| entry.server);
         let forgotten = self.forgotten.iter().filter(|(at, _)| *at > since);
-        Some(ListChanges {
+        ListChanges {
             since,
             version: self.version,
             servers,
@@ -65,7 +61,7 @@ impl ListHistory {
             draining: state.moves().draining().iter().copied().collect(),
             is_balancing: state.moves().is_balancing(),
             indexes: (self.indexes.0 > since).then(|| self.indexes.1.clone()),
-        })
+        }
     }
 
     fn follow(&mut self, state: &State) {
@@ -116,7 +112,7 @@ mod tests {
     fn cluster() -> State {
         let mut state = State::default();
         let bootstrap = Command::BootstrapAt {
-            version: ProtocolVersion::V13,
+            version: ramkeep_wire::ProtocolVersion::NEWEST,
             cluster: ClusterId([1; 16]),
             secrets: Secrets::default(),
             settings: Settings {
@@ -135,7 +131,7 @@ mod tests {
     /// Enlists, crashes and fences one server, which is forgotten later.
     fn live_and_die(state: &mut State, number: usize, mut look: impl FnMut(&State)) {
         let enlist = Command::EnlistAt {
-            version: ProtocolVersion::V13,
+            version: ramkeep_wire::ProtocolVersion::NEWEST,
             request: Enlist::server((number as u128).to_le_bytes(), "somewhere:1"),
             key: CertificateKey([0; 32]),
         };
@@ -173,14 +169,14 @@ mod tests {
             live_and_die(&mut state, number, |state| {
                 step += 1;
                 for (every, list) in servers.iter_mut().filter(|server| step % server.0 == 0) {
-                    let changes = history.changes(state, list.version).unwrap();
+                    let changes = history.changes(state, list.version);
                     assert!(*every > 1 || changes.servers.len() == 1);
                     *list = changes.applied_to(list).unwrap();
                     assert!(*list == whole(state), "a server that looks every {every} changes");
                 }
             });
         }
-        let stored = State::from_bytes(&state.to_bytes(), ProtocolVersion::V13);
+        let stored = State::from_bytes(&state.to_bytes(), ramkeep_wire::ProtocolVersion::NEWEST);
         assert!(stored == Ok(state));
     }
 
@@ -193,7 +189,7 @@ mod tests {
             history.follow(state);
             lists.push(whole(state));
         });
-        let changes = history.changes(&state, lists[1].version).unwrap();
+        let changes = history.changes(&state, lists[1].version);
         assert_eq!(changes.applied_to(&lists[0]), None);
         assert_eq!(changes.applied_to(&lists[1]).as_ref(), Some(&lists[2]));
     }

@@ -32,6 +32,7 @@ mod interface;
 mod leases;
 mod list_history;
 mod moves;
+pub mod opening;
 mod publishing;
 mod recovery;
 mod replacements;

@@ -30,17 +30,13 @@ impl Standbys {
             .retain(|by, _| state.live_server(*by).is_ok() && state.adopted_master(*by).is_some());
     }
 
-    /// The best standby of a master. One that serves its tablets already is the only choice.
+    /// The best standby of a master.
     pub(super) fn of(&self, now: Micros, master: ServerId) -> Option<(ServerId, Readiness)> {
         let all = self.claims.iter().filter_map(|(server, (until, masters))| {
             let (_, readiness) = masters.iter().find(|(named, _)| *named == master)?;
-            (now < *until || *readiness == Readiness::Serves).then_some((*server, *readiness))
+            (now < *until && *readiness != Readiness::Serves).then_some((*server, *readiness))
         });
-        all.min_by_key(|(_, readiness)| match readiness {
-            Readiness::Serves => 0,
-            Readiness::HasRoom => 1,
-            Readiness::NeedsMoves => 2,
-        })
+        all.min_by_key(|(_, readiness)| *readiness != Readiness::HasRoom)
     }
 
     /// The masters that copy adopted data, with their last answers.

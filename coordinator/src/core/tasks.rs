@@ -57,19 +57,19 @@ impl OrderTask {
             | OrderCommand::Move(_)
             | OrderCommand::Offer { .. }
             | OrderCommand::OfferHot { .. }
-            | OrderCommand::Count
+            | OrderCommand::Unused1
             | OrderCommand::LimitGrowth(_)
             | OrderCommand::ReportLoad
             | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
-            | OrderCommand::NextMove(_)
+            | OrderCommand::Unused3
             | OrderCommand::Weigh(_)
             | OrderCommand::WeighMemory(_)
             | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted
             | OrderCommand::Mirror(_)
             | OrderCommand::Checkup(_)
-            | OrderCommand::Recall(_) => None,
+            | OrderCommand::Unused2 => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
             OrderCommand::DropTables(_) => Some(Self::Drop),

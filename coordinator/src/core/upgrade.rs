@@ -31,6 +31,12 @@ struct PeerVersion {
     at: Option<Micros>,
 }
 
+impl PeerVersion {
+    fn is_fresh(&self, now: Micros) -> bool {
+        self.at.is_some_and(|at| now.since(at) <= PEER_VERSION_TTL)
+    }
+}
+
 /// The versions of the other coordinators.
 #[derive(Debug, Default)]
 pub(super) struct PeerVersions(BTreeMap<PeerId, PeerVersion>);
@@ -54,6 +60,12 @@ impl PeerVersions {
         self.0.entry(peer).and_modify(|reported| reported.at = None);
     }
 
+    /// Whether a coordinator has lately been heard that speaks less than `newest`.
+    pub(super) fn hears_older(&self, now: Micros, newest: ProtocolVersion) -> bool {
+        planted::hook!(OPEN_BESIDE_COORDINATORS => return false);
+        self.0.values().any(|reported| reported.is_fresh(now) && reported.version < newest)
+    }
+
     /// The command that makes a cluster, at the newest version that no founder is known to lack.
     pub(super) fn bootstrap(
         &self,
@@ -67,8 +79,7 @@ impl PeerVersions {
         let settings = config.settings.clone();
         let reported = self.0.values().map(|reported| reported.version);
         match reported.fold(config.newest, ProtocolVersion::min) {
-            ProtocolVersion::V12 => Command::Bootstrap { cluster, secrets, settings },
-            version if version >= ProtocolVersion::V15 && min_replicas < settings.replicas => {
+            version if min_replicas < settings.replicas => {
                 Command::BootstrapWithMinimum { version, cluster, secrets, settings, min_replicas }
             }
             version => Command::BootstrapAt { version, cluster, secrets, settings },
@@ -109,9 +120,7 @@ impl PeerVersions {
                 Some(config.newest)
             } else {
                 planted::hook!(RAISE_PAST_COORDINATORS => return None);
-                let reported = self.0.get(&report.peer);
-                let is_fresh = |at| now.since(at) <= PEER_VERSION_TTL;
-                let fresh = reported.filter(|reported| reported.at.is_some_and(is_fresh));
+                let fresh = self.0.get(&report.peer).filter(|reported| reported.is_fresh(now));
                 fresh.map(|reported| reported.version)
             };
             let why = obstacle(speaks, wanted).filter(|_| report.member || speaks.is_some())?;
@@ -128,7 +137,6 @@ pub(super) fn check_server_version(state: &State, version: ProtocolVersion) -> R
     if version >= needed {
         return Ok(());
     }
-    // Every version can read this variant.
     Err(Refused::Invalid(format!(
         "this server speaks version {version}, but the cluster is upgraded to version {needed}: \
          start it with the newer ramkeep, and the same directory"
@@ -145,10 +153,7 @@ pub(super) fn enlistment(
     let key = CertificateKey(entropy.draw());
     let mut version = state.cluster_version();
     planted::hook!(COMMAND_BEFORE_RAISE => version = config.newest);
-    match version {
-        ProtocolVersion::V12 => Command::Enlist { request, key },
-        version => Command::EnlistAt { version, request, key },
-    }
+    Command::EnlistAt { version, request, key }
 }
 
 /// Describes the live servers not ready for `wanted`. A server's version never changes.

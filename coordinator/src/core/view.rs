@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use paxos::Slot;
-use ramkeep_wire::{Micros, ProtocolVersion};
+use ramkeep_wire::Micros;
 
 use super::backoff::FailedAddresses;
 use super::checkups::Checkups;
@@ -50,15 +50,6 @@ pub(super) struct LeaderView<'a> {
 }
 
 impl LeaderView<'_> {
-    fn moves_need_all_coordinators(&self) -> bool {
-        self.state.cluster_version() < ProtocolVersion::V15
-    }
-
-    /// Whether the coordinators that a move needs seem to run.
-    pub(super) fn can_move(&self) -> bool {
-        !(self.moves_need_all_coordinators() && self.lacks_coordinator())
-    }
-
     /// Whether a coordinator seems to be lost.
     pub(super) fn lacks_coordinator(&self) -> bool {
         let mut members = self.node.members().into_iter();
@@ -73,19 +64,7 @@ impl LeaderView<'_> {
         2 * members.iter().filter(|member| answers(member.silent)).count() > members.len()
     }
 
-    /// Describes a coordinator that a move needs, and that is not known to have `slot`.
-    pub(super) fn coordinator_without(&self, slot: Slot) -> Option<String> {
-        if !self.moves_need_all_coordinators() {
-            return None;
-        }
-        let mut members = self.node.members().into_iter();
-        let peer = members.find(|status| status.decided < Some(slot))?.member.id.0;
-        Some(format!("coordinator {peer} does not follow: start or replace it, or repair its link"))
-    }
-
     pub(super) fn needs_default_balancing(&self) -> bool {
-        self.policy.balances_by_default
-            && self.state.moves().balancing().is_none()
-            && self.state.cluster_version() >= ProtocolVersion::V13
+        self.policy.balances_by_default && self.state.moves().balancing().is_none()
     }
 }

@@ -6,8 +6,8 @@
 //!    list changes, every session that had a list gets the new one, even an idle session (SAFETY
 //!    28).
 //! 3. At most [`MAX_UNANSWERED`] requests of one session wait for their answer.
-//! 4. A session gets nothing that is newer than its version (SAFETY 41). If it can read the cluster
-//!    version, it gets that before any answer that is given under it.
+//! 4. A session gets nothing that is newer than its version (SAFETY 41). It gets the cluster
+//!    version before any answer that is given under it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,8 +147,7 @@ impl Callers {
         self.last += 1;
         let header = request.reply(Kind::CoordinatorResponse);
         let unsolicited = Header { correlation: UNSOLICITED, ..header };
-        if session.unsolicited.replace(unsolicited).is_none() && self.version > ProtocolVersion::V12
-        {
+        if session.unsolicited.replace(unsolicited).is_none() {
             self.outdated.insert(by);
         }
         self.pending.insert(self.last, UnansweredRequest { by, header });
@@ -209,13 +208,9 @@ impl Callers {
             self.outdated = self.sessions.keys().copied().collect();
         }
         let response = Response::new(ballot, Answer::ClusterVersion(version));
-        let can_read = |session: &&CallerSession| {
-            planted::hook!(ANSWER_IN_OWN_VERSION => return true);
-            session.version >= response.answer.since()
-        };
         let mut outdated = std::iter::from_fn(|| self.outdated.pop_first());
         outdated.find_map(|id| {
-            let session = self.sessions.get(&id).filter(can_read)?;
+            let session = self.sessions.get(&id)?;
             Some((id, session.envelope(&response)?))
         })
     }

@@ -44,6 +44,7 @@ use ramkeep_wire::{
 };
 
 use crate::consensus::Unreadable;
+use crate::core::opening::{Unopenable, is_unopened};
 use crate::core::{Coordinator, CoreOutput, check_sender};
 use callers::Callers;
 use calls::ServerRequest;
@@ -92,6 +93,9 @@ pub enum GatewayEnd {
     /// The group has decided what this build can't read.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
+    /// The cluster is of an earlier release, and cannot be opened as it is.
+    #[error(transparent)]
+    Unopenable(#[from] Unopenable),
 }
 
 /// A coordinator process without its disk, sockets and clock.
@@ -316,6 +320,13 @@ impl Gateway {
 
     /// Handles an outbound connection that ended or failed to connect.
     pub fn handle_outbound_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
+        if *end == OutboundEnd::Refused(Refusal::OldProcess) {
+            let server =
+                self.server_requests.outbound().key(connection).copied().map(Party::server);
+            if let Some(party) = server.or(self.peers.peer_of(connection).map(Party::coordinator)) {
+                self.core.handle_old_process(party);
+            }
+        }
         if let Some(moved) = &mut self.moved {
             match moved.ended(now, connection, end) {
                 None => {}
@@ -400,11 +411,8 @@ impl Gateway {
                 return Some(known);
             }
             // A caller must know the cluster version before any answer that is given under it.
-            let version = self.core.state().cluster_version();
-            if let Some((session, bytes)) =
-                self.callers.next_version_update(self.core.ballot(), version)
-            {
-                return Some(GatewayOutput::Reply { session, bytes });
+            if let Some(update) = self.announce_version() {
+                return Some(update);
             }
             if let Some(output) = self.poll_outbound() {
                 return Some(GatewayOutput::Outbound(output));
@@ -422,6 +430,17 @@ impl Gateway {
                 None => return self.announce_cluster().or_else(|| self.announce_group()),
             }
         }
+    }
+
+    /// Names the cluster version to a session that lacks it, if the cluster can run.
+    fn announce_version(&mut self) -> Option<GatewayOutput> {
+        let state = self.core.state();
+        if state.constants().is_none() || is_unopened(state) {
+            return None;
+        }
+        let (session, bytes) =
+            self.callers.next_version_update(self.core.ballot(), state.cluster_version())?;
+        Some(GatewayOutput::Reply { session, bytes })
     }
 
     /// Tells idle sessions about new members. Otherwise all coordinators that a caller knows may be
@@ -503,6 +522,7 @@ impl Gateway {
             }
             CoreOutput::Removed => Some(self.ends(GatewayEnd::Removed)),
             CoreOutput::Stop(why) => Some(self.ends(why.into())),
+            CoreOutput::Unopenable(why) => Some(self.ends(why.into())),
         }
     }
 

@@ -128,6 +128,11 @@ impl PeerConnections {
         (*end == OutboundEnd::Nobody).then_some(to)
     }
 
+    /// The coordinator to which a connection leads.
+    pub(super) fn peer_of(&self, connection: OutboundId) -> Option<PeerId> {
+        self.outbound.key(connection).copied()
+    }
+
     /// Whether a connection to this coordinator is up.
     pub(super) fn is_up(&self, peer: PeerId) -> bool {
         self.outbound.is_up(&peer)

@@ -73,10 +73,6 @@ impl History {
     pub(super) fn table_names(&self) -> Vec<String> {
         self.state.tables().iter().map(|record| record.table.name.clone()).collect()
     }
-
-    pub(super) fn has_mirrors(&self) -> bool {
-        self.state.cluster_version() >= ProtocolVersion::V16
-    }
 }
 
 /// A history that is continued with the slots that the survivor has only accepted.
@@ -148,8 +144,8 @@ impl SurvivorJournal {
             // A leader decides all entries of lower ballots before its `Lead`, or never.
             let is_current = |ballot: Ballot| consensus::ballot(ballot) >= base.state.ballot();
             // A command can have another effect if one before it is missing: an enlistment would get
-            // another id. Where there are mirrors, what they lack has had no effect, and is left out.
-            let is_behind_hole = base.has_mirrors() && !continued.holes.is_empty();
+            // another id. What the mirrors lack has had no effect, and is left out.
+            let is_behind_hole = !continued.holes.is_empty();
             match self.accepted.get(&slot) {
                 Some((ballot, entry)) if is_current(*ballot) && !is_behind_hole => {
                     continued.history.apply(slot, entry)?;

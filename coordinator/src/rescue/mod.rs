@@ -37,12 +37,14 @@ mod survey;
 use std::collections::BTreeSet;
 
 use paxos::{Ballot, Group, GroupId, Member, Record, Snapshot};
+use ramkeep_wire::version::LATEST_RELEASE;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
 use self::history::Continued;
 use self::survey::Chosen;
 pub use self::survey::Survey;
 use crate::core::RecoverError;
+use crate::core::opening::check_settled;
 use crate::journal::JournalOwner;
 
 /// Generations that a rescue skips: more than the lost coordinators can have added on their own.
@@ -75,6 +77,13 @@ pub enum RescueError {
         "this coordinator is no member of its group and may lack decisions: use a member's directory"
     )]
     NoMember,
+    /// The cluster is of a version at which servers kept no mirrors.
+    #[error(
+        "the servers of this cluster keep no mirrors of the journal at its version, and only ramkeep \
+         {LATEST_RELEASE} can rescue without them. Nothing was changed. Run this command and then the cluster with \
+         {LATEST_RELEASE}, and upgrade when `ramkeep status --wait-whole` succeeds"
+    )]
+    WithoutMirrors,
     /// The new group is invalid.
     #[error(
         "a group has 1, 3 or 5 coordinators, each with a number of its own and a short address"
@@ -84,17 +93,13 @@ pub enum RescueError {
     #[error(
         "the servers at {} have followed decisions that neither this coordinator nor any server that \
          answers has kept, so a rescue could lose their data or serve old values. Nothing was changed. \
-         To save the data, leave them running, and {}. To rescue without those decisions, copy the \
+         To save the data, leave them running, and find a server with a current mirror, because theirs are \
+         missing or damaged: start those that are stopped, and name new addresses in --ask. To rescue without those decisions, copy the \
          directories of these servers, and name them in --skip. What was written to them, or with them \
          as backups, may then be lost or have old values",
-        ahead.join(", "),
-        remedy(*has_mirrors)
+        ahead.join(", ")
     )]
-    Ahead {
-        ahead: Vec<String>,
-        /// Whether the cluster version lets servers keep mirrors.
-        has_mirrors: bool,
-    },
+    Ahead { ahead: Vec<String> },
     /// Some servers follow an earlier rescue, and others have what it lost.
     #[error(
         "the servers at {} have followed an earlier rescue, which lacked decisions that the servers at \
@@ -111,17 +116,6 @@ pub enum RescueError {
         /// The addresses of the others.
         ahead: Vec<String>,
     },
-}
-
-fn remedy(has_mirrors: bool) -> &'static str {
-    if has_mirrors {
-        "find a server with a current mirror, because theirs are missing or damaged: start those \
-             that are stopped, and name new addresses in --ask"
-    } else {
-        "rescue from a coordinator that ran later, or from a copy of its directory. Programs that \
-             are still connected can read their data meanwhile. Servers keep the decisions themselves \
-             only from cluster version 16 on"
-    }
 }
 
 /// What the group of an earlier rescue had, if this rescue goes back to the servers that it missed.
@@ -171,6 +165,8 @@ pub struct Rescue {
 /// When the servers contradict every history, or the group is invalid.
 pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueError> {
     let Chosen { continued: Continued { history, taken, holes }, source } = survey.choose()?;
+    // The new era would hide the doubts of an earlier rescue.
+    check_settled(&history.state).map_err(RecoverError::from)?;
     let was = survey.group().clone();
     let group = new_group(seats, was.id, was.generation, survey.journal.highest)?;
     // Every ballot that the lost coordinators can promise is below this one.

@@ -10,17 +10,10 @@
 //! server that knows a later published slot of that era has *diverged*. The state keeps its address
 //! until another server enlists there, or until the next rescue. That rescue prefers its mirror to
 //! the later era, unless an answering server has followed that era too.
-//!
-//! # Below cluster version 16
-//! There are no mirrors. The command stops if a server has a newer id or server list than the
-//! survivor. A restarted server has no list, so the command also stops if the backups have a log
-//! that the survivor does not know, or have freed one that it takes for alive. Otherwise the new
-//! leader asks the masters for the moves and takeovers that the survivor has missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::{Group, Stored};
-use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::mirror::MirrorReport;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
@@ -30,7 +23,6 @@ use crate::consensus::Unreadable;
 use crate::core::RecoverError;
 use crate::journal::JournalOwner;
 use crate::mirror::MirrorKeys;
-use crate::state::State;
 
 /// A server that has answered.
 #[derive(Debug)]
@@ -152,6 +144,9 @@ impl Survey {
         });
         let mut bases = Vec::from_iter([(&self.journal.decided, None)].into_iter().chain(mirrors));
         bases.sort_by_key(|(history, _)| std::cmp::Reverse(history.last()));
+        if !bases[0].0.state.has_mirrors() {
+            return Err(RescueError::WithoutMirrors);
+        }
         let mut latest = None;
         for (base, source) in bases {
             let continued = self.journal.continued(base).map_err(too_new)?;
@@ -169,40 +164,15 @@ impl Survey {
 
     /// The addresses of the servers that have acted on a decision that `history` lacks.
     fn ahead_of(&self, history: &History) -> Vec<String> {
-        let has_freed_log = !history.has_mirrors() && self.has_freed_live_log(&history.state);
-        planted::hook!(RESCUE_IGNORES_LOGS => let has_freed_log = false);
         let is_ahead = |report: &MirrorReport| {
             // For a server without a mirror, the list shows it. After a restart, only its directory does.
             let mut known = report.server.iter().chain(report.logs.iter().flatten());
             !history.includes(report.published)
                 || report.list > history.state.list_version()
                 || known.any(|id| !history.state.servers().was_issued(*id))
-                || (has_freed_log && report.logs.is_some())
         };
         let ahead = self.answers.iter().filter(|(_, answer)| is_ahead(&answer.report));
         ahead.map(|(address, _)| address.clone()).collect()
-    }
-
-    /// Whether the backups have freed the log of a master that `state` takes for alive. The lost
-    /// coordinators have then recovered it, into a log in which a rescued group would not look.
-    fn has_freed_live_log(&self, state: &State) -> bool {
-        let reports = self.answers.values().map(|answer| &answer.report);
-        let logs_by_backup = BTreeMap::from_iter(
-            reports.filter_map(|report| report.server.zip(report.logs.as_ref())),
-        );
-        let held = BTreeSet::from_iter(logs_by_backup.values().copied().flatten());
-        // A master is up only after its first head has reached its backups.
-        let masters = state
-            .servers()
-            .live()
-            .filter(|(_, server)| server.roles.master && server.state == ServerState::Up);
-        masters.filter(|(master, _)| !held.contains(master)).any(|(master, _)| {
-            let backups =
-                state.servers().live().filter(|(id, server)| server.roles.backup && *id != master);
-            let unasked = backups.filter(|(id, _)| !logs_by_backup.contains_key(id));
-            // The log had at least that many backups, so it cannot be on the unasked ones alone.
-            unasked.count() < usize::from(state.min_replicas())
-        })
     }
 
     fn contradiction(&self, latest: &History) -> RescueError {
@@ -215,7 +185,7 @@ impl Survey {
         if self.answers.values().any(is_lost) && !rescued.is_empty() {
             RescueError::Forked { rescued, ahead }
         } else {
-            RescueError::Ahead { ahead, has_mirrors: latest.has_mirrors() }
+            RescueError::Ahead { ahead }
         }
     }
 }

@@ -13,35 +13,34 @@
 //! are among those bytes, so even the number and order of their raises are frozen. So are the texts
 //! that the state stores: the refusals of commands that pass `run_once`, and why a move was aborted.
 
-use std::collections::BTreeSet;
-
 use paxos::sessions::Admission;
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::coordinator::{Enlist, Refused, Settings, Tablet};
+use ramkeep_wire::coordinator::{Enlist, Refused, Settings};
 use ramkeep_wire::copies::check_min_replicas;
-use ramkeep_wire::moves::Move;
-use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
-    Ballot, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion, Secrets, ServerId,
-    TableId,
+    Ballot, ClusterId, ListVersion, LogPosition, ProtocolVersion, Secrets, ServerId, TableId,
 };
 
 use super::access::{self, check_admin};
 use super::{
-    Adoption, Changed, Constants, DivergedServers, Server, ShortHead, State, grant, indexes,
-    invalid, merges, replacing, together,
+    Adoption, Changed, Constants, DivergedServers, Server, ShortHead, State, indexes, invalid,
+    merges, replacing, together,
 };
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 
 impl State {
     /// Applies a decided command.
     pub fn apply(&mut self, command: &Command) -> CommandOutcome {
+        let outcome = self.apply_earlier(command).unwrap_or_else(|| self.apply_current(command));
+        self.keep_to_stored_version();
+        outcome
+    }
+
+    pub(super) fn apply_current(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::Bootstrap { cluster, secrets, settings } => {
-                self.bootstrap(ProtocolVersion::V12, *cluster, *secrets, settings)
-            }
             Command::BootstrapAt { version, cluster, secrets, settings } => {
                 self.bootstrap(*version, *cluster, *secrets, settings)
             }
@@ -61,11 +60,15 @@ impl State {
 
     fn apply_in_cluster(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::Bootstrap { .. }
-            | Command::BootstrapAt { .. }
+            Command::BootstrapAt { .. }
             | Command::BootstrapWithMinimum { .. }
-            | Command::Lead { .. } => unreachable!("these need no cluster"),
-            Command::Enlist { request, key } => self.enlist(ProtocolVersion::V12, request, *key),
+            | Command::Lead { .. } => {
+                unreachable!("these need no cluster")
+            }
+            Command::Bootstrap { .. }
+            | Command::Enlist { .. }
+            | Command::AdoptionFound { .. }
+            | Command::MoveFound { .. } => unreachable!("`apply_earlier` takes these"),
             Command::EnlistAt { version, request, key } => self.enlist(*version, request, *key),
             Command::OpenClientLease { nonce, user } => {
                 self.clients.open(*nonce, user.as_ref()).map(Applied::Client)
@@ -112,14 +115,12 @@ impl State {
             | Command::PartitionRecovered { .. }
             | Command::PartitionAdopted { .. }
             | Command::AdoptionEnded { .. }
-            | Command::AdoptionFound { .. }
             | Command::AcceptLoss { .. }
             | Command::GiveUpPlan { .. }
             | Command::GiveBackPartition { .. } => self.apply_to_recoveries(command),
             Command::BeginMove { .. }
             | Command::EndMove { .. }
             | Command::CloseMove { .. }
-            | Command::MoveFound { .. }
             | Command::SetDraining { .. }
             | Command::SetBalancing { .. }
             | Command::BalanceByDefault
@@ -129,7 +130,7 @@ impl State {
     }
 
     /// Raises the version of what has changed.
-    fn announce(&mut self, changed: Changed) {
+    pub(super) fn announce(&mut self, changed: Changed) {
         match changed {
             Changed::Nothing => {}
             Changed::List => self.list_version.0 += 1,
@@ -206,9 +207,7 @@ impl State {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);
         self.clients.skip_ids(skipped);
-        if self.version >= ProtocolVersion::V13 {
-            self.moves.rescued(self.version);
-        }
+        self.moves.skip_ids();
         planted::hook!(RESCUE_REUSES_SERVER_IDS => return self.recoveries.skip_attempts(&self.servers));
         self.servers.skip_ids();
         planted::hook!(RESCUE_REUSES_TRIES => return);
@@ -217,9 +216,7 @@ impl State {
 
     /// Records that a rescue continues this state after `slot`, as the era `next`.
     pub(crate) fn begin_era(&mut self, slot: u64, next: u32) {
-        if self.version >= ProtocolVersion::V16 {
-            self.lineage.begin_era(slot, next);
-        }
+        self.lineage.begin_era(slot, next);
         // The operator has chosen anew which servers count.
         self.diverged = DivergedServers::default();
     }
@@ -300,7 +297,6 @@ impl State {
         }
         if version > self.version {
             self.version = version;
-            // The list has domains from version 13 on.
             return Ok(Changed::List);
         }
         Ok(Changed::Nothing)
@@ -331,7 +327,7 @@ impl State {
         self.diverged.remove(&request.addresses);
         self.announce(Changed::List);
         let id = self.servers.issue(request, key, self.list_version);
-        self.standing.note_enlistment(id, request.replaces, self.version, &self.servers);
+        self.standing.note_enlistment(id, request.replaces, &self.servers);
         Ok(Applied::Server(id))
     }
 
@@ -342,7 +338,7 @@ impl State {
         }
     }
 
-    fn server_ready(&mut self, server: ServerId) -> Result<(), Refused> {
+    pub(super) fn server_ready(&mut self, server: ServerId) -> Result<(), Refused> {
         let changes = [self.servers.mark_ready(server)?, self.standing.end_probation(server)];
         changes.into_iter().for_each(|changed| self.announce(changed));
         Ok(())
@@ -365,7 +361,7 @@ impl State {
     }
 
     /// Marks a server as crashed. Idempotent.
-    fn crash(&mut self, server: ServerId) {
+    pub(super) fn crash(&mut self, server: ServerId) {
         let found = self.servers.by_id(server);
         if found.is_none_or(Server::is_crashed) {
             return;
@@ -373,7 +369,7 @@ impl State {
         self.announce(Changed::List);
         self.servers.mark_crashed(server, self.list_version);
         // In this order: `standing` looks for the drain that `moves` is about to forget.
-        self.standing.note_crash(server, self.version, &self.moves, &self.tables);
+        self.standing.note_crash(server, &self.moves, &self.tables);
         self.moves.server_crashed(server);
         if self.tables.owner_crashed(server) {
             self.announce(Changed::Map);
@@ -559,9 +555,6 @@ impl State {
             Command::PartitionAdopted { master, attempt, by, ref taken } => {
                 self.partition_adopted(master, attempt, by, taken)?
             }
-            Command::AdoptionFound { master, by, takeover } => {
-                self.adoption_found(master, by, takeover)?
-            }
             Command::AdoptionEnded { master, by } => {
                 servers.live_server(by)?;
                 if self.adopted_master(by) == Some(master) {
@@ -590,21 +583,18 @@ impl State {
         taken: &[(TabletGrant, LogPosition)],
     ) -> Changed {
         self.tables.replayed(master, by, &taken.iter().copied().collect());
-        if self.version >= ProtocolVersion::V15 {
-            self.recoveries.mark_partly_recovered(master);
-        }
+        self.recoveries.mark_partly_recovered(master);
         self.settle_recovery(master);
         Changed::Map
     }
 
-    fn give_up_plan(&mut self, master: ServerId) {
+    pub(super) fn give_up_plan(&mut self, master: ServerId) {
         let changed = self.recoveries.give_up_plan(master, &mut self.tables);
         self.announce(changed);
     }
 
     /// Ends the recovery of a crashed master if no tablet waits for its log, and lets backups free the log.
-    fn settle_recovery(&mut self, master: ServerId) {
-        // A move in doubt may yet give this master tablets, whose only copy is in its log.
+    pub(super) fn settle_recovery(&mut self, master: ServerId) {
         if self.servers.check_crashed(master).is_err() || self.moves.doubts(master) {
             return;
         }
@@ -643,38 +633,8 @@ impl State {
         Ok(self.give_replayed(master, by, taken))
     }
 
-    fn adoption_found(
-        &mut self,
-        master: ServerId,
-        by: ServerId,
-        takeover: LogPosition,
-    ) -> Result<Changed, Refused> {
-        self.servers.check_crashed(master)?;
-        self.servers.check_crashed(by)?;
-        let lost = self.tables.lost().filter(|tablet| tablet.owner == master);
-        let tablets = Vec::from_iter(
-            lost.map(|tablet| LostTablet { range: grant(tablet), takeover: tablet.takeover }),
-        );
-        let is_freed = self.servers.by_id(by).is_none_or(|standby| standby.recovered);
-        if tablets.is_empty() || is_freed || by == master {
-            return Err(Refused::Invalid(format!("server {master} or server {by} is recovered")));
-        }
-        self.give_up_plan(master);
-        self.give_up_plan(by);
-        self.tables.edit(tablets.iter().map(|lost| lost.range.table).collect(), |tablet| {
-            if tablet.owner == master {
-                tablet.owner = by;
-                tablet.takeover = takeover;
-            }
-        });
-        self.begin_adoption(by, Adoption { master, tablets, takeover });
-        self.settle_recovery(master);
-        Ok(Changed::Map)
-    }
-
-    /// Records an adoption, and ends any other of its two masters. No takeover happens while one of
-    /// them has an adoption, so a rescue must have lost the end of that one.
-    fn begin_adoption(&mut self, by: ServerId, adoption: Adoption) {
+    /// Records an adoption. Another one of its two masters exists only if a rescue has lost its end.
+    pub(super) fn begin_adoption(&mut self, by: ServerId, adoption: Adoption) {
         self.end_adoption(adoption.master);
         self.end_adoption(by);
         self.adoptions.begin(by, adoption);
@@ -700,20 +660,12 @@ impl State {
                 return moves.begin(ranges, from, to, servers, tables).map(Applied::Move);
             }
             Command::EndMove { id, ref outcome } => {
-                let doubted = moves.doubted().find(|open| open.id == id).cloned();
-                let committed = moves.end(id, outcome, servers, tables)?;
-                self.announce(committed);
-                // The doubt has held back the recoveries of both masters.
-                if let Some(Move { from, to, .. }) = doubted {
-                    self.settle_recovery(from);
-                    self.settle_recovery(to);
-                }
+                changed = moves.end(id, outcome, tables)?;
             }
             Command::CloseMove(id) => moves.close(id),
-            Command::MoveFound { after, ref found } => self.move_found(after, found.as_ref())?,
             Command::SetDraining { server, drains } => {
                 // An operator drains a dead server to say that it will not return.
-                if !(drains && standing.retire(server, self.version, servers)) {
+                if !(drains && standing.retire(server, servers)) {
                     let probation = standing.probation();
                     changed = moves.set_draining(server, drains, replicas, servers, probation)?;
                 }
@@ -725,38 +677,6 @@ impl State {
         }
         self.announce(changed);
         Ok(Applied::Done)
-    }
-
-    /// Puts a move that the rescue has lost in doubt, or ends the search.
-    fn move_found(&mut self, after: MoveId, found: Option<&Move>) -> Result<(), Refused> {
-        self.moves.continue_search(after, found, &self.servers)?;
-        let Some(found) = found else {
-            // The log of a server that is not fenced yet may still hide a takeover (SAFETY 99).
-            let fenced = self.servers.iter().filter(|(_, server)| server.fenced);
-            for server in Vec::from_iter(fenced.map(|(id, _)| id)) {
-                self.settle_recovery(server);
-            }
-            return Ok(());
-        };
-        // A plan names tablets that the move may split.
-        let is_moved = |lost: &&Tablet| {
-            let mut ranges = found.ranges.iter().filter(|range| range.table == lost.table);
-            ranges.any(|range| range.first <= lost.last && lost.first <= range.last)
-        };
-        for master in
-            BTreeSet::from_iter(self.tables.lost().filter(is_moved).map(|lost| lost.owner))
-        {
-            self.give_up_plan(master);
-        }
-        // The target may come to own tablets, so it must be listed as ready or as crashed.
-        if self.servers.by_id(found.to).is_some() {
-            // A crashed target stays as it is.
-            let _ = self.server_ready(found.to);
-        } else {
-            self.servers.list_unknown(found.to, self.list_version);
-            self.crash(found.to);
-        }
-        Ok(())
     }
 }
 

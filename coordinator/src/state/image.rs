@@ -1,18 +1,15 @@
 //! The *image*: the whole state as bytes, which stands in for all commands up to a slot.
 //!
-//! During an upgrade, old and new builds read each other's images. So the layout of version 12 is
-//! frozen, and the state of later features follows it in parts:
+//! During an upgrade, old and new builds read each other's images. So the layout of `State` is frozen, and the
+//! state of later features follows it in parts:
 //!
 //! ```text
-//! version 12            | State |
-//! later       | version | State | part 1 | part 2 | ... | part 9 |
+//! | cluster version | State | part 1 | part 2 | ... |
 //! ```
 //!
 //! Empty parts at the end are left out. A cluster whose newest feature in use is an adoption writes
-//! parts 1 to 3, and a build that knows only those three can read its image.
-//!
-//! `State` begins with an `Option`, and so with the byte 0 or 1. Any other first byte is a version,
-//! from which a build can tell that it is too old before it reads on.
+//! parts 1 to 3, and a build that knows only those three can read its image. From the version, a build can tell
+//! that it is too old before it reads on.
 
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::postcards::{self, Malformed, encode};
@@ -25,8 +22,8 @@ impl State {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         planted::hook!(SNAPSHOT_WITHOUT_VERSION => return encode(self));
-        if self.version == ProtocolVersion::V12 {
-            return encode(self);
+        if let Some(bytes) = self.to_unversioned_image() {
+            return bytes;
         }
         let parts = self.later_parts();
         let empty = Self::default().later_parts();
@@ -37,18 +34,19 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 10] {
+    fn later_parts(&self) -> [Vec<u8>; 11] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
             encode(&self.adoptions),
-            encode(&(&self.degraded, self.moves.search)),
+            encode(&(&self.degraded, self.moves.doubts.search)),
             encode(&(&self.together, &self.recoveries.partly_recovered)),
             encode(&self.lineage),
             encode(&self.diverged),
             encode(&self.standing),
             encode(&self.placements),
             encode(&self.sizes),
+            encode(&self.unsynced_logs),
         ]
     }
 
@@ -57,8 +55,8 @@ impl State {
     /// # Errors
     /// If a newer build wrote it.
     pub fn from_bytes(bytes: &[u8], newest: ProtocolVersion) -> Result<Self, Malformed> {
-        if newest == ProtocolVersion::V12 || matches!(bytes, [0 | 1, ..]) {
-            return postcards::decode(bytes);
+        if let Some(read) = Self::from_unversioned_image(bytes) {
+            return read;
         }
         let (version, rest) = postcards::decode_front(bytes)?;
         if version > newest {
@@ -69,13 +67,14 @@ impl State {
         (state.domains, state.moves, state.indexes) = take_part(&mut rest)?;
         state.tables.successors = take_part(&mut rest)?;
         state.adoptions = take_part(&mut rest)?;
-        (state.degraded, state.moves.search) = take_part(&mut rest)?;
+        (state.degraded, state.moves.doubts.search) = take_part(&mut rest)?;
         (state.together, state.recoveries.partly_recovered) = take_part(&mut rest)?;
         state.lineage = take_part(&mut rest)?;
         state.diverged = take_part(&mut rest)?;
         state.standing = take_part(&mut rest)?;
         state.placements = take_part(&mut rest)?;
         state.sizes = take_part(&mut rest)?;
+        state.unsynced_logs = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

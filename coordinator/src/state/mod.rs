@@ -2,7 +2,8 @@
 //!
 //! Each feature has a module that checks and changes its own part, and is given the other parts that
 //! it uses. [`State`] only joins them: this file has the queries, `apply.rs` passes commands and their
-//! consequences from part to part, and `image.rs` stores the whole.
+//! consequences from part to part, and `image.rs` stores the whole. `earlier/` has what only the
+//! journals and images of earlier releases need.
 //!
 //! # Invariants
 //! 1. [`State::apply`] is a function of the state and the command alone: the same commands in the
@@ -21,6 +22,7 @@ mod clients;
 mod degraded;
 mod diverged;
 mod domains;
+mod earlier;
 mod image;
 mod indexes;
 mod losses;
@@ -42,7 +44,7 @@ use paxos::sessions::Sessions;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Domain, MappedTable, Refused, ServerList, Settings, TabletMap};
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::mirror::{DecisionId, Lineage};
+use ramkeep_wire::mirror::Lineage;
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{
@@ -62,7 +64,7 @@ pub use diverged::DivergedServers;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;
-pub(crate) use moves::{MOVE_WHOLE, check_found_move, check_ranges};
+pub(crate) use moves::{MOVE_WHOLE, check_ranges};
 pub use placements::Placements;
 pub use recoveries::{Partition, PlannedRecoveries, RecoveryRecord};
 pub(crate) use servers::check_enlist;
@@ -112,7 +114,7 @@ pub struct State {
     degraded: DegradedWrites,
     #[serde(skip)]
     together: together::Together,
-    /// The rescues since cluster version 16.
+    /// The rescues.
     #[serde(skip)]
     lineage: Lineage,
     #[serde(skip)]
@@ -123,6 +125,8 @@ pub struct State {
     placements: Placements,
     #[serde(skip)]
     sizes: MasterSizes,
+    #[serde(skip)]
+    unsynced_logs: Option<earlier::UnsyncedLogs>,
 }
 
 impl State {
@@ -351,22 +355,7 @@ impl State {
         if others.is_empty() { draining } else { others }
     }
 
-    /// Whether a master may have had a part in a takeover that a rescue has lost (SAFETY 99). A rescue
-    /// that had mirrors, and so began an era, loses none.
-    pub(crate) fn may_hide_takeover(&self, master: ServerId) -> bool {
-        self.recoveries.may_be_forgotten(master)
-            && self.lineage.ended.is_empty()
-            && self.cluster_version() >= ProtocolVersion::V14
-            && self.settings().is_some_and(|settings| settings.replicas > 0)
-    }
-
-    /// Whether a rescue has lost a decision that a server knows from its mirror. Below version 16
-    /// there are no mirrors, so a rescue has lost even the raise of the version.
-    pub(crate) fn has_lost(&self, decision: DecisionId) -> bool {
-        self.version < ProtocolVersion::V16 || self.lineage.has_lost(decision)
-    }
-
-    /// The whole server list of version 12.
+    /// The whole server list, without failure domains and drains.
     #[must_use]
     pub fn server_list(&self) -> ServerList {
         ServerList {

@@ -15,20 +15,18 @@
 //! 2. A server is in one open move at most. A move is open until both masters have confirmed its end.
 //! 3. A move that is copying has all its ranges served by its source: any crash, and a drop of one of
 //!    its tables, aborts it.
-//! 4. After a rescue below version 16, such a move is *in doubt*: its end may be lost. Only `EndMove`
-//!    ends it then, and until it does, the logs of its masters are neither recovered nor freed (SAFETY 63).
-//! 5. At version 15, a rescue may lose whole moves. The *search* puts each that a master knows in
-//!    doubt, in their order. Until it ends, no log is recovered or freed, and no other move begins.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
-use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
+use ramkeep_wire::coordinator::{MappedTable, Refused, Tablet, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
 use ramkeep_wire::moves::{Balancing, MAX_MOVED_RANGES, Move, MoveReport, MoveStage};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{LogPosition, MoveId, ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{LogPosition, MoveId, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
+use super::earlier::DoubtedMoves;
 use super::{Changed, SKIPPED_IDS, Servers, Tables, grant, invalid};
 use crate::limits::{CLOSED_MOVES_KEPT, MAX_OPEN_MOVES, RESERVED_TABLETS};
 
@@ -39,16 +37,14 @@ pub(crate) const MOVE_WHOLE: &str = "move whole ones";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moves {
     last: MoveId,
-    open: BTreeMap<MoveId, MoveReport>,
+    pub(super) open: BTreeMap<MoveId, MoveReport>,
     closed: VecDeque<MoveReport>,
     /// The draining servers. All are live.
     draining: BTreeSet<ServerId>,
     /// `None` until an operator or the leader has set it.
     balancing: Option<Balancing>,
-    doubted: BTreeSet<MoveId>,
-    /// During the search, the last move that is known. It is stored apart, with version 15.
-    #[serde(skip)]
-    pub(super) search: Option<MoveId>,
+    /// Empty, except in the replay of an earlier release's journal.
+    pub(super) doubts: DoubtedMoves,
 }
 
 impl Moves {
@@ -80,29 +76,11 @@ impl Moves {
         matches!(self.balancing, Some(Balancing::Once | Balancing::On))
     }
 
-    /// The moves whose end a rescue may have lost.
-    pub fn doubted(&self) -> impl Iterator<Item = &Move> {
-        self.open().filter(|open| self.doubted.contains(&open.id))
-    }
-
-    /// Whether the map may be wrong about what is in this master's log.
-    #[must_use]
-    pub fn doubts(&self, master: ServerId) -> bool {
-        let mut doubted = self.doubted();
-        self.search.is_some() || doubted.any(|open| open.from == master || open.to == master)
-    }
-
-    /// The move after which a rescue may have lost others, until all are found.
-    #[must_use]
-    pub fn searches_after(&self) -> Option<MoveId> {
-        self.search
-    }
-
-    /// Aborts the moves that are copying, not in doubt, and that `these` selects.
-    fn abort(&mut self, why: &str, these: impl Fn(&Move) -> bool) {
+    /// Aborts the moves that are copying, and that `these` selects.
+    pub(super) fn abort(&mut self, why: &str, these: impl Fn(&Move) -> bool) {
         for (id, report) in &mut self.open {
             if report.what.stage == MoveStage::Copying
-                && !self.doubted.contains(id)
+                && !self.doubts.has(*id)
                 && these(&report.what)
             {
                 report.what.stage = MoveStage::Aborted;
@@ -118,33 +96,17 @@ impl Moves {
         self.abort(&format!("server {server} crashed"), |_| true);
     }
 
-    /// Aborts the moves of a table that is to be dropped. Refuses while one is in doubt.
+    /// Aborts the moves of a table that is to be dropped.
     pub(super) fn drop_table(&mut self, table: TableId) -> Result<(), Refused> {
         let has_it = |open: &Move| open.ranges.iter().any(|range| range.table == table);
-        if self.search.is_some() || self.doubted().any(has_it) {
-            let why = "a move of this table is being settled after a rescue; try again";
-            return Err(Refused::Limit(why.into()));
-        }
+        self.check_undoubted(has_it)?;
         self.abort("one of its tables was dropped", has_it);
         Ok(())
     }
 
-    /// Skips the ids that lost coordinators may have issued. Where there are no mirrors, it also puts
-    /// copying moves in doubt.
-    pub(super) fn rescued(&mut self, version: ProtocolVersion) {
-        let known = self.last;
+    /// Skips the ids that lost coordinators may have issued.
+    pub(super) fn skip_ids(&mut self) {
         self.last.0 += u64::from(SKIPPED_IDS);
-        if version >= ProtocolVersion::V16 {
-            return;
-        }
-        let can_search = version == ProtocolVersion::V15;
-        planted::hook!(RESCUE_SEARCHES_NO_MOVE => let can_search = false);
-        if can_search {
-            self.search.get_or_insert(known);
-        }
-        let copying = self.open().filter(|open| open.stage == MoveStage::Copying);
-        planted::hook!(RESCUE_DOUBTS_NO_MOVE => return);
-        self.doubted = copying.map(|open| open.id).collect();
     }
 
     pub(super) fn begin(
@@ -170,7 +132,7 @@ impl Moves {
         }
         self.check_masters(from, to, servers, tables)?;
         // A dry run of the commit refuses a bad move before any byte is copied.
-        self.tablets_after(&what, LogPosition::ZERO, servers, tables)?;
+        tablets_after(&what, LogPosition::ZERO, tables)?;
         self.last = id;
         let begun = MoveReport { what, is_closed: false, bytes: 0, why: None };
         self.open.insert(id, begun);
@@ -192,7 +154,7 @@ impl Moves {
             Err(invalid(format!("server {to} has these ranges already")))
         } else if self.draining.contains(&to) {
             Err(invalid(format!("server {to} is being drained")))
-        } else if self.search.is_some() || tables.lost().next().is_some() {
+        } else if self.doubts.search.is_some() || tables.lost().next().is_some() {
             Err(Refused::Limit("nothing moves while a recovery is under way".into()))
         } else if self.open.len() >= MAX_OPEN_MOVES {
             Err(Refused::Limit(format!("{MAX_OPEN_MOVES} moves at a time")))
@@ -201,87 +163,32 @@ impl Moves {
         }
     }
 
-    /// The tablets of a move's tables after its commit. What is left of a tablet keeps its takeover.
-    fn tablets_after(
-        &self,
-        what: &Move,
-        takeover: LogPosition,
-        servers: &Servers,
-        tables: &Tables,
-    ) -> Result<Vec<(TableId, Vec<Tablet>)>, Refused> {
-        let mut after = Vec::new();
-        let mut spare = tables.spare_tablets().saturating_sub(RESERVED_TABLETS);
-        // A commit that was lost has happened, whatever has become of the masters and the limits.
-        let may_refuse = !self.doubted.contains(&what.id);
-        // The rescue may also have lost a table, or the recovery that gave the ranges to the source.
-        let is_found = self.search.is_some();
-        let state = match servers.live_server(what.to) {
-            Err(_) if !may_refuse => TabletState::Down,
-            _ => TabletState::Normal,
-        };
-        for ranges in what.ranges.chunk_by(|range, other| range.table == other.table) {
-            let record = tables.by_id(ranges[0].table);
-            if is_found && record.is_none_or(|record| record.dropping.is_some()) {
-                continue;
-            }
-            let record = record.ok_or(Refused::NoSuchTable)?;
-            let name = &record.table.name;
-            let before = &record.table.tablets;
-            if may_refuse && !record.is_normal() {
-                return Err(Refused::Limit(format!("table {name} is not served in full yet")));
-            }
-            let mut tablets = before.clone();
-            for range in ranges {
-                let start = tablets.partition_point(|tablet| tablet.last < range.first);
-                let end = tablets.partition_point(|tablet| tablet.first <= range.last);
-                let old = tablets[start..end].to_vec();
-                if !is_found && old.iter().any(|tablet| tablet.owner != what.from) {
-                    return Err(invalid(format!(
-                        "server {} lacks a range of table {name}",
-                        what.from
-                    )));
-                }
-                let narrowed =
-                    |like: Tablet, TabletGrant { first, last, .. }| Tablet { first, last, ..like };
-                let moved = Tablet { owner: what.to, takeover, state, ..old[0] };
-                let left = |&tablet: &Tablet| {
-                    grant(&tablet).without(range).map(move |part| narrowed(tablet, part))
-                };
-                let mut new =
-                    Vec::from_iter(old.iter().flat_map(left).chain([narrowed(moved, *range)]));
-                new.sort_unstable_by_key(|tablet| tablet.first);
-                tablets.splice(start..end, new);
-            }
-            let added = tablets.len().saturating_sub(before.len());
-            if may_refuse && (added > spare || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE))
-            {
-                return Err(Refused::Limit(format!("tablets of table {name}; {MOVE_WHOLE}")));
-            }
-            spare = spare.saturating_sub(added);
-            after.push((record.table.table, tablets));
-        }
-        Ok(after)
-    }
-
     /// Commits a move with the target's takeover and bytes, or aborts it.
     pub(super) fn end(
         &mut self,
         id: MoveId,
         outcome: &Result<(LogPosition, u64), String>,
-        servers: &Servers,
         tables: &mut Tables,
+    ) -> Result<Changed, Refused> {
+        self.end_with(id, outcome, tables, tablets_after)
+    }
+
+    /// As [`Self::end`], where `commit` gives the tablets of the move's tables, or refuses.
+    pub(super) fn end_with(
+        &mut self,
+        id: MoveId,
+        outcome: &Result<(LogPosition, u64), String>,
+        tables: &mut Tables,
+        commit: impl FnOnce(&Move, LogPosition, &Tables) -> Result<MovedTables, Refused>,
     ) -> Result<Changed, Refused> {
         let what = self.open.get(&id).map(|report| &report.what);
         let what = what.filter(|open| open.stage == MoveStage::Copying).ok_or(Refused::Unknown)?;
         let committed = outcome.clone().and_then(|(takeover, bytes)| {
             let mut counts = takeover;
             planted::hook!(MOVE_WITHOUT_TAKEOVER => counts = LogPosition::ZERO);
-            let after =
-                self.tablets_after(what, counts, servers, tables).map_err(|why| why.to_string())?;
+            let after = commit(what, counts, tables).map_err(|why| why.to_string())?;
             Ok((takeover, bytes, after))
         });
-        // `tablets_after` had to see the doubt, and `abort` would skip a move that is in doubt.
-        self.doubted.remove(&id);
         match committed {
             Err(why) => self.abort(&why, |open| open.id == id),
             Ok((takeover, bytes, after)) => {
@@ -296,27 +203,6 @@ impl Moves {
             }
         }
         Ok(Changed::Nothing)
-    }
-
-    /// Puts the next move that a rescue has lost in doubt. `None` ends the search.
-    pub(super) fn continue_search(
-        &mut self,
-        after: MoveId,
-        found: Option<&Move>,
-        servers: &Servers,
-    ) -> Result<(), Refused> {
-        // Each move changes the map for the next, so the previous one must be closed.
-        if self.search != Some(after) || !self.open.is_empty() {
-            return Err(Refused::Unknown);
-        }
-        if let Some(found) = found {
-            check_found_move(after, found, servers)?;
-            let what = Move { stage: MoveStage::Copying, ranges: merged(&found.ranges), ..*found };
-            self.open.insert(found.id, MoveReport { what, is_closed: false, bytes: 0, why: None });
-            self.doubted.insert(found.id);
-        }
-        self.search = found.map(|found| found.id);
-        Ok(())
     }
 
     pub(super) fn close(&mut self, id: MoveId) {
@@ -420,6 +306,80 @@ impl Moves {
     }
 }
 
+/// The tables of a move, each with all its tablets.
+pub(super) type MovedTables = Vec<(TableId, Vec<Tablet>)>;
+
+/// The tablets of a move's tables after its commit.
+fn tablets_after(
+    what: &Move,
+    takeover: LogPosition,
+    tables: &Tables,
+) -> Result<MovedTables, Refused> {
+    let mut after = Vec::new();
+    let mut spare = tables.spare_tablets().saturating_sub(RESERVED_TABLETS);
+    for ranges in what.ranges.chunk_by(|range, other| range.table == other.table) {
+        let record = tables.by_id(ranges[0].table).ok_or(Refused::NoSuchTable)?;
+        let name = &record.table.name;
+        if !record.is_normal() {
+            return Err(Refused::Limit(format!("table {name} is not served in full yet")));
+        }
+        check_source(what.from, ranges, &record.table)?;
+        let before = &record.table.tablets;
+        let tablets = with_owner(before, ranges, what.to, takeover, TabletState::Normal);
+        let added = tablets.len().saturating_sub(before.len());
+        if added > spare || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE) {
+            return Err(Refused::Limit(format!("tablets of table {name}; {MOVE_WHOLE}")));
+        }
+        spare -= added;
+        after.push((record.table.table, tablets));
+    }
+    Ok(after)
+}
+
+/// The positions of the tablets that overlap a range.
+fn overlapping(tablets: &[Tablet], range: &TabletGrant) -> Range<usize> {
+    let start = tablets.partition_point(|tablet| tablet.last < range.first);
+    start..tablets.partition_point(|tablet| tablet.first <= range.last)
+}
+
+/// Checks that `source` owns all these ranges of a table.
+pub(super) fn check_source(
+    source: ServerId,
+    ranges: &[TabletGrant],
+    table: &MappedTable,
+) -> Result<(), Refused> {
+    let mut moved =
+        ranges.iter().flat_map(|range| &table.tablets[overlapping(&table.tablets, range)]);
+    if moved.any(|tablet| tablet.owner != source) {
+        return Err(invalid(format!("server {source} lacks a range of table {}", table.name)));
+    }
+    Ok(())
+}
+
+/// Makes each range a tablet of `owner`. What is left of a tablet keeps its owner and its takeover.
+pub(super) fn with_owner(
+    tablets: &[Tablet],
+    ranges: &[TabletGrant],
+    owner: ServerId,
+    takeover: LogPosition,
+    state: TabletState,
+) -> Vec<Tablet> {
+    let narrowed = |like: Tablet, TabletGrant { first, last, .. }| Tablet { first, last, ..like };
+    let mut tablets = tablets.to_vec();
+    for range in ranges {
+        let positions = overlapping(&tablets, range);
+        let old = &tablets[positions.clone()];
+        let moved = Tablet { owner, takeover, state, ..old[0] };
+        let left = |&tablet: &Tablet| {
+            grant(&tablet).without(range).map(move |part| narrowed(tablet, part))
+        };
+        let mut new = Vec::from_iter(old.iter().flat_map(left).chain([narrowed(moved, *range)]));
+        new.sort_unstable_by_key(|tablet| tablet.first);
+        tablets.splice(positions, new);
+    }
+    tablets
+}
+
 /// The checks of a move's ranges that need no state.
 pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
     if ranges.len() > MAX_MOVED_RANGES {
@@ -432,7 +392,7 @@ pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
 }
 
 /// Sorts ranges, and merges those that touch. One replay gives them one takeover (SAFETY 62).
-fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
+pub(super) fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
     let mut merged = ranges.to_vec();
     merged.sort_unstable();
     merged.dedup_by(|next, kept| {
@@ -443,23 +403,4 @@ fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
         touches
     });
     merged
-}
-
-/// Checks that lost coordinators can have begun the move that a master reports.
-pub(crate) fn check_found_move(
-    after: MoveId,
-    found: &Move,
-    servers: &Servers,
-) -> Result<(), Refused> {
-    check_ranges(&found.ranges)?;
-    let target = servers.by_id(found.to);
-    let is_possible = after < found.id
-        && found.from != found.to
-        && servers.was_issued(found.to)
-        && target.is_none_or(|target| target.roles.master && !target.recovered);
-    if is_possible {
-        Ok(())
-    } else {
-        Err(invalid(format!("move {} cannot have happened", found.id)))
-    }
 }

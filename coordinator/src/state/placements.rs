@@ -6,8 +6,7 @@
 //!
 //! # Invariants
 //! 1. Only `table together` leads back to one master, so no table flaps.
-//! 2. Only commands of cluster version 17 add an entry. So older commands keep their effect in old
-//!    journals, and tables from those journals stay where they are.
+//! 2. `CreateTable` adds no entry by itself. So a table from a journal that has only that command stays where it is.
 
 use std::collections::{BTreeMap, VecDeque};
 

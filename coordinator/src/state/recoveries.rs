@@ -76,7 +76,7 @@ pub struct PlannedRecoveries {
     by_master: BTreeMap<ServerId, RecoveryRecord>,
     /// The attempt counts of plans that were abandoned or lost in a rescue, so no number is reused.
     tried: BTreeMap<ServerId, u32>,
-    /// The plans of which a partition is recovered. They are stored apart, with version 15.
+    /// The plans of which a partition is recovered. They are a later part of the image.
     #[serde(skip)]
     pub(super) partly_recovered: BTreeSet<ServerId>,
 }

@@ -1,8 +1,8 @@
-//! The servers that do not count yet, and those that have left for good. Both need cluster version 16.
+//! The servers that do not count yet, and those that have left for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::{ProtocolVersion, ServerId};
+use ramkeep_wire::ServerId;
 use serde::{Deserialize, Serialize};
 
 use super::{Changed, Moves, Servers, Tables};
@@ -52,42 +52,24 @@ impl Standing {
         &mut self,
         server: ServerId,
         replaces: Option<ServerId>,
-        version: ProtocolVersion,
         servers: &Servers,
     ) {
-        if version >= ProtocolVersion::V16 {
-            self.probation.insert(server);
-        }
+        self.probation.insert(server);
         planted::hook!(NEWCOMERS_COUNT_AT_ONCE => self.probation.remove(&server));
         self.retired.retain(|id| Some(*id) != replaces && servers.by_id(*id).is_some());
     }
 
     /// Retires a server that stops after a drain has taken all its tablets.
-    pub(super) fn note_crash(
-        &mut self,
-        server: ServerId,
-        version: ProtocolVersion,
-        moves: &Moves,
-        tables: &Tables,
-    ) {
+    pub(super) fn note_crash(&mut self, server: ServerId, moves: &Moves, tables: &Tables) {
         self.probation.remove(&server);
-        if version >= ProtocolVersion::V16
-            && moves.draining().contains(&server)
-            && !tables.owners().contains(&server)
-        {
+        if moves.draining().contains(&server) && !tables.owners().contains(&server) {
             self.retired.insert(server);
         }
     }
 
     /// Retires a crashed server whose data is recovered. Returns false for any other.
-    pub(super) fn retire(
-        &mut self,
-        server: ServerId,
-        version: ProtocolVersion,
-        servers: &Servers,
-    ) -> bool {
-        let is_gone = version >= ProtocolVersion::V16
-            && servers.by_id(server).is_some_and(|found| found.recovered)
+    pub(super) fn retire(&mut self, server: ServerId, servers: &Servers) -> bool {
+        let is_gone = servers.by_id(server).is_some_and(|found| found.recovered)
             && servers.away().contains(&server);
         if is_gone {
             self.retired.insert(server);

@@ -13,7 +13,8 @@ fn replace(names: &[(TableId, &str)]) -> Command {
 fn cluster() -> (State, [ServerId; 2]) {
     let mut state = bootstrapped();
     let servers = [1, 2].map(|nonce| up(&mut state, nonce));
-    let raise = Command::RaiseVersion { version: ProtocolVersion::V14, list: state.list_version() };
+    let raise =
+        Command::RaiseVersion { version: ProtocolVersion::OLDEST, list: state.list_version() };
     decide(&mut state, &raise);
     (state, servers)
 }
@@ -42,7 +43,7 @@ fn safety_74_tables_get_their_names_only_when_no_master_serves_the_old_ones() {
     assert_eq!(holders(&state), [Some(a), Some(b), None]);
 
     // The decision outlives a restart, and a repeated request changes nothing.
-    let mut restarted = State::from_bytes(&state.to_bytes(), ProtocolVersion::V14).unwrap();
+    let mut restarted = State::from_bytes(&state.to_bytes(), ProtocolVersion::OLDEST).unwrap();
     assert_eq!(decide(&mut restarted, &command), Applied::Table(a));
     assert_eq!(restarted, state);
 

@@ -10,6 +10,7 @@ mod later_versions;
 mod losses;
 mod lost_disks;
 mod newcomers;
+mod opening;
 mod orders;
 mod planning;
 mod recovery;

@@ -59,7 +59,7 @@ impl Session for Orders {
                 | OrderCommand::Move(_)
                 | OrderCommand::Offer { .. }
                 | OrderCommand::OfferHot { .. }
-                | OrderCommand::Count
+                | OrderCommand::Unused1
                 | OrderCommand::LimitGrowth(_)
                 | OrderCommand::ReportLoad
                 | OrderCommand::CountCopies
@@ -67,8 +67,8 @@ impl Session for Orders {
                 | OrderCommand::RecoverWith(..)
                 | OrderCommand::Absorb(_)
                 | OrderCommand::Merge(_)
-                | OrderCommand::Recall(_)
-                | OrderCommand::NextMove(_)
+                | OrderCommand::Unused2
+                | OrderCommand::Unused3
                 | OrderCommand::Weigh(_)
                 | OrderCommand::WeighMemory(_)
                 | OrderCommand::OfferExcept { .. }

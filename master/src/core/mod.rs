@@ -109,7 +109,6 @@ struct ControlPlane {
     replication: Replication,
     ballot: Ballot,
     list: ServerList,
-    heeds_probation: bool,
     gate: Gate,
     /// With k = 0: the lease from the coordinator (SAFETY 7).
     granted: Micros,
@@ -183,7 +182,6 @@ impl Master {
             replication,
             ballot: Ballot::default(),
             list: ServerList::default(),
-            heeds_probation: false,
             gate: Gate::Open,
             granted: Micros(0),
             outputs: Vec::new(),

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::moves::{Move, MoveStage, Pull, PullReply};
 use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
-use ramkeep_wire::{LogPosition, Micros, MoveId, ProtocolVersion, ServerId, postcards};
+use ramkeep_wire::{LogPosition, Micros, ServerId, postcards};
 
 use super::{ControlPlane, Master, MasterConfig};
 use crate::moves::Side;
@@ -24,10 +24,6 @@ impl Master {
             target.set_shares_cores(control.replication.map.may_share_cores(current.from));
         }
         reply
-    }
-
-    pub(super) fn recall_move(&self, control: &mut ControlPlane, id: MoveId) -> OrderReply {
-        OrderReply::Recalled(self.mover.lock().recall(id, |end| self.is_synced(control, end)))
     }
 
     pub(super) fn is_synced(&self, control: &mut ControlPlane, end: LogPosition) -> bool {
@@ -81,10 +77,9 @@ impl Master {
     }
 
     /// The next pull, and its source. The server always calls [`Master::handle_pulled`] afterwards.
-    pub fn poll_pull(&self, now: Micros, cluster: ProtocolVersion) -> Option<(ServerId, Pull)> {
-        let has_windows = cluster >= ProtocolVersion::V14;
+    pub fn poll_pull(&self, now: Micros) -> Option<(ServerId, Pull)> {
         let is_due = match &self.mover.lock().current {
-            Some((_, Side::Target(target))) => target.is_pull_due(now, has_windows),
+            Some((_, Side::Target(target))) => target.is_pull_due(now),
             _ => false,
         };
         if !is_due {
@@ -100,8 +95,8 @@ impl Master {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);
-        let pull = target.poll_pull(now, order.id, has_windows, is_synced)?;
-        Some((order.from, Pull { takes_departures: cluster >= ProtocolVersion::V16, ..pull }))
+        let pull = target.poll_pull(now, order.id, is_synced)?;
+        Some((order.from, pull))
     }
 
     /// Handles the reply to a pull (`None`: no reply).

@@ -73,16 +73,14 @@ impl Master {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
             OrderCommand::OfferAdopted => OrderReply::Offered(offer_adopted(&self.store)),
-            OrderCommand::Count => OrderReply::Counted(self.served_operations()),
+            OrderCommand::Unused1 | OrderCommand::Unused2 | OrderCommand::Unused3 => {
+                OrderReply::NotReady
+            }
             OrderCommand::LimitGrowth(limits) => self.limit_growth(limits),
             OrderCommand::CountCopies => {
                 OrderReply::Copies(count_copies(&control.replication.map, &control.list))
             }
             OrderCommand::Merge(spans) => self.merge(&control, &spans),
-            OrderCommand::NextMove(after) => {
-                OrderReply::NextMove(self.mover.lock().next_after(after))
-            }
-            OrderCommand::Recall(id) => self.recall_move(&mut control, id),
             OrderCommand::DropTables(tables) => self.drop_when_closed(&tables),
         }
     }
@@ -177,7 +175,7 @@ impl Master {
         }
         match take(given) {
             Ok(positions) => OrderReply::Taken(positions.into_iter().map(Some).collect()),
-            Err(NotTaken::Sweeping(_) | NotTaken::Unmarked) => OrderReply::NotReady,
+            Err(NotTaken::Sweeping(_)) => OrderReply::NotReady,
             // One tablet that cannot be taken must not block the others.
             Err(_) => OrderReply::Taken(take_one_by_one(given, take, |why| {
                 tracing::error!(%why, "cannot take a tablet from the coordinator");
@@ -185,22 +183,14 @@ impl Master {
         }
     }
 
-    /// Makes this master leave out the servers that later lists have on probation. Call it from cluster
-    /// version 16 on. Below that, the leader counts them among the backups of a write.
-    pub fn heed_probation(&self) {
-        self.control.lock().heeds_probation = true;
-    }
-
     /// Applies a server list if it is newer than the current one.
     pub(super) fn take_list(&self, control: &mut ControlPlane, mut list: ServerList) {
         if list.version <= control.list.version {
             return;
         }
-        if control.heeds_probation {
-            let is_joining =
-                |id| listed(&list, id).is_some_and(|entry| entry.state == ServerState::Joining);
-            list.probation = list.draining.iter().copied().filter(|id| is_joining(*id)).collect();
-        }
+        let is_joining =
+            |id| listed(&list, id).is_some_and(|entry| entry.state == ServerState::Joining);
+        list.probation = list.draining.iter().copied().filter(|id| is_joining(*id)).collect();
         if list.access != control.list.access {
             self.store.set_access(list.access.clone());
         }

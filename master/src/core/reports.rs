@@ -21,7 +21,7 @@ pub(super) struct MinimumQuery {
 
 impl Master {
     /// Queues a request for the minimum of backups, if one crash could leave fewer than k. Call it on
-    /// each tick, from cluster version 15 on.
+    /// each tick.
     pub fn request_min_replicas(&self) {
         let ControlPlane { minimum, list, requests, replication, .. } = &mut *self.control.lock();
         if minimum.is_in_flight

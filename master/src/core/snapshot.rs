@@ -115,18 +115,10 @@ impl Master {
     pub fn handle_snapshot(&self, now: Micros, request: &SnapshotRequest, out: &mut Vec<u8>) {
         let answer = self.snapshot_step(now, request);
         let answer = match (answer, &request.step) {
-            (
-                Ok(part),
-                SnapshotStep::Fetch { segment, offset }
-                | SnapshotStep::FetchUpTo { segment, offset, .. },
-            ) => {
-                let max_len = match request.step {
-                    SnapshotStep::FetchUpTo { length, .. } => length as usize,
-                    _ => usize::MAX,
-                };
+            (Ok(part), SnapshotStep::FetchUpTo { segment, offset, length }) => {
                 let send = |bytes: &[u8]| {
                     out.extend(postcards::encode(&part));
-                    out.extend_from_slice(&bytes[..bytes.len().min(max_len)]);
+                    out.extend_from_slice(&bytes[..bytes.len().min(*length as usize)]);
                 };
                 match self.store.exported_part(*segment, *offset, send) {
                     Some(()) => return,
@@ -185,10 +177,9 @@ impl Master {
             (SnapshotStep::Advance { done }, SnapshotPhase::Exporting) => {
                 return Ok(self.advance_export(done, running.delayed));
             }
-            (
-                SnapshotStep::Fetch { .. } | SnapshotStep::FetchUpTo { .. },
-                SnapshotPhase::Exporting,
-            ) => return Ok(SnapshotResponse::Part),
+            (SnapshotStep::FetchUpTo { .. }, SnapshotPhase::Exporting) => {
+                return Ok(SnapshotResponse::Part);
+            }
             // A retried request.
             (SnapshotStep::Prepare { .. }, _)
             | (SnapshotStep::Pause, SnapshotPhase::Paused(_))

@@ -161,12 +161,10 @@ impl Master {
         self.store.writer().set_followed_bytes(followed);
     }
 
-    /// The masters that this server could take over from, or has taken over from.
+    /// The masters that this server could take over from.
     #[must_use]
     pub fn standby_claims(&self) -> Vec<(ServerId, Readiness)> {
-        let mut claims = self.following.claims(&self.store);
-        claims.extend(self.store.taken_over_from().map(|master| (master, Readiness::Serves)));
-        claims
+        self.following.claims(&self.store)
     }
 
     /// Whether [`Master::stand_by`] has work.

@@ -7,7 +7,6 @@
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
-use ramkeep_wire::standby::TakeoverMark;
 use ramkeep_wire::{LogPosition, SegmentId};
 
 use super::config::MIN_SEGMENTS;
@@ -28,28 +27,10 @@ impl Log {
         self.slots.insert(SegmentId::ADOPTED, Slot(self.memory.slots() as u32));
     }
 
-    /// Appends a digest with this mark, which later digests repeat. Returns false if that needs a
-    /// new head, which the limit of `segments` does not allow yet.
-    pub(crate) fn mark_takeover(&mut self, mark: TakeoverMark, segments: usize) -> bool {
-        self.adopted.push(mark.to_item());
-        let is_marked = self.append_digest(segments).is_some();
-        if !is_marked {
-            self.adopted.pop();
-        }
-        is_marked
-    }
-
-    /// Leaves the mark of the takeover out of further digests.
-    pub(crate) fn unmark_takeover(&mut self) {
-        self.adopted.pop_if(|item| item.segment == SegmentId::ADOPTED);
-    }
-
     /// Appends a digest without the adopted segments, and returns where it ends. `None`: it needs a
     /// new head, which the log cannot have within `segments` yet.
     pub(crate) fn disown(&mut self, segments: usize) -> Option<LogPosition> {
-        // The mark stays until the coordinators have ended the adoption (`unmark_takeover`).
-        let mark = TakeoverMark::of(&self.adopted).map(TakeoverMark::to_item);
-        let adopted = std::mem::replace(&mut self.adopted, Vec::from_iter(mark));
+        let adopted = std::mem::take(&mut self.adopted);
         let Some(end) = self.append_digest(segments) else {
             self.adopted = adopted;
             return None;

@@ -19,7 +19,7 @@
 //! # Limits
 //! - A master that regains a range closes its clients' connections.
 //! - When a table has 1,024 tablets, only whole tablets move.
-//! - One pull is in flight below cluster version 14, and if the source answers within 0.5 ms. If
+//! - One pull is in flight if the source answers within 0.5 ms. If
 //!   the backups are near too, 256 KiB may wait for them, even on a narrow link.
 //! - Parts in flight take up to about 16 MiB on each master, outside its memory budget.
 //! - With `--sync-every 0`, the replay mistakes a slow sync for congestion, which slows the move.
@@ -33,11 +33,9 @@ mod pulling;
 mod source;
 mod target;
 
-use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use ramkeep_wire::moves::{Move, MoveStage, Recalled};
+use ramkeep_wire::moves::{Move, MoveStage};
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{ClusterId, LogPosition, MoveId, ServerId};
 
@@ -52,8 +50,6 @@ pub(crate) use offers::{offer, offer_adopted, offer_hot, sampled_tables, weigh, 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum bytes that a target requests at a time.
 const MAX_PULLED: usize = 8 << 20;
-/// Maximum number of committed moves that a master remembers.
-const MAX_REMEMBERED_MOVES: usize = 16_384;
 
 /// A master's side of a move.
 #[derive(Debug)]
@@ -62,13 +58,11 @@ pub(crate) enum Side {
     Target(Box<Target>),
 }
 
-/// The master's current move, and the ids of its last ones.
+/// The master's current move, and the id of its last one.
 #[derive(Debug, Default)]
 pub(crate) struct Mover {
     pub(crate) current: Option<(Move, Side)>,
     last: Option<MoveId>,
-    /// The moves that were committed. A rescue may ask for them (SAFETY 63).
-    committed: BTreeMap<MoveId, Move>,
 }
 
 impl Mover {
@@ -109,39 +103,8 @@ impl Mover {
         }
     }
 
-    /// Reports the outcome of a move, as far as this master knows it.
-    pub(crate) fn recall(
-        &self,
-        id: MoveId,
-        is_synced: impl FnOnce(LogPosition) -> bool,
-    ) -> Recalled {
-        match (self.committed.get(&id).map(|ended| ended.stage), &self.current) {
-            (Some(MoveStage::Committed(takeover)), _) => Recalled::Committed(takeover),
-            (_, Some((current, Side::Target(target)))) if current.id == id => {
-                match target.report(is_synced) {
-                    OrderReply::Moved { takeover, .. } => Recalled::Copied(takeover),
-                    _ => Recalled::Nothing,
-                }
-            }
-            _ => Recalled::Nothing,
-        }
-    }
-
-    /// The first move after `id` that was committed, or is open.
-    pub(crate) fn next_after(&self, id: MoveId) -> Option<Move> {
-        let committed = self.committed.range((Excluded(id), Unbounded)).map(|(_, ended)| ended);
-        let open = self.current.iter().map(|(open, _)| open).filter(|open| open.id > id);
-        committed.chain(open).next().cloned()
-    }
-
     fn end(&mut self, store: &Store, me: ServerId, order: &Move) -> OrderReply {
         self.last = self.last.max(Some(order.id));
-        if let MoveStage::Committed(_) = order.stage {
-            self.committed.insert(order.id, order.clone());
-            if self.committed.len() > MAX_REMEMBERED_MOVES {
-                self.committed.pop_first();
-            }
-        }
         let ended = self.current.take_if(|(current, _)| current.id == order.id);
         match (ended, order.stage) {
             (Some((_, Side::Target(target))), MoveStage::Committed(takeover)) => {

@@ -90,11 +90,11 @@ impl Puller {
     }
 
     /// Whether to send a pull. `reserve` bytes may wait for the replay beside the window.
-    pub(super) fn is_due(&self, now: Micros, has_windows: bool, reserve: usize) -> bool {
+    pub(super) fn is_due(&self, now: Micros, reserve: usize) -> bool {
         if self.has_all || now < self.resume_at {
             return false;
         }
-        if !has_windows || self.has_gap || self.received == 0 {
+        if self.has_gap || self.received == 0 {
             return self.sent.is_empty() && self.backlog <= reserve;
         } else if self.is_near() {
             let has_room = !self.shares_cores && self.sent.len() + self.arrived.len() < NEAR_PULLS;
@@ -105,14 +105,8 @@ impl Puller {
     }
 
     /// Makes the pull that is due. The replay wants parts of at most `largest` bytes.
-    pub(super) fn pull(
-        &mut self,
-        now: Micros,
-        id: MoveId,
-        has_windows: bool,
-        largest: usize,
-    ) -> Pull {
-        let requested = if has_windows && !self.is_near() {
+    pub(super) fn pull(&mut self, now: Micros, id: MoveId, largest: usize) -> Pull {
+        let requested = if !self.is_near() {
             (self.window.limit() / PARTS_PER_WINDOW).min(largest).clamp(MIN_PART, PART_BYTES)
         } else {
             PART_BYTES
@@ -123,8 +117,7 @@ impl Puller {
         self.sent.insert(part, SentPull { at: now, bytes, in_flight: self.in_flight });
         self.has_gap = false;
         let window = PullWindow { received: self.received, bytes: requested as u32 };
-        let window = has_windows.then_some(window);
-        Pull { id, part, is_ready: false, window, takes_departures: false }
+        Pull { id, part, is_ready: false, window, takes_departures: true }
     }
 
     /// Handles the reply to the pull of part `number` (`None`: it carried no part).
@@ -168,27 +161,27 @@ mod tests {
 
     const FAR: Duration = Duration::from_millis(20);
 
-    fn due_pulls(puller: &mut Puller, now: Micros, has_windows: bool) -> Vec<Pull> {
+    fn due_pulls(puller: &mut Puller, now: Micros) -> Vec<Pull> {
         let mut pulls = Vec::new();
-        while puller.is_due(now, has_windows, 0) {
-            pulls.push(puller.pull(now, MoveId(1), has_windows, usize::MAX));
+        while puller.is_due(now, 0) {
+            pulls.push(puller.pull(now, MoveId(1), usize::MAX));
         }
         pulls
     }
 
     /// Answers with a full part, whose bytes are its number.
     fn answer(puller: &mut Puller, now: Micros, pull: &Pull) {
-        let len = pull.window.map_or(PART_BYTES, |window| window.bytes as usize);
+        let len = pull.window.bytes as usize;
         let part = PulledPart { reply: PullReply::Walking, entries: vec![pull.part as u8; len] };
         puller.handle_answer(now, pull.part, Some(part));
     }
 
     /// A puller after some round trips on a link without a queue, and the time then.
-    fn after(rounds: usize, round_trip: Duration, has_windows: bool) -> (Puller, Micros) {
+    fn after(rounds: usize, round_trip: Duration) -> (Puller, Micros) {
         let mut puller = Puller::new();
         let mut now = Micros(0);
         for _ in 0..rounds {
-            let pulls = due_pulls(&mut puller, now, has_windows);
+            let pulls = due_pulls(&mut puller, now);
             now = Micros(now.0 + round_trip.as_micros() as u64);
             pulls.iter().for_each(|pull| answer(&mut puller, now, pull));
             while puller.pop().is_some() {}
@@ -197,51 +190,48 @@ mod tests {
     }
 
     #[test]
-    fn the_pulls_in_flight_follow_the_distance_if_the_source_knows_windows() {
-        for (round_trip, has_windows, expected) in
-            [(FAR, true, MAX_PULLS), (FAR, false, 1), (NEAR_RTT / 2, true, NEAR_PULLS)]
-        {
-            let (mut puller, now) = after(50, round_trip, has_windows);
-            let pulls = due_pulls(&mut puller, now, has_windows);
+    fn the_pulls_in_flight_follow_the_distance() {
+        for (round_trip, expected) in [(FAR, MAX_PULLS), (NEAR_RTT / 2, NEAR_PULLS)] {
+            let (mut puller, now) = after(50, round_trip);
+            let pulls = due_pulls(&mut puller, now);
             assert_eq!(pulls.len(), expected);
-            let requested = pulls[0].window.map(|window| window.bytes as usize);
-            assert_eq!(requested, has_windows.then_some(PART_BYTES));
+            assert_eq!(pulls[0].window.bytes as usize, PART_BYTES);
         }
     }
 
     #[test]
     fn a_source_on_the_same_machine_gets_one_pull_unless_it_is_far() {
         for (round_trip, expected) in [(NEAR_RTT / 2, 1), (FAR, MAX_PULLS)] {
-            let (mut puller, now) = after(50, round_trip, true);
+            let (mut puller, now) = after(50, round_trip);
             puller.shares_cores = true;
-            assert_eq!(due_pulls(&mut puller, now, true).len(), expected);
+            assert_eq!(due_pulls(&mut puller, now).len(), expected);
         }
     }
 
     #[test]
     fn a_lost_part_is_pulled_again_and_no_later_one_overtakes_it() {
-        let (mut puller, now) = after(1, FAR, true);
-        let pulls = due_pulls(&mut puller, now, true);
+        let (mut puller, now) = after(1, FAR);
+        let pulls = due_pulls(&mut puller, now);
         answer(&mut puller, now + FAR, &pulls[0]);
         puller.handle_answer(now + FAR, pulls[1].part, None);
-        assert!(!puller.is_due(now + FAR * 2, true, usize::MAX));
+        assert!(!puller.is_due(now + FAR * 2, usize::MAX));
         pulls[2..].iter().for_each(|pull| answer(&mut puller, now + FAR * 2, pull));
         assert_eq!(puller.pop().unwrap().entries[0], 1);
         assert!(!puller.has_part());
-        let again = due_pulls(&mut puller, now + FAR * 3, true);
+        let again = due_pulls(&mut puller, now + FAR * 3);
         assert_eq!([again[0].part, again[1].part], [2, 3]);
-        assert_eq!(again[1].window.unwrap().received, 2);
+        assert_eq!(again[1].window.received, 2);
     }
 
     #[test]
     fn a_replay_that_stalls_stops_the_pulls() {
-        let (mut puller, now) = after(1, FAR, true);
+        let (mut puller, now) = after(1, FAR);
         for round in 0..20 {
-            for pull in due_pulls(&mut puller, now + FAR * round, true) {
+            for pull in due_pulls(&mut puller, now + FAR * round) {
                 answer(&mut puller, now + FAR * (round + 1), &pull);
             }
         }
-        assert!(!puller.is_due(now + FAR * 20, true, 0));
+        assert!(!puller.is_due(now + FAR * 20, 0));
         assert!(puller.backlog < 4 * MIN_PULLED);
     }
 }

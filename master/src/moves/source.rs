@@ -109,7 +109,7 @@ impl Source {
         pull: &Pull,
         gives_way: bool,
     ) -> Option<&[u8]> {
-        self.kept.forget_below(pull.window.map_or(pull.part, |window| window.received));
+        self.kept.forget_below(pull.window.received);
         // Building a part consumes changed keys, so a repeated pull must get the same bytes.
         if self.kept.takes(pull.part) && self.failure.is_none() {
             let mut entries = Vec::with_capacity(PART_BYTES);
@@ -162,12 +162,10 @@ impl Source {
         if is_ready && self.sync_backlog(store) && self.has_leader(now) {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = request_sync(store);
-            if pull.takes_departures {
-                self.departures = store.writer().departures.take_frozen(ranges, &store.tablets());
-            }
+            self.departures = store.writer().departures.take_frozen(ranges, &store.tablets());
         }
         // Full parts keep the freeze short.
-        let window = pull.window.filter(|_| self.frozen.is_none());
+        let window = self.frozen.is_none().then_some(pull.window);
         let size = window.map_or(PART_BYTES, |window| PART_BYTES.min(window.bytes as usize));
         // A distant target has many pulls in flight, and sizes its window by their full length.
         let is_near = size == PART_BYTES

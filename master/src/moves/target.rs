@@ -164,24 +164,23 @@ impl Target {
         self.puller.shares_cores = shares_cores;
     }
 
-    pub(crate) fn is_pull_due(&self, now: Micros, has_windows: bool) -> bool {
+    pub(crate) fn is_pull_due(&self, now: Micros) -> bool {
         matches!(self.step, TargetStep::Waiting | TargetStep::Replaying { .. })
-            && self.puller.is_due(now, has_windows, self.pace.reserve())
+            && self.puller.is_due(now, self.pace.reserve())
     }
 
-    /// The pull that is due. `has_windows` says whether the source can read a window.
+    /// The pull that is due.
     pub(crate) fn poll_pull(
         &mut self,
         now: Micros,
         id: MoveId,
-        has_windows: bool,
         is_synced: impl FnOnce(LogPosition) -> bool,
     ) -> Option<Pull> {
-        if !self.is_pull_due(now, has_windows) {
+        if !self.is_pull_due(now) {
             return None;
         }
         let is_ready = self.walked.is_some_and(is_synced);
-        let pull = self.puller.pull(now, id, has_windows, self.pace.largest_part());
+        let pull = self.puller.pull(now, id, self.pace.largest_part());
         Some(Pull { is_ready, ..pull })
     }
 

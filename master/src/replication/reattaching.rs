@@ -3,8 +3,8 @@
 //! # Invariants
 //! 1. Only a replica that counted as closed when its backup crashed is offered. So none is that was
 //!    known to be damaged, or whose disk had failed (SAFETY 115).
-//! 2. The offer is the last message of a copy, without bytes. A backup that lacks the replica, or is of
-//!    an earlier release, refuses it, and the segment is healed as usual.
+//! 2. The offer is the last message of a copy, without bytes. A backup that lacks the replica
+//!    refuses it, and the segment is healed as usual.
 
 use std::collections::{BTreeMap, BTreeSet};
 

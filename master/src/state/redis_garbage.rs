@@ -129,8 +129,10 @@ impl RedisGarbage {
         now: WallTime,
     ) -> Vec<u64> {
         match errand {
-            EvictionTask::TakeOrphans | EvictionTask::Evict(..) => self.take(table, now),
-            EvictionTask::TakeDepartures | EvictionTask::TakeDueHashes => Vec::new(),
+            EvictionTask::Evict(..) => self.take(table, now),
+            EvictionTask::Unused1 | EvictionTask::TakeDepartures | EvictionTask::TakeDueHashes => {
+                Vec::new()
+            }
             EvictionTask::ClaimOrphans(front) => {
                 // An earlier claim is left if the front has failed, or has not got the answer.
                 if let Some(failed) = self.claims.remove(&(table, front)) {

@@ -90,9 +90,6 @@ pub enum NotTaken {
     /// The background sweep must first remove objects from an earlier ownership.
     #[error("{} cannot be taken until its old objects are swept", describe(.0))]
     Sweeping(TabletGrant),
-    /// The mark of a takeover needs a new head, which the log will open later.
-    #[error("the adopted tablets cannot be taken until the log has a new head")]
-    Unmarked,
     /// The order was delayed until after a move.
     #[error("{} is no new tablet: ranges of its table have moved away", describe(.0))]
     Released(TabletGrant),

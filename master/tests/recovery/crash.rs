@@ -78,7 +78,7 @@ pub(crate) fn crashed_with(
         attempt: 1,
         tablets: vec![LostTablet { range: whole(TABLE), takeover: LogPosition::ZERO }],
         given_up: None,
-        team: Vec::new(),
+        unused: 0,
         last: Some(last),
     };
     Some((copies, order))

@@ -8,11 +8,11 @@ mod too_new;
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_CLIENTS_PER_PAGE;
-use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant, TeamMember};
+use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{ClientId, EndedClients, KeyHash, Micros, SegmentId, ServerId};
 
 use crate::rig::{Backup, Replica, Rig, SEGMENT, TABLE, make_durable, whole};
-use crash::{ME, OBJECTS, OTHER, crashed, crashed_with, forged};
+use crash::{OBJECTS, crashed, crashed_with, forged};
 
 #[test]
 fn segments_spread_over_backups_are_recovered_once_all_is_durable() {
@@ -377,22 +377,6 @@ fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
     let list = rig.list();
     rig.master.recoveries().take_list(rig.store(), &list);
     rig.succeed(&order);
-}
-
-#[test]
-fn a_master_that_a_released_coordinator_puts_in_a_team_reads_the_log_alone_at_once() {
-    let (copies, mut order) = crashed();
-    let other = whole(OTHER);
-    order.team = vec![
-        TeamMember { by: ME, attempt: 1, tablets: vec![whole(TABLE)] },
-        TeamMember { by: ServerId(3), attempt: 2, tablets: vec![other] },
-    ];
-    let mut rig = Rig::recovering([(2, Backup::with(&copies)), (3, Backup::with([]))]);
-    let began = rig.now;
-    rig.order(&order);
-    rig.settle();
-    rig.succeed(&order);
-    assert_eq!(rig.now, began);
 }
 
 planted::caught! {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::transaction::{Change, Decision, Intent, Prepare, Priority, RecordKind, Shrinks};
-use ramkeep_wire::{ClientId, ProtocolVersion, RpcId, Version, WallTime};
+use ramkeep_wire::{ClientId, RpcId, Version, WallTime};
 
 use super::overdraft::{full, with_retries};
 use super::transactions::{NOW, decide, filled, locks, participant, prepare_item, reserve};
@@ -131,7 +131,6 @@ fn without_room_a_commit_of_one_key_may_add_a_deadline_but_no_data() {
 fn only_a_change_without_peers_commits_at_once_and_only_from_version_14() {
     let store = filled();
     let alone = Prepare { shrinks: Shrinks::default(), ..at_once(Change::Write, b"new") };
-    assert_eq!(Prepare::since(&encoded(&alone)), ProtocolVersion::V14);
     let with_peer = Prepare { intent: Intent { peers: &[0; 12], ..alone.intent }, ..alone };
     for (id, prepare) in [(1, with_peer), (2, at_once(Change::Read, b""))] {
         assert_eq!(commit(&store, &mut client(id), b"k", &prepare).status, Status::Invalid);

@@ -9,9 +9,7 @@ use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::data::{Departure, EvictionTask, Op, Status, TableUsage, UsageRequest};
 use ramkeep_wire::moves::{Move, MoveStage};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
-use ramkeep_wire::{
-    Ballot, KeyHash, LogPosition, Micros, MoveId, ProtocolVersion, ServerId, WallTime, postcards,
-};
+use ramkeep_wire::{Ballot, KeyHash, LogPosition, Micros, MoveId, ServerId, WallTime, postcards};
 
 use crate::rig::{Connection, TABLE, ask, master_config, send_list, whole};
 
@@ -87,7 +85,7 @@ fn run_move([source, target]: &[Master; 2], id: MoveId, end: fn(LogPosition) -> 
             order(target, id, end(takeover));
             return;
         }
-        if let Some((_, pull)) = target.poll_pull(now, ProtocolVersion::V16) {
+        if let Some((_, pull)) = target.poll_pull(now) {
             let mut part = Vec::new();
             source.handle_pull(now, TARGET, &pull, &mut part);
             target.handle_pulled(now, &pull, Some(&part));

@@ -3,11 +3,11 @@
 use std::ops::RangeFrom;
 
 use ramkeep_master::store::Store;
+use ramkeep_wire::ClientId;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::limits::COMMIT_WINDOW_BYTES;
 use ramkeep_wire::transaction::{Change, Decision, Shrinks, Watch, WatchPurpose};
-use ramkeep_wire::{ClientId, ProtocolVersion};
 
 use super::transactions::{decide, locks, prepare_item};
 use crate::rig::{TABLE, ask, call_of, make_durable, plain, recovered, store};
@@ -138,7 +138,6 @@ fn a_measure_tells_the_length_also_of_a_locked_key() {
     let watch = Watch { purpose: WatchPurpose::Measure, ..Watch::default() };
     let mut item = Vec::new();
     watch.write(&mut item);
-    assert_eq!(Watch::since(&item), ProtocolVersion::V14);
     assert_eq!(plain(&store, Op::Watch, b"k", &item).value, 300_u32.to_le_bytes());
     assert_eq!(plain(&store, Op::Watch, b"none", &item).status, Status::Absent);
 }

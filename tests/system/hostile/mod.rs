@@ -113,7 +113,10 @@ fn connect(member: &Member) -> TcpStream {
 
 fn enveloped(kind: Kind, to: Party, from: Party, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    envelope::append(&mut out, Header::new(kind, 7, to, from), payload);
+    // A hello names its version in the place of the correlation.
+    let correlation =
+        if kind == Kind::Hello { ramkeep_wire::ProtocolVersion::NEWEST.0.into() } else { 7 };
+    envelope::append(&mut out, Header::new(kind, correlation, to, from), payload);
     out
 }
 

@@ -26,6 +26,14 @@ pub struct CoordinatorClient {
     deadline: Duration,
 }
 
+/// What a power failure has cut off.
+#[derive(Debug, Default)]
+pub struct PowerLosses {
+    pub losses: Vec<PowerLoss>,
+    /// The cluster version at which the directories were opened, if its commits did not wait for the disks.
+    pub opened: Option<ProtocolVersion>,
+}
+
 impl CoordinatorClient {
     /// A client for the coordinators at these addresses.
     pub fn new(addresses: &[String], identity: Identity) -> Result<Self, Failure> {
@@ -77,13 +85,16 @@ impl CoordinatorClient {
         }
     }
 
-    /// The logs whose power loss awaits an operator's acceptance. `status` must be current.
-    pub async fn power_losses(&self, status: &ClusterStatus) -> Result<Vec<PowerLoss>, Failure> {
+    /// The logs that wait only for the acceptance of what a power failure cut off.
+    pub async fn power_losses(&self, status: &ClusterStatus) -> Result<PowerLosses, Failure> {
         if status.recoveries.is_empty() {
-            return Ok(Vec::new());
+            return Ok(PowerLosses::default());
         }
         match self.ask(&Request::PowerLosses).await?.answer {
-            Answer::PowerLosses(losses) => Ok(losses),
+            Answer::PowerLosses(losses) => Ok(PowerLosses { losses, opened: None }),
+            Answer::PowerLossesMayTear { losses, opened } => {
+                Ok(PowerLosses { losses, opened: Some(opened) })
+            }
             other => Err(Failure::unexpected(&other)),
         }
     }

@@ -45,7 +45,7 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
     domains.promise.discount_disks(&status, &checkups);
     Ok(ClusterView {
         redundancy: coordinators.redundancy().await?,
-        power_losses: coordinators.power_losses(&status).await?,
+        power_losses: coordinators.power_losses(&status).await?.losses,
         failures: failures(coordinators).await?,
         ballot: response.ballot,
         version: coordinators.cluster_version(),

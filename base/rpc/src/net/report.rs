@@ -9,7 +9,7 @@ use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::report::{MachineReport, ProcessReport, TrafficReport};
-use ramkeep_wire::{Micros, ProtocolVersion, postcards};
+use ramkeep_wire::{Micros, postcards};
 
 use crate::net::stop::StopSession;
 use crate::protocol::identity::Identity;
@@ -95,7 +95,6 @@ impl Router {
         let open = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
             Box::new(ProcessSession {
                 identity: identity.clone(),
-                version: peer.version,
                 stop: StopSession::new(peer.principal.clone(), wake),
             })
         };
@@ -105,8 +104,6 @@ impl Router {
 
 struct ProcessSession {
     identity: Identity,
-    /// The peer's protocol version.
-    version: ProtocolVersion,
     stop: StopSession,
 }
 
@@ -128,7 +125,7 @@ impl Session for ProcessSession {
             if postcards::decode(request.payload).unwrap_or(false) {
                 report.machine = MACHINE.get().and_then(|describe| describe());
             }
-            envelope::append(out, header, &report.to_bytes(self.version));
+            envelope::append(out, header, &report.to_bytes());
         }
         Ok(())
     }

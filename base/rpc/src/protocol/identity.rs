@@ -25,7 +25,7 @@ pub(crate) struct IdentityState {
     party: AtomicU64,
     cluster: OnceLock<ClusterId>,
     key: Option<SharedKey>,
-    /// Overrides the newest protocol version, to emulate an earlier release.
+    /// Overrides the newest protocol version, to emulate the latest release.
     newest: OnceLock<ProtocolVersion>,
     /// The name in this process's certificate.
     pub(crate) name: OnceLock<String>,

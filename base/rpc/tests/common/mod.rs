@@ -234,7 +234,10 @@ pub(crate) fn hello(to: Party) -> Hello {
 /// An envelope whose sender and addressee are `NONE`.
 pub(crate) fn enveloped(kind: Kind, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    let header = Header::new(kind, 9, Party::NONE, Party::NONE);
+    // A hello names its version in the place of the correlation.
+    let correlation =
+        if kind == Kind::Hello { ramkeep_wire::ProtocolVersion::NEWEST.0.into() } else { 9 };
+    let header = Header::new(kind, correlation, Party::NONE, Party::NONE);
     envelope::append(&mut out, header, payload);
     out
 }

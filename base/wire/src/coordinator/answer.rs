@@ -22,7 +22,7 @@ use crate::version::ProtocolVersion;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// To `Enlist`.
+    /// What [`Answer::with_whole_list`] makes of `EnlistedWithDomains`. No coordinator sends it.
     Enlisted {
         /// The new identity.
         server: ServerId,
@@ -34,9 +34,9 @@ pub enum Answer {
         settings: Settings,
         list: ServerList,
     },
-    /// To `Heartbeat`.
+    /// To `Heartbeat`, if the server has the newest list that it may know.
     Heard {
-        /// The server list if it is newer than the one reported.
+        /// Set only by [`Answer::with_whole_list`].
         list: Option<ServerList>,
         /// To a master without backups (k = 0): the master lease, microseconds (SAFETY 7). The
         /// master counts it from when it sent the report, the coordinator from when it came. 0:
@@ -75,12 +75,12 @@ pub enum Answer {
     /// To `ChangeAccess`: the effective rights of the scope now.
     Rights(Rights),
     Refused(Refused),
-    /// The cluster version, which any coordinator sends unsolicited if it is above 12. It comes
+    /// The cluster version, which any coordinator sends unsolicited. It comes
     /// before the first answer on a connection, and before any answer that is given after a raise.
     ClusterVersion(ProtocolVersion),
     /// To `PowerLosses`.
     PowerLosses(Vec<PowerLoss>),
-    /// [`Answer::Enlisted`] in a cluster of version 13, whose list has domains.
+    /// To `Enlist`.
     EnlistedWithDomains {
         /// As in `Enlisted`.
         server: ServerId,
@@ -95,8 +95,7 @@ pub enum Answer {
         /// The whole server list.
         changes: ListChanges,
     },
-    /// [`Answer::Heard`] in a cluster of version 13, if the server list is newer than the one
-    /// reported.
+    /// To `Heartbeat`, if the server list is newer than the one reported.
     HeardWithChanges {
         /// The changes since the reported list.
         changes: ListChanges,
@@ -137,30 +136,24 @@ pub enum Answer {
         details: CheckupDetails,
         also_absent: Vec<ServerId>,
     },
+    /// To `PowerLosses`, if one of the logs was written at a cluster version whose commits did not wait for the disks,
+    /// and the caller can read that.
+    PowerLossesMayTear {
+        losses: Vec<PowerLoss>,
+        /// The cluster version at which the directories were opened.
+        opened: ProtocolVersion,
+    },
 }
 
 impl Answer {
-    /// The first version that has this answer.
+    /// The lowest version that this build speaks, and that has this answer.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::ClusterVersion(_)
-            | Self::PowerLosses(_)
-            | Self::EnlistedWithDomains { .. }
-            | Self::HeardWithChanges { .. }
-            | Self::Domains(_)
-            | Self::MoveBegun(_)
-            | Self::Moves(_)
-            | Self::Indexes(_)
-            | Self::Refused(Refused::NotUpgraded(_) | Refused::NoSuchIndex | Refused::Index(_)) => {
-                ProtocolVersion::V13
+            Self::CheckupsWithAbsent { .. } | Self::PowerLossesMayTear { .. } => {
+                ProtocolVersion::V19
             }
-            Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
-            Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
-            Self::Diverged | Self::Checkups(_) => ProtocolVersion::V16,
-            Self::Placements(_) | Self::DetailedCheckups(..) => ProtocolVersion::V17,
-            Self::CheckupsWithAbsent { .. } => ProtocolVersion::V19,
-            _ => ProtocolVersion::V12,
+            _ => ProtocolVersion::OLDEST,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Changes of the server list, which servers get instead of the whole list from version 13 on.
+//! Changes of the server list, which servers get instead of the whole list.
 //!
 //! The changes from version 5 to version 8 have this effect:
 //!
@@ -33,7 +33,7 @@ pub struct ListChanges {
     pub forgotten: Vec<ServerId>,
     /// The access rules, if they have changed.
     pub access: Option<Access>,
-    /// All servers that drain or are on probation, by id. From cluster version 16 on, exactly the
+    /// All servers that drain or are on probation, by id. Exactly the
     /// joining ones among them are on probation.
     pub draining: Vec<ServerId>,
     /// Whether masters give new backups their share of replicas.

@@ -248,40 +248,12 @@ pub enum Request {
 }
 
 impl Request {
-    /// The first version that has this request.
+    /// The lowest version that this build speaks, and that has this request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            // This arm must precede that of version 13, which matches every `SetIndex`.
-            Self::SetIndex { by: Some(by), .. } if by.is_nested() => ProtocolVersion::V14,
-            Self::RaiseVersion(_)
-            | Self::HoldCrashes
-            | Self::PowerLosses
-            | Self::SetDomain { .. }
-            | Self::Domains
-            | Self::BeginMove { .. }
-            | Self::SetDraining { .. }
-            | Self::SetBalancing(_)
-            | Self::BalanceOnce
-            | Self::Moves
-            | Self::SetIndex { .. }
-            | Self::Indexes
-            | Self::RenameTables(_) => ProtocolVersion::V13,
-            Self::ReplaceTables(_)
-            | Self::Copies
-            | Self::SilentPeers { .. }
-            | Self::Failures
-            | Self::Standbys { .. }
-            | Self::SetEviction { .. }
-            | Self::Leaving { .. } => ProtocolVersion::V14,
-            Self::Redundancy
-            | Self::SetMinReplicas(_)
-            | Self::SetTogether { .. }
-            | Self::Together => ProtocolVersion::V15,
-            Self::EnlistAfter { .. } | Self::Checkups | Self::Recheck => ProtocolVersion::V16,
-            Self::Placements => ProtocolVersion::V17,
             Self::HeartbeatWithAccount(..) => ProtocolVersion::V19,
-            _ => ProtocolVersion::V12,
+            _ => ProtocolVersion::OLDEST,
         }
     }
 

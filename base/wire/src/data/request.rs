@@ -19,13 +19,12 @@
 
 use super::attributes::Attributes;
 use super::error::DataError;
-use super::scan::ScanBounds;
 use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
-use crate::transaction::{Decision, MAX_INTENT_HEADER, Prepare, Watch};
-use crate::{KeyHash, KeyHasher, ProtocolVersion, WallTime};
+use crate::transaction::MAX_INTENT_HEADER;
+use crate::{KeyHash, KeyHasher, WallTime};
 
 /// Bytes before a request's items.
 pub const REQUEST_HEADER_LEN: usize = 28;
@@ -268,24 +267,6 @@ pub fn item_len(item: &Item<'_>) -> usize {
 }
 
 impl<'a> Item<'a> {
-    /// The first version whose servers read this item. Older servers close the connection.
-    #[must_use]
-    #[inline]
-    pub fn since(&self) -> ProtocolVersion {
-        match self.op {
-            Op::Increment if self.attributes.ttl.is_some() => ProtocolVersion::V13,
-            Op::Read | Op::Write | Op::Remove | Op::Increment | Op::Expire => ProtocolVersion::V12,
-            Op::Scan => ScanBounds::since(self.value),
-            Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
-            Op::Commit => ProtocolVersion::V15,
-            Op::Decide if self.value == [Decision::Confirm as u8] => ProtocolVersion::V15,
-            Op::Decide | Op::Range => ProtocolVersion::V13,
-            Op::Usage | Op::Wait => ProtocolVersion::V14,
-            Op::Watch => Watch::since(self.value),
-            Op::Prepare => Prepare::since(self.value),
-        }
-    }
-
     /// The hash whose tablet gets this item, unless it is a scan.
     #[must_use]
     #[inline]

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 
 use super::attributes::{Attributes, COUNTER, TTL};
 use super::error::DataError;
-use crate::ProtocolVersion;
 use crate::bytes::Reader;
 use crate::hash::{KeyHash, Spot};
 use crate::ids::Version;
@@ -49,15 +48,6 @@ impl ScanBounds {
         let bytes = reader.u32()?;
         let keys = reader.u32()?;
         Ok((Some(Self { end, bytes, keys }), reader.0))
-    }
-
-    /// The first version whose servers read this value of a scan.
-    #[must_use]
-    pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Self::read(value) {
-            Ok((Some(_), _)) => ProtocolVersion::V14,
-            _ => ProtocolVersion::V12,
-        }
     }
 }
 

@@ -21,21 +21,20 @@ pub struct UsageRequest {
 /// [orphans](TableUsage::orphans).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EvictionTask {
-    /// The front only takes the orphans.
-    TakeOrphans,
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused1,
     /// The master evicts up to this number of keys, because some master is short of this resource.
     Evict(u32, Scarcity),
     /// The front with this random number claims orphans. The master remembers them until they are
-    /// released. It needs cluster version 15.
+    /// released.
     ClaimOrphans(u64),
     /// That front has removed the parts of the orphans that it has claimed. It takes none. Instead, the
-    /// answer names one orphan of each claim that another front is working on. It needs cluster version 15.
+    /// answer names one orphan of each claim that another front is working on.
     ReleaseOrphans(u64),
-    /// The front takes a list of [`Departure`]s, which follows the usage in the answer. It needs cluster
-    /// version 15.
+    /// The front takes a list of [`Departure`]s, which follows the usage in the answer.
     TakeDepartures,
     /// The front takes the keys of hashes that store overdue fields, to remove those. They follow the usage
-    /// in the form of [`Departure`]s. It needs cluster version 16.
+    /// in the form of [`Departure`]s.
     TakeDueHashes,
 }
 

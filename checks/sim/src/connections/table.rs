@@ -145,7 +145,7 @@ impl Connections {
                 context.send(connection, &out);
                 match outcome {
                     Ok(None) => {}
-                    Ok(Some(opened)) => self.opened(connection, side, &opened),
+                    Ok(Some(opened)) => self.opened(context, connection, side, &opened),
                     Err(error) => self.handshake_failed(context, connection, side, &error),
                 }
             }
@@ -162,12 +162,21 @@ impl Connections {
         }
     }
 
-    fn opened(&mut self, connection: ConnectionId, side: HandshakeSide, opened: &Opened) {
-        assert!(opened.rest.is_empty(), "the network carries one envelope");
+    fn opened(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: ConnectionId,
+        side: HandshakeSide,
+        opened: &Opened,
+    ) {
         self.take_end(connection);
         match side {
             HandshakeSide::Connecting(outbound) => self.is_up(connection, outbound, opened),
             HandshakeSide::Accepting => self.is_accepted(connection, opened),
+        }
+        // The question for the cluster version, or its answer.
+        if !opened.rest.is_empty() {
+            self.deliver(context, connection, &opened.rest);
         }
     }
 

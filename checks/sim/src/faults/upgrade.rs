@@ -61,7 +61,7 @@ impl Upgrade {
             let allowed =
                 picked.filter(|machine| !(self.has_asked && is_coordinator(world, *machine)));
             if let Some(machine) = allowed {
-                self.replace(faults, world, machine, world.releases.old);
+                self.replace(faults, world, machine, ProtocolVersion::OLDEST);
             }
         } else if let Some(machine) = self.rng.pick(&old) {
             self.replace(faults, world, machine, NEW);

@@ -96,8 +96,8 @@ pub struct ServerNode {
     connections: Connections,
     /// The connections of clients, each with its wake.
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
-    /// When each connection was accepted, and the version that it speaks.
-    accepted: BTreeMap<ConnectionId, (Micros, ProtocolVersion)>,
+    /// When each connection was accepted.
+    accepted: BTreeMap<ConnectionId, Micros>,
     copies: BTreeMap<ConnectionId, BackupConnection>,
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
@@ -212,12 +212,10 @@ impl ServerNode {
         }
     }
 
-    /// Gives a new process the file of its mirror. A release without mirrors leaves the file alone.
+    /// Gives a new process the file of its mirror.
     #[must_use]
-    pub fn with_mirror(mut self, file: Vec<u8>, release: ProtocolVersion) -> Self {
-        if release >= ProtocolVersion::V16 {
-            self.core = self.core.with_mirror(&file);
-        }
+    pub fn with_mirror(mut self, file: Vec<u8>) -> Self {
+        self.core = self.core.with_mirror(&file);
         self.mirror.synced = file;
         self
     }
@@ -390,7 +388,7 @@ impl ServerNode {
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
             ConnectionEvent::Accepted { inbound, version, .. } => {
-                self.accepted.insert(inbound, (now, version));
+                self.accepted.insert(inbound, now);
             }
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),
@@ -466,7 +464,7 @@ impl ServerNode {
             return Ok(());
         }
         let backup = self.core.backup().expect("nothing else is served");
-        let open = || BackupConnection::new(inbound.0).of_version(self.accepted[&inbound].1);
+        let open = || BackupConnection::new(inbound.0);
         let connection = self.copies.entry(inbound).or_insert_with(open);
         backup.lock().answer(now, connection, envelope, out, None)?;
         if let Some(liar) = &mut self.liar {
@@ -505,7 +503,7 @@ impl ServerNode {
                 // The world reads the next timeout after each event, so the timer needs no wake.
                 let wake = Wake::new();
                 let timer = Wake::new();
-                let accepted = self.accepted[&inbound].0;
+                let accepted = self.accepted[&inbound];
                 let client = self.core.open_data(
                     &PeerPrincipal::Trusted,
                     "",

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::TableId;
 use ramkeep_wire::data::RejectRules;
-use ramkeep_wire::{ProtocolVersion, TableId};
 
 use crate::history::Invocation;
 use crate::rng::Rng;
@@ -54,7 +54,7 @@ impl RunClients {
             cancels_per_mille: *rng.choose(&[1, 3, 10]),
             held_per_mille: *rng.choose(&[5, 30]),
             expiring_per_mille: *rng.fork(10).choose(&[50, 150, 300]),
-            operations: *rng.fork(11).choose(&[ProtocolVersion::V12, ProtocolVersion::NEWEST]),
+            has_variants: *rng.fork(11).choose(&[false, true]),
         };
         Self {
             mix,
@@ -74,7 +74,7 @@ impl RunClients {
     /// Leaves out what the checkers cannot check after a loss: deadlines, and restored versions.
     pub(super) fn expect_losses(&mut self) {
         self.mix.expiring_per_mille = 0;
-        self.mix.operations = ProtocolVersion::V12;
+        self.mix.has_variants = false;
     }
 
     /// Spreads the usual amount of work over a long run, in one table.
@@ -117,9 +117,7 @@ impl RunClients {
     }
 
     fn add_teller(&mut self, world: &mut World, machine: usize, jobs: u64) {
-        if let Some(rng) = &self.tellers
-            && world.machines[machine].release >= ProtocolVersion::V13
-        {
+        if let Some(rng) = &self.tellers {
             let new = Teller::new(rng.fork(self.next.into()), jobs);
             world.with_teller(machine, |teller| *teller = Some(new));
         }
@@ -140,8 +138,7 @@ impl RunClients {
             think: *self.rng.choose(&self.thinks),
         };
         let steps = steps as usize;
-        let operations = self.mix.operations.min(world.releases.usual);
-        let mix = Mix { steps, operations, ..self.mix };
+        let mix = Mix { steps, ..self.mix };
         let rng = self.rng.fork(100 + u64::from(number));
         (config, Workload::new(rng, number, mix))
     }

@@ -30,7 +30,7 @@ pub(super) fn add_hosts(rng: &mut Rng, world: &mut World, mixed: bool) -> u32 {
     world.may_degrade = true;
     world.restart_grace = Duration::from_millis(*rng.choose(&[0, 500, 3_000]));
     if mixed {
-        world.releases.begin_old(world.config.seed);
+        world.releases.begin_old();
     }
     world.add_coordinators(3);
     let memory =

@@ -8,7 +8,7 @@ use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::moves::{Balancing, Move, MoveStage};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{KeyHash, MoveId, ProtocolVersion};
+use ramkeep_wire::{KeyHash, MoveId};
 
 use super::{Options, Run};
 use crate::crash_points::{CrashPoint, Reached};
@@ -105,7 +105,6 @@ impl Run {
         };
         let state = inspect::recorded(&self.world);
         let world = &mut self.world;
-        let state = state.filter(|state| state.cluster_version() >= ProtocolVersion::V13);
         let request = state.and_then(|state| match self.quiet {
             true => last_request(&state),
             false if *joins_left > 0 && rng.percent((5 + *gap / 30_000).min(50)) => {
@@ -155,8 +154,7 @@ impl Run {
 }
 
 fn last_request(state: &State) -> Option<Request> {
-    let is_off = state.cluster_version() >= ProtocolVersion::V13
-        && state.moves().balancing() != Some(Balancing::On);
+    let is_off = state.moves().balancing() != Some(Balancing::On);
     undrain(state).or(is_off.then_some(Request::SetBalancing(true)))
 }
 
@@ -181,11 +179,11 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
                 .then_some(Request::SetBalancing(false))
                 .or(undrain(state));
         }
-        4 | 5 if state.cluster_version() >= ProtocolVersion::V15 => {
+        4 | 5 => {
             let name = (*rng.choose(&[TABLES[0], TABLES[1], "db0"])).to_owned();
             return Some(Request::SetTogether { name, is_together: rng.percent(80) });
         }
-        6 if state.cluster_version() >= ProtocolVersion::V17 && rng.percent(30) => {
+        6 if rng.percent(30) => {
             let names = Vec::from_iter(state.tables().iter().map(|record| &record.table.name));
             return Some(Request::SetTogether {
                 name: rng.pick(&names)?.clone(),

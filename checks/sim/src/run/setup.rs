@@ -298,7 +298,7 @@ fn add_coordinators(rng: &mut Rng, world: &mut World, options: Options) {
     let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
     let group = if options.rescue { group.max(3) } else { group };
     if options.mixed {
-        world.releases.begin_old(world.config.seed);
+        world.releases.begin_old();
     }
     world.add_coordinators(group);
 }

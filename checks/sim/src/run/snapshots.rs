@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ramkeep_snapshot::take::{Obstacle, TakeError};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::snapshot::SnapshotRefusal;
 
 use super::{Options, Run};
@@ -66,7 +65,6 @@ impl Run {
         if let Some(&machine) = self.snapshots.machines.first()
             && self.world.snapshot_taker(machine).is_some()
             && state.is_some_and(|state| self.unserved(&state).is_empty())
-            && self.world.cluster_version() >= ProtocolVersion::V13
         {
             self.snapshots.is_last_due = true;
             self.world.order_snapshots(machine, &[SnapshotOrder::PLAIN]);

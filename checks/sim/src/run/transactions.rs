@@ -1,7 +1,6 @@
 //! The transactions of a run: clients have tellers, and the last audit must succeed.
 
 use ramkeep_coordinator::state::State;
-use ramkeep_wire::ProtocolVersion;
 
 use super::{Options, Run};
 use crate::check::serial::RecordedOutcome;
@@ -45,7 +44,6 @@ impl Run {
     fn may_audit(&self) -> bool {
         let state = inspect::recorded(&self.world);
         state.is_some_and(|state| self.unserved(&state).is_empty())
-            && self.world.cluster_version() >= ProtocolVersion::V13
     }
 
     /// Begins the last audit, unless it has begun or is not possible. Returns whether it did.

@@ -149,7 +149,7 @@ fn order_for(stage: &ScenarioStage, master: ServerId, part: &Partition) -> Optio
         given_up: None,
         ended: state.clients().ended_from(ClientId(0)),
         last: None,
-        team: Vec::new(),
+        unused: 0,
     };
     Some(Order { ballot: state.ballot(), command: OrderCommand::Recover(order) })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::moves::{Move, MoveStage};
 use ramkeep_wire::order::{LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder};
-use ramkeep_wire::{CertificateKey, EndedClients, KeyHash, LogPosition, MoveId, ProtocolVersion};
+use ramkeep_wire::{CertificateKey, EndedClients, KeyHash, LogPosition, MoveId};
 
 use super::power::LONG_SYNC_INTERVAL;
 use super::stage::{StandbyPlan, disk, ensure};
@@ -137,7 +137,7 @@ pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) 
         given_up: None,
         ended: EndedClients::default(),
         last: None,
-        team: Vec::new(),
+        unused: 0,
     };
     let reply = stage.order_late(stage.master, OrderCommand::Recover(order))?;
     ensure(reply == OrderReply::NotReady, &format!("it answers {reply:?}"))
@@ -233,56 +233,6 @@ pub(super) fn safety_62_neighbours_merge_unless_the_log_has_stale_entries(lines:
     stage.close()
 }
 
-pub(super) fn safety_63_a_rescue_finds_the_end_of_a_move(lines: Lines) -> Played {
-    for commits in [true, false] {
-        for (deaf, victim) in (0..3).flat_map(|deaf| (0..3).map(move |victim| (deaf, victim))) {
-            let played = rescue_after_a_move(commits, deaf, victim, lines);
-            played
-                .map_err(|why| format!("commit {commits}, deaf {deaf}, victim {victim}: {why}"))?;
-        }
-    }
-    Ok(())
-}
-
-/// The survivor misses the end of a move. So does one master, and one crashes: 0 is the source, 1 the
-/// target, and 2 neither.
-fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) -> Played {
-    let (mut stage, target) = ScenarioStage::without_mirrors(3, lines)?.with_target()?;
-    let masters = [stage.master, target];
-    let leader = stage.leader()?;
-    let mut others =
-        Vec::from_iter(stage.coordinators.iter().copied().filter(|machine| *machine != leader));
-    let survivor = others.pop().ok_or("there are three")?;
-    let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
-    stage.until("the freeze", ScenarioStage::is_frozen)?;
-    stage.kill(survivor);
-    if !commits {
-        stage.cut(target, leader, Direction::OneWay, 20);
-        let server = stage.server_of(target);
-        let drains = true;
-        let request = Request::SetDraining { server, drains };
-        stage.world.with_coordinator(leader, |node, context| node.ask(context, &request));
-    } else if deaf == 1 {
-        stage.until("the commit", |stage| stage.is_committed(id))?;
-    }
-    if let Some(deaf) = masters.get(deaf) {
-        stage.cut(leader, *deaf, Direction::OneWay, 300);
-    }
-    stage.pass(50);
-    ensure(stage.is_committed(id) == commits, "the move has ended")?;
-    stage.begin_write(0, "x", "new");
-    stage.pass(100);
-    for machine in others.iter().chain([&leader]).chain(masters.get(victim)) {
-        stage.kill(*machine);
-    }
-    stage.world.rescue(survivor, &[])?;
-    stage.until_closed(id)?;
-    stage.until("the write is answered", ScenarioStage::idle)?;
-    stage.reads("x", "new")?;
-    stage.has_all_keys()?;
-    stage.close()
-}
-
 pub(super) fn move_names_the_new_owner_to_a_client_without_a_map(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let id = stage.begin_move(stage.quarters(0, 0), stage.master, target)?;
@@ -327,54 +277,6 @@ pub(super) fn move_without_room_is_refused_and_leaves_nothing(lines: Lines) -> P
     ensure(kept + moved == keys.len() as u64, "no object is left twice")?;
     ensure(kept.abs_diff(moved) * 10 < kept + moved, "the masters are even")?;
     stage.overwrite(keys.len() + 50, keys.len() + 50)?;
-    stage.close()
-}
-
-pub(super) fn safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed(
-    lines: Lines,
-) -> Played {
-    for victim in 0..4 {
-        rescue_after_missed_moves(victim, lines)
-            .map_err(|why| format!("victim {victim}: {why}"))?;
-    }
-    Ok(())
-}
-
-/// The table moves on twice while a coordinator is down. Then the others are lost, with the master at the
-/// index `victim`, if there is one.
-fn rescue_after_missed_moves(victim: usize, lines: Lines) -> Played {
-    let (mut stage, second) = ScenarioStage::without_mirrors(3, lines)?.with_target()?;
-    let third = stage.add_master()?;
-    stage.pass(300);
-    let mut others = stage.coordinators.clone();
-    let survivor = others.remove(usize::from(others[0] == stage.leader()?));
-    stage.kill(survivor);
-    stage.move_table(stage.master, second)?;
-    stage.overwrite(KEYS, KEYS)?;
-    let id = stage.begin_move(stage.quarters(1, 2), second, third)?;
-    stage.until_moved(id)?;
-    stage.overwrite(KEYS, KEYS)?;
-    stage.write("x", "new")?;
-    for machine in others.iter().chain([stage.master, second, third].get(victim)) {
-        stage.kill(*machine);
-    }
-    stage.world.rescue(survivor, &[])?;
-    stage.until_closed(id)?;
-    stage.until("all is served", ScenarioStage::is_served_by_live_masters)?;
-    stage.reads("x", "new")?;
-    stage.has_all_keys()?;
-    stage.close()
-}
-
-pub(super) fn move_waits_for_every_coordinator_below_version_15(lines: Lines) -> Played {
-    let (mut stage, target) =
-        ScenarioStage::of_release(ProtocolVersion::V14, 3, lines)?.with_target()?;
-    let leader = stage.leader()?;
-    let follower = stage.coordinators.iter().find(|machine| **machine != leader);
-    stage.kill(*follower.ok_or("there are three")?);
-    let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
-    let why = stage.until_closed(id)?.unwrap_or_default();
-    ensure(why.contains("does not follow"), &format!("it ends with {why:?}"))?;
     stage.close()
 }
 

@@ -178,44 +178,19 @@ pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lin
     Ok(())
 }
 
-/// *Below version 16 servers keep no mirrors, but their server lists show what the survivor has missed.*
-pub(super) fn safety_126_a_rescue_without_mirrors_stops_before_newer_servers(
+/// *Only a master answers. It keeps no mirror, but its server list shows what the survivor has missed.*
+pub(super) fn safety_126_a_rescue_stops_before_a_newer_server_without_a_mirror(
     lines: Lines,
 ) -> Played {
-    let mut stage = ScenarioStage::without_mirrors(3, lines)?;
+    let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     stage.write("x", "old")?;
     stage.kill(stage.survivor());
     let next = stage.add_master()?;
     stage.kill_master();
     stage.until_served_by(next)?;
     stage.lose_the_other_coordinators();
-    let servers = Vec::from_iter(stage.world.server_machines());
-    let refused = stage.world.rescue(stage.survivor(), &servers).err();
+    let refused = stage.world.rescue(stage.survivor(), &[next]).err();
     ensure(refused.is_some_and(|why| why.contains("To save the data")), "the rescue stops")
-}
-
-/// *Below version 16, the survivor misses the recovery of a master. All servers restart, and so forget
-/// their server lists. A survivor that has missed nothing is not stopped by such a restart.*
-pub(super) fn safety_126_a_rescue_without_mirrors_stops_before_a_freed_log(lines: Lines) -> Played {
-    for misses_recovery in [true, false] {
-        let mut stage = ScenarioStage::without_mirrors(3, lines)?;
-        stage.write("x", "old")?;
-        let next = stage.add_master()?;
-        stage.pass(1_000);
-        if misses_recovery {
-            stage.kill(stage.survivor());
-        }
-        stage.kill_master();
-        stage.until_served_by(next)?;
-        stage.pass(2_000);
-        stage.lose_the_other_coordinators();
-        stage.restart(next);
-        stage.backups.clone().into_iter().for_each(|backup| stage.restart(backup));
-        let servers = Vec::from_iter(stage.world.server_machines());
-        let refused = stage.world.rescue(stage.survivor(), &servers).err();
-        ensure(refused.is_some() == misses_recovery, &format!("the rescue says {refused:?}"))?;
-    }
-    Ok(())
 }
 
 /// *A rescue asks only the stale server, and the others refuse its group. The leader restarts, and new

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ramkeep_snapshot::take::{Obstacle, TakeError, TakeReport};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::SNAPSHOT_IDLE_TIMEOUT;
@@ -307,14 +306,5 @@ pub(super) fn snapshot_a_drop_changes_nothing_and_a_crash_fails_it(lines: Lines)
     ensure(why.contains(&format!("no answer from server {dead}")), &why)?;
     stage.completes(waiting)?;
     stage.until_served_by(next)?;
-    stage.close()
-}
-
-/// *The cluster version is still 12.*
-pub(super) fn snapshot_an_old_cluster_is_asked_nothing(lines: Lines) -> Played {
-    let mut stage = ScenarioStage::of_release(ProtocolVersion::V12, 1, lines)?;
-    let operator = stage.begin_snapshot(SnapshotOrder::PLAIN);
-    let why = stage.completes(operator).err().unwrap_or_default();
-    ensure(why.contains("ramkeep upgrade finish"), &why)?;
     stage.close()
 }

@@ -47,36 +47,6 @@ impl ScenarioStage {
         self.has_keys(KEYS)
     }
 
-    /// A follower that knows all decisions so far, and the other coordinators.
-    fn survivor_and_lost(&mut self) -> Result<(usize, Vec<usize>), String> {
-        self.pass(100);
-        let leader = self.leader()?;
-        let mut lost = self.coordinators.clone();
-        let follower =
-            lost.iter().position(|machine| *machine != leader).ok_or("there are three")?;
-        Ok((lost.remove(follower), lost))
-    }
-
-    /// The standby takes over and changes two keys. Then all coordinators that know of it are lost.
-    /// Returns the other one, which `knows_the_plan` or not even the crash.
-    fn fail_over_unrecorded(
-        &mut self,
-        standby: usize,
-        knows_the_plan: bool,
-    ) -> Result<usize, String> {
-        let (survivor, lost) = self.survivor_and_lost()?;
-        self.kill_master();
-        if knows_the_plan {
-            self.until("the takeover begins", |stage| inspect::is_adopting(&stage.world, standby))?;
-        }
-        self.kill(survivor);
-        self.until_served_by(standby)?;
-        ensure(self.is_adoption_decided(), "the standby has adopted the log")?;
-        self.change_two_keys()?;
-        lost.into_iter().for_each(|machine| self.kill(machine));
-        Ok(survivor)
-    }
-
     /// Kills the standby, and runs until a new master has recovered its tablets.
     fn crash_again(&mut self, standby: usize) -> Played {
         let next = self.add_master()?;
@@ -201,97 +171,6 @@ pub(super) fn safety_98_a_missing_adopted_segment_is_no_power_loss(lines: Lines)
     ensure(stage.power_losses().is_empty(), "the leader offers no power loss")?;
     stage.comes_back()?;
     stage.has_keys(KEYS)?;
-    stage.close()
-}
-
-/// *The survivor has missed the crash and the takeover. The standby may have copied everything since.*
-pub(super) fn safety_99_a_rescue_finds_the_standby_that_serves(lines: Lines) -> Played {
-    for has_copied in [false, true] {
-        let plan = StandbyPlan::WITHOUT_MIRRORS;
-        let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
-        let next = stage.add_master()?;
-        let survivor = stage.fail_over_unrecorded(standby, false)?;
-        if has_copied {
-            stage.resume_copying(standby)?;
-        }
-        stage.world.rescue(survivor, &[])?;
-        stage.until("the tablets are served", |stage| {
-            stage.is_served()
-                && [standby, next].iter().any(|machine| stage.owns(stage.server_of(*machine)))
-        })?;
-        stage.kill(standby);
-        stage.until_served_by(next)?;
-        stage.has_changed_keys()?;
-        stage.close()?;
-    }
-    Ok(())
-}
-
-/// *The same, but the standby crashes before the rescue. It has a tablet of its own, or none.*
-pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby(
-    lines: Lines,
-) -> Played {
-    for case in 0..8 {
-        let [has_copied, has_tablet, knows_the_plan] = [1, 2, 4].map(|bit| case & bit != 0);
-        let plan = StandbyPlan::WITHOUT_MIRRORS;
-        let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
-        if has_tablet {
-            let id = stage.begin_move(stage.quarters(0, 1), stage.master, standby)?;
-            stage.until_moved(id)?;
-            stage.until_followed()?;
-        }
-        let next = stage.add_master()?;
-        let survivor = stage.fail_over_unrecorded(standby, knows_the_plan)?;
-        if has_copied {
-            stage.resume_copying(standby)?;
-            stage.pass(50);
-        }
-        stage.kill(standby);
-        stage.world.rescue(survivor, &[])?;
-        stage.until_served_by(next)?;
-        stage.has_changed_keys()?;
-        stage.close()?;
-    }
-    Ok(())
-}
-
-/// *The survivor has missed the end of a master without tablets. Another master crashes.*
-pub(super) fn safety_99_a_rescue_waits_for_no_log_that_was_freed(lines: Lines) -> Played {
-    let plan = StandbyPlan::WITHOUT_MIRRORS;
-    let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
-    let empty = stage.add_master()?;
-    let (survivor, lost) = stage.survivor_and_lost()?;
-    stage.kill(survivor);
-    stage.kill(empty);
-    stage.pass(2_000);
-    lost.into_iter().for_each(|machine| stage.kill(machine));
-    stage.kill_master();
-    stage.world.rescue(survivor, &[])?;
-    stage.until_served_by(standby)?;
-    stage.has_keys(KEYS)?;
-    stage.close()
-}
-
-/// *The survivor has seen one adoption begin. It has missed its end, and the next takeover.*
-pub(super) fn safety_99_a_rescue_ends_an_adoption_that_another_has_followed(
-    lines: Lines,
-) -> Played {
-    let plan = StandbyPlan::WITHOUT_MIRRORS;
-    let (mut stage, first) = ScenarioStage::followed(plan, lines)?;
-    stage.fail_over(first)?;
-    stage.master = first;
-    let second = stage.add_standby(plan)?;
-    let (survivor, lost) = stage.survivor_and_lost()?;
-    stage.kill(survivor);
-    stage.resume_copying(first)?;
-    stage.until("the adoption ends", |stage| !stage.is_adoption_decided())?;
-    stage.until_followed()?;
-    stage.fail_over(second)?;
-    stage.change_two_keys()?;
-    lost.into_iter().for_each(|machine| stage.kill(machine));
-    stage.world.rescue(survivor, &[])?;
-    stage.until_served_by(second)?;
-    stage.has_changed_keys()?;
     stage.close()
 }
 

@@ -1,12 +1,11 @@
-//! Upgrades: a cluster of the oldest release, its processes replaced, and the raise of its version.
+//! Upgrades: a cluster of the latest release, its processes replaced, and the raise of its version.
 
 use ramkeep_wire::coordinator::Roles;
-use ramkeep_wire::{ProtocolVersion, ServerId, Version};
+use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::Played;
 use super::group::works_for;
-use super::stage::{ScenarioStage, add_scripted_client, ensure};
-use crate::history::{Invocation, Observed};
+use super::stage::{ScenarioStage, ensure};
 use crate::trace::Lines;
 
 const OLD: ProtocolVersion = ProtocolVersion::OLDEST;
@@ -181,28 +180,5 @@ pub(super) fn safety_41_old_clients_are_sent_nothing_new(lines: Lines) -> Played
     stage.finish(NEW)?;
     stage.change_tables()?;
     works_for(&mut stage, 500)?;
-    stage.close()
-}
-
-/// A new client asks an old cluster for a new operation, and asks again after the raise.
-pub(super) fn safety_41_a_new_operation_waits_for_the_raise(lines: Lines) -> Played {
-    let mut stage = ScenarioStage::of_release(OLD, 1, lines)?;
-    stage.world.releases.usual = NEW;
-    stage.clients.push(add_scripted_client(&mut stage.world, 2));
-    stage.pass(300);
-    let restore = |stage: &mut ScenarioStage, expected: Observed| {
-        let value = b"restored".to_vec();
-        let version = Version(7);
-        stage.begin(2, "k", Invocation::Restore { value, version });
-        stage.pass(100);
-        stage.is_sound()?;
-        let outcome = &stage.last("k").outcome;
-        ensure(*outcome == expected, &format!("it was answered {outcome:?}"))
-    };
-    restore(&mut stage, Observed::Failed)?;
-    stage.replace_all(NEW)?;
-    restore(&mut stage, Observed::Failed)?;
-    stage.finish(NEW)?;
-    restore(&mut stage, Observed::Written { version: Version(7) })?;
     stage.close()
 }

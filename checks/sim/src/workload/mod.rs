@@ -13,8 +13,8 @@ pub mod waits;
 
 use std::time::Duration;
 
+use ramkeep_wire::Version;
 use ramkeep_wire::data::RejectRules;
-use ramkeep_wire::{ProtocolVersion, Version};
 
 use crate::history::{Invocation, TableKey};
 use crate::rng::Rng;
@@ -67,8 +67,8 @@ pub struct Mix {
     pub held_per_mille: u64,
     /// Calls in a thousand on objects that expire. They do not count as steps.
     pub expiring_per_mille: u64,
-    /// The client uses only the operations that clients of this version have.
-    pub operations: ProtocolVersion,
+    /// Whether the client also sends variants of the basic operations, such as a restore.
+    pub has_variants: bool,
 }
 
 impl Mix {
@@ -83,7 +83,7 @@ impl Mix {
         cancels_per_mille: 0,
         held_per_mille: 0,
         expiring_per_mille: 0,
-        operations: ProtocolVersion::V12,
+        has_variants: false,
     };
 }
 
@@ -102,7 +102,7 @@ pub struct Workload {
     rng: Rng,
     /// A separate stream, so that workloads without expiry keep their draws.
     expiring: Rng,
-    /// A separate stream for the operations of version 13.
+    /// A separate stream for the variants of operations.
     newer: Rng,
     client: u32,
     mix: Mix,
@@ -150,10 +150,10 @@ impl Workload {
         self.extra.is_empty() && self.generated >= self.mix.steps
     }
 
-    /// Whether the next operation is sent in a form of version 13, such as an increment with a time
+    /// Whether the next operation is sent as a variant, such as an increment with a time
     /// to live.
     fn draws_newer(&mut self) -> bool {
-        self.mix.operations >= ProtocolVersion::V13 && self.newer.percent(30)
+        self.mix.has_variants && self.newer.percent(30)
     }
 
     /// The next call. Scripted steps are never cancelled.

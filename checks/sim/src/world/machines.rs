@@ -274,7 +274,7 @@ impl World {
                 };
                 let address = place.address.clone();
                 let mut node = ServerNode::new(address, config, frames, now, place.release, paces)
-                    .with_mirror(std::mem::take(&mut place.mirror), place.release);
+                    .with_mirror(std::mem::take(&mut place.mirror));
                 if let Some(disk) = place.frame_disk {
                     node.use_disk(disk);
                 }

@@ -1,6 +1,6 @@
 //! Mixed versions: each machine has the binary of a release, and a process runs that of its start.
 //!
-//! An earlier release is played by today's cores with a lower newest version. So the world itself
+//! The latest release is played by today's cores with a lower newest version. So the world itself
 //! checks what the real binary would choke on.
 //!
 //! # Invariants, each a finding when it does not hold
@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{Request, Response};
-use ramkeep_wire::data::Items;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::{ProtocolVersion, postcards};
 
@@ -18,16 +17,11 @@ use super::World;
 use crate::network::{NetEvent, ProcessId};
 use crate::rng::Rng;
 
-/// Tests search the seeds below this for planted faults, so those always upgrade from version 12.
-const FIRST_SEED_OF_LATER_RELEASES: u64 = 1_000;
-
 /// The releases in a world.
 #[derive(Debug)]
 pub struct Releases {
     /// What machines get that are added.
     pub usual: ProtocolVersion,
-    /// The release that a seed upgrades from.
-    pub(crate) old: ProtocolVersion,
     /// The release of each server process, by the nonce of its enlistment.
     pub(super) of_servers: BTreeMap<[u8; 16], ProtocolVersion>,
     /// The last slot whose servers were checked.
@@ -36,36 +30,20 @@ pub struct Releases {
 
 impl Default for Releases {
     fn default() -> Self {
-        Self {
-            usual: ProtocolVersion::NEWEST,
-            old: ProtocolVersion::OLDEST,
-            of_servers: BTreeMap::new(),
-            checked: 0,
-        }
+        Self { usual: ProtocolVersion::NEWEST, of_servers: BTreeMap::new(), checked: 0 }
     }
 }
 
 impl Releases {
-    /// Lets the next machines get the release that this seed upgrades from.
-    pub(crate) fn begin_old(&mut self, seed: u64) {
-        if seed >= FIRST_SEED_OF_LATER_RELEASES {
-            self.old = match seed % 10 {
-                0 => ProtocolVersion::V12,
-                1 => ProtocolVersion::V13,
-                2 | 7 => ProtocolVersion::V14,
-                3 | 8 => ProtocolVersion::V15,
-                4 => ProtocolVersion::V16,
-                5 => ProtocolVersion::V17,
-                _ => ProtocolVersion::V18,
-            };
-        }
-        self.usual = self.old;
+    /// Lets the next machines get the latest release, from which a seed upgrades.
+    pub(crate) fn begin_old(&mut self) {
+        self.usual = ProtocolVersion::OLDEST;
     }
 
     /// Lets the next machine get the old release with a chance of `percent`, else the newest.
     pub(crate) fn draw(&mut self, rng: &mut Rng, percent: u64) {
         self.usual = match rng.percent(percent) {
-            true => self.old,
+            true => ProtocolVersion::OLDEST,
             false => ProtocolVersion::NEWEST,
         };
     }
@@ -85,11 +63,10 @@ impl World {
         Some(self.running(machine)?.release)
     }
 
-    /// An operator asks the leader to finish the upgrade. `None`: no leader could read that.
+    /// An operator asks the leader to finish the upgrade. `None`: nobody leads.
     pub fn ask_to_finish(&mut self) -> Option<()> {
         let request = Request::RaiseVersion(ProtocolVersion::NEWEST);
         let leader = self.leader().filter(|leader| !self.is_paused(*leader))?;
-        (self.running_release(leader)? >= request.since()).then_some(())?;
         self.log(format_args!("-- an operator asks to finish the upgrade"));
         self.with_coordinator(leader, |node, context| node.ask(context, &request))
     }
@@ -133,7 +110,7 @@ impl World {
     }
 }
 
-/// The first version that can read an envelope. `None`: none can.
+/// The first version that can read an envelope, if the versions differ in its kind.
 fn since(envelope: &Envelope<'_>) -> Option<ProtocolVersion> {
     let payload = envelope.payload;
     match envelope.header.kind {
@@ -141,11 +118,6 @@ fn since(envelope: &Envelope<'_>) -> Option<ProtocolVersion> {
         Kind::CoordinatorResponse => {
             Some(postcards::decode::<Response>(payload).ok()?.answer.since())
         }
-        Kind::DataRequest => {
-            let mut items = Items::read(payload).ok()?;
-            let items = std::iter::from_fn(|| items.next_item().ok()?);
-            items.map(|item| item.since()).max()
-        }
-        kind => Some(kind.since()),
+        _ => None,
     }
 }

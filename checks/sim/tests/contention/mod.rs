@@ -10,8 +10,8 @@ use std::time::Duration;
 use ramkeep_client::internal::{Attempt, EncodedOperation, Ending};
 use ramkeep_client::session::{CallId, NotStarted, OpId};
 use ramkeep_client::{Error, NewObject, NewValue};
+use ramkeep_wire::Micros;
 use ramkeep_wire::access::Access;
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use self::rig::{Rig, TABLE};
 
@@ -196,7 +196,7 @@ fn run(rig: &mut Rig, body: Body, beside: usize) -> Result<u32, Error> {
 #[test]
 fn with_short_deadlines_the_rate_of_hot_keys_holds_and_only_the_excess_fails() {
     let [long, short] = [LONG, Duration::from_millis(100)].map(|deadline| {
-        let mut rig = Rig::new(ProtocolVersion::V13);
+        let mut rig = Rig::new();
         let mut crowd = Crowd::new(&mut rig, 80, deadline);
         (0..1_000).for_each(|_| crowd.step(&mut rig));
         crowd
@@ -212,7 +212,7 @@ fn with_short_deadlines_the_rate_of_hot_keys_holds_and_only_the_excess_fails() {
 #[test]
 fn a_crowd_of_thousands_keeps_the_rate_of_hot_keys_and_does_not_poll() {
     let [few, many] = [30, 3_000].map(|tasks| {
-        let mut rig = Rig::new(ProtocolVersion::V14);
+        let mut rig = Rig::new();
         let mut crowd = Crowd::new(&mut rig, tasks, LONG);
         (0..100).for_each(|_| crowd.step(&mut rig));
         let before = rig.session.counters().retries;
@@ -229,29 +229,23 @@ fn a_crowd_of_thousands_keeps_the_rate_of_hot_keys_and_does_not_poll() {
 #[test]
 fn a_closure_of_seconds_commits_in_its_second_run_beside_younger_ones() {
     for takes in [550, 3_000].map(Duration::from_millis) {
-        let mut rig = Rig::new(ProtocolVersion::V13);
+        let mut rig = Rig::new();
         assert_eq!(run(&mut rig, Body { takes, ..TRANSFER }, 2), Ok(2));
     }
 }
 
 #[test]
-fn above_a_quota_a_transaction_that_reads_nothing_commits_if_it_shrinks_and_the_cluster_knows_how()
-{
+fn above_a_quota_a_transaction_that_reads_nothing_commits_if_it_shrinks() {
     let blind = |changes| Body { reads: &[], takes: Duration::ZERO, changes };
-    let refused = Err(Error::QuotaExceeded);
-    for (version, renamed) in
-        [(ProtocolVersion::V13, refused.clone()), (ProtocolVersion::V14, Ok(1))]
-    {
-        let mut rig = Rig::new(version);
-        assert_eq!(run(&mut rig, blind(&[("old", Some("value"))]), 0), Ok(1));
-        let mut access = Access::default();
-        access.set_quota(TABLE, Some(1)).unwrap();
-        rig.store.set_access(access);
-        assert_eq!(run(&mut rig, blind(&[("old", None), ("new", Some("longer"))]), 0), refused);
-        assert_eq!(run(&mut rig, blind(&[("old", None), ("new", Some("less"))]), 0), renamed);
-        (0..5).for_each(|_| rig.step());
-        let bytes = if renamed.is_ok() { "newless" } else { "oldvalue" }.len();
-        assert_eq!(rig.store.table_bytes(TABLE), bytes as u64);
-        assert_eq!(rig.store.next_record(), None, "no lock is left");
-    }
+    let mut rig = Rig::new();
+    assert_eq!(run(&mut rig, blind(&[("old", Some("value"))]), 0), Ok(1));
+    let mut access = Access::default();
+    access.set_quota(TABLE, Some(1)).unwrap();
+    rig.store.set_access(access);
+    let grown = run(&mut rig, blind(&[("old", None), ("new", Some("longer"))]), 0);
+    assert_eq!(grown, Err(Error::QuotaExceeded));
+    assert_eq!(run(&mut rig, blind(&[("old", None), ("new", Some("less"))]), 0), Ok(1));
+    (0..5).for_each(|_| rig.step());
+    assert_eq!(rig.store.table_bytes(TABLE), "newless".len() as u64);
+    assert_eq!(rig.store.next_record(), None, "no lock is left");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_client::Error;
-use ramkeep_wire::{ProtocolVersion, Version};
+use ramkeep_wire::Version;
 
 use super::rig::{Rig, TABLE};
 use super::{Body, LONG, TRANSFER, Task, run};
@@ -28,7 +28,7 @@ fn commit(rig: &mut Rig, required: Version) -> Result<(), Error> {
 
 #[test]
 fn a_commit_fails_once_the_lock_that_it_requires_has_another_holder() {
-    let mut rig = Rig::new(ProtocolVersion::V14);
+    let mut rig = Rig::new();
     let first = take_lock(&mut rig);
     assert_eq!(commit(&mut rig, first), Ok(()));
     let second = take_lock(&mut rig);

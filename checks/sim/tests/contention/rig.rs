@@ -29,7 +29,6 @@ pub(crate) struct Rig {
     connection: DataSession,
     /// The number of that connection in the client.
     number: u64,
-    version: ProtocolVersion,
 }
 
 fn map() -> TabletMap {
@@ -66,17 +65,17 @@ fn envelopes(mut bytes: &[u8]) -> impl Iterator<Item = Envelope<'_>> {
 }
 
 impl Rig {
-    /// A cluster of this version without backups, whose client has its map.
-    pub(crate) fn new(version: ProtocolVersion) -> Self {
-        Self::with_key(version, None)
+    /// A cluster without backups, whose client has its map.
+    pub(crate) fn new() -> Self {
+        Self::with_key(None)
     }
 
     /// The same with backups, which are a round trip away from the master.
-    pub(crate) fn replicated(version: ProtocolVersion) -> Self {
-        Self::with_key(version, Some(CertificateKey([5; 32])))
+    pub(crate) fn replicated() -> Self {
+        Self::with_key(Some(CertificateKey([5; 32])))
     }
 
-    fn with_key(version: ProtocolVersion, key: Option<CertificateKey>) -> Self {
+    fn with_key(key: Option<CertificateKey>) -> Self {
         let config = StoreConfig {
             cluster: CLUSTER,
             secrets: Secrets::default(),
@@ -92,7 +91,6 @@ impl Rig {
             now: Micros(1_000_000),
             connection: DataSession::new(None),
             number: 0,
-            version,
         };
         rig.store.take_tablets(&[WHOLE]).unwrap();
         (0..3).for_each(|_| rig.step());
@@ -174,7 +172,7 @@ impl Rig {
                 lease_us: 600_000_000,
             },
         };
-        respond(0, Answer::ClusterVersion(self.version), out);
+        respond(0, Answer::ClusterVersion(ProtocolVersion::NEWEST), out);
         respond(request.header.correlation, answer, out);
     }
 }

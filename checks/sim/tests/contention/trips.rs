@@ -3,8 +3,6 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use ramkeep_wire::ProtocolVersion;
-
 use super::rig::Rig;
 use super::{Body, LONG, TRANSFER, Task, run};
 
@@ -18,8 +16,8 @@ const THREE_WRITES: Body = Body {
 const REPEATS: usize = 10;
 
 /// A cluster in which the client has its lease, and has just overwritten the keys.
-fn warm(version: ProtocolVersion) -> Rig {
-    let mut rig = Rig::replicated(version);
+fn warm() -> Rig {
+    let mut rig = Rig::replicated();
     for _ in 0..2 {
         assert_eq!(run(&mut rig, THREE_WRITES, 0), Ok(1));
     }
@@ -50,25 +48,21 @@ fn round_trips(rig: &mut Rig, body: Body, tasks: usize) -> Vec<u32> {
 
 #[test]
 fn a_transaction_does_not_wait_for_the_decision_of_the_one_before_it() {
-    for version in [ProtocolVersion::V13, ProtocolVersion::V14] {
-        for (body, trips) in [(UPDATE, 3), (TRANSFER, 3), (THREE_WRITES, 2)] {
-            assert_eq!(round_trips(&mut warm(version), body, 1), [trips; REPEATS], "{version:?}");
-        }
+    for (body, trips) in [(UPDATE, 3), (TRANSFER, 3), (THREE_WRITES, 2)] {
+        assert_eq!(round_trips(&mut warm(), body, 1), [trips; REPEATS]);
     }
 }
 
 #[test]
-fn a_transaction_of_one_key_takes_a_lock_only_below_version_14() {
-    for (version, locks) in [(ProtocolVersion::V13, true), (ProtocolVersion::V14, false)] {
-        let mut rig = Rig::replicated(version);
-        assert_eq!(run(&mut rig, UPDATE, 0), Ok(1));
-        assert_eq!(rig.store.next_record().is_some(), locks);
-        assert_eq!(rig.session.next_send(rig.now).is_some(), locks, "the decision");
-    }
+fn a_transaction_of_one_key_takes_no_lock() {
+    let mut rig = Rig::replicated();
+    assert_eq!(run(&mut rig, UPDATE, 0), Ok(1));
+    assert!(rig.store.next_record().is_none());
+    assert!(rig.session.next_send(rig.now).is_none(), "no decision follows");
 }
 
 #[test]
 fn two_tasks_on_one_key_take_turns_of_five_round_trips() {
-    let all = round_trips(&mut warm(ProtocolVersion::V14), UPDATE, 2);
+    let all = round_trips(&mut warm(), UPDATE, 2);
     assert_eq!(all.iter().max(), Some(&5), "{all:?}");
 }

@@ -23,7 +23,7 @@ use ramkeep_wire::checkup::{
 use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::order::OrderCommand;
-use ramkeep_wire::{ListVersion, Micros, PeerId, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, PeerId, ServerId};
 
 use self::clocks::Clocks;
 pub(super) use self::clocks::UnknownTime;
@@ -82,7 +82,7 @@ pub(super) struct Checkups {
     next_retest: Micros,
     /// The first list that has all live servers, while one of them is on probation.
     awaited_list: ListVersion,
-    /// `None` below cluster version 16.
+    /// `None` until this leader has followed the server list.
     next_round: Option<Micros>,
     next_full_round: Micros,
     /// When something has last begun to wait for answers.
@@ -95,9 +95,6 @@ pub(super) struct Checkups {
 impl Checkups {
     /// Follows the server list.
     pub(super) fn follow(&mut self, now: Micros, state: &State) {
-        if state.cluster_version() < ProtocolVersion::V16 {
-            return;
-        }
         self.servers.retain(|server, _| state.live_server(*server).is_ok());
         for (server, _) in state.servers().live() {
             if let Entry::Vacant(entry) = self.servers.entry(server) {
@@ -155,7 +152,8 @@ impl Checkups {
     /// Makes the followers test their paths at once, because a link of this leader fails.
     pub(super) fn retest_members(&mut self, now: Micros) {
         self.members.retest();
-        self.hurry(now);
+        // The round that was due at this time has run already.
+        self.hurry(now + MIN_CHECKUP_INTERVAL);
     }
 
     fn doubt_paths(&mut self, now: Micros) {
@@ -198,8 +196,7 @@ impl Checkups {
             self.next_retest = now + CHECKUP_INTERVAL;
             self.retest(now);
         }
-        let awaits_member = state.cluster_version() >= ProtocolVersion::V17
-            && self.members.advance(now, node, is_full);
+        let awaits_member = self.members.advance(now, node, is_full);
         if self.unproven(node).is_none() {
             self.rechecked_since = self.recheck_since.take().or(self.rechecked_since);
         }

@@ -12,6 +12,7 @@ use crate::core::audit::describe_loss;
 use crate::core::effects::Origin;
 use crate::core::leases::LeaseTimers;
 use crate::core::moves::placement;
+use crate::core::opening::{check_settled, is_unopened};
 use crate::core::publishing::Publication;
 use crate::core::waiting::WaitCondition;
 use crate::core::{CoreOutput, DiskJob};
@@ -87,7 +88,7 @@ impl Coordinator {
             Entry::Commands(commands) => {
                 let newest = self.config.newest;
                 for (command, origin) in self.consensus.decode(slot.0, &commands, tokens, newest)? {
-                    planted::hook!(APPLY_BY_BUILD if newest > ProtocolVersion::V12 => self.state.diverge_placement(&command));
+                    planted::hook!(APPLY_BY_BUILD if newest > ProtocolVersion::OLDEST => self.state.diverge_placement(&command));
                     let outcome = self.state.apply(&command);
                     // Bind before the outcome is handled, so that its answer waits for this slot.
                     if command.is_binding() {
@@ -118,21 +119,22 @@ impl Coordinator {
 
     /// The state in the format of the cluster version.
     fn image(&self) -> Vec<u8> {
-        planted::hook!(SNAPSHOT_BEFORE_RAISE if self.config.newest > ProtocolVersion::V12 => return ramkeep_wire::postcards::encode(&(self.state.cluster_version(), &self.state)));
+        planted::hook!(SNAPSHOT_BEFORE_RAISE if self.config.newest > ProtocolVersion::OLDEST => return ramkeep_wire::postcards::encode(&(self.config.newest, &self.state)));
         self.state.to_bytes()
     }
 
     /// After this peer's own `Lead`, starts answering requests and restarts all timers. If there is
-    /// no cluster, it makes one first. Until its `Lead` is applied a leader cannot know that, and
+    /// no cluster, it makes one first, and it opens one whose version is too low. Until its `Lead` is applied a leader cannot know that, and
     /// the old members of an existing cluster could not read a new build's bootstrap (SAFETY 39).
     fn led(&mut self, command: &Command) {
         let ballot = self.state.ballot();
         let begins = match command {
             Command::Lead { ballot: led } => *led == ballot,
-            Command::Bootstrap { .. }
-            | Command::BootstrapAt { .. }
-            | Command::BootstrapWithMinimum { .. } => {
+            Command::BootstrapAt { .. } | Command::BootstrapWithMinimum { .. } => {
                 self.leader.ballot.is_none() && self.state.constants().is_some()
+            }
+            Command::RaiseVersion { .. } => {
+                self.leader.ballot.is_none() && !is_unopened(&self.state)
             }
             _ => false,
         };
@@ -147,6 +149,12 @@ impl Coordinator {
                 &mut self.entropy,
             );
             return self.propose(&bootstrap, Origin::Own);
+        }
+        if let Err(why) = check_settled(&self.state) {
+            return self.end_unopened(why);
+        }
+        if is_unopened(&self.state) {
+            return self.begin_opening();
         }
         self.reset_leader_state();
         self.leader.ballot = Some(ballot);

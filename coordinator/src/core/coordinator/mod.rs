@@ -2,6 +2,7 @@
 //! out their effects. Each feature is a sibling of this module, and keeps its fields private.
 
 mod decided;
+mod opening;
 mod orders;
 mod publish;
 mod reconcile;
@@ -10,7 +11,7 @@ mod requests;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use paxos::{Setup, Slot, Stored};
+use paxos::{Record, Setup, Slot, Stored};
 use ramkeep_wire::checkup::{MemberCheckup, MemberMachine, MemberVitals};
 use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
@@ -29,7 +30,8 @@ use super::growth::GrowthOrders;
 use super::heartbeats::PendingReports;
 use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
-use super::moves::{Handbacks, MoveSearch, MoveWork, Planner, TableSizes};
+use super::moves::{Handbacks, MoveWork, Planner, TableSizes};
+use super::opening::{OldPeers, Opening, check_settled};
 use super::publishing::Publisher;
 use super::recovery::{Partitioning, Recoveries, SizeRecorder};
 use super::replacements::Replacements;
@@ -50,6 +52,8 @@ use crate::state::{DivergedServers, State};
 struct LeaderState {
     /// This leader's ballot, once it is decided and applied.
     ballot: Option<Ballot>,
+    /// Set from the election until the raise is proposed, if the cluster version is too low to lead.
+    opening: Option<Opening>,
     /// Servers that report a higher ballot.
     overtaken: BTreeSet<ServerId>,
     /// More than half of the servers report a higher ballot: another group leads.
@@ -65,12 +69,11 @@ struct LeaderState {
     leases: LeaseTimers,
     tasks: OrderTasks,
     publisher: Publisher,
-    /// Those that this leader has met. They count until the state has them, which needs version 16.
+    /// Those that this leader has met. They count until the state has them.
     diverged: DivergedServers,
     lists: ListHistory,
     moves: MoveWork,
     handbacks: Handbacks,
-    move_search: MoveSearch,
     planner: Planner,
     size_recorder: SizeRecorder,
     sizes: TableSizes,
@@ -106,7 +109,7 @@ pub struct Coordinator {
     image_after: usize,
     /// The number of journal syncs.
     syncs: u64,
-    /// A decision was unreadable, so no more are applied.
+    /// A decision was unreadable, or the cluster cannot be opened. No more decisions are applied.
     stopped: bool,
     machine: MemberMachine,
     step_down: StepDown,
@@ -115,6 +118,7 @@ pub struct Coordinator {
     replacements: Replacements,
     claims: DirectoryClaims,
     peer_versions: PeerVersions,
+    old_peers: OldPeers,
     audit: Audit,
     /// An input may have made work due before the next timer.
     dirty: bool,
@@ -138,6 +142,7 @@ impl Coordinator {
             seed: entropy.draw(),
         };
         planted::hook!(FOUND_UNASKED => let setup = Setup { founds: true, ..setup });
+        let last_accepted = stored.records.iter().filter_map(accepted_slot).max();
         let mut core = Self {
             consensus: Consensus::new(now, setup, stored)?,
             entropy,
@@ -166,6 +171,7 @@ impl Coordinator {
             replacements: Replacements::default(),
             claims: DirectoryClaims::default(),
             peer_versions: PeerVersions::default(),
+            old_peers: OldPeers::default(),
             audit: Audit::default(),
             dirty: false,
         };
@@ -178,6 +184,10 @@ impl Coordinator {
                     why: why.clone(),
                 });
             }
+        }
+        // Slots that are not known to be decided may settle a rescue. The leader checks the state after them.
+        if last_accepted <= Some(core.applied) {
+            check_settled(&core.state)?;
         }
         Ok(core)
     }
@@ -319,6 +329,11 @@ impl Coordinator {
                 || node.members().iter().any(|status| status.member.id.0 == id.0)
                 || node.learners().iter().any(|learner| learner.id.0 == id.0)
         });
+        if version < self.config.newest
+            && let Err(why) = self.old_peers.record(now, peer, &self.state)
+        {
+            self.end_unopened(why);
+        }
     }
 
     /// Invalidates a peer's version after a connection closed. It may return as another build.
@@ -356,7 +371,8 @@ impl Coordinator {
     pub fn next_timeout(&self) -> Option<Micros> {
         let group = self.consensus.node().next_timeout();
         let look = self.leader.next_check.filter(|_| self.leads());
-        group.map(|due| Micros(due.0)).into_iter().chain(look).min()
+        let opening = self.leader.opening.as_ref().map(Opening::due);
+        group.map(|due| Micros(due.0)).into_iter().chain(look).chain(opening).min()
     }
 
     /// Advances the time. Time in which this process was paused or had no CPU does not count as
@@ -406,5 +422,12 @@ impl Coordinator {
         if let Err(why) = self.waiting.add(self.now, token, wanted) {
             self.refuse(token, why);
         }
+    }
+}
+
+fn accepted_slot(record: &Record) -> Option<Slot> {
+    match record {
+        Record::Accepted { slot, .. } => Some(*slot),
+        _ => None,
     }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::checkup::{Checkup, Vitals};
 use ramkeep_wire::order::{OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
-use ramkeep_wire::placement::MasterLoad;
 use ramkeep_wire::{Ballot, ListVersion, LogPosition, Micros, ServerId, TableId};
 
 use super::{Coordinator, LeaderState};
@@ -26,6 +25,7 @@ impl Coordinator {
         reply: OrderReply,
     ) {
         self.advance_clock(now);
+        self.refuse_if_opening(server);
         if self.leader.detector.heard(self.now, &self.state, server) {
             self.leader.cuts.record(server, LinkWatch::answered);
             if *command == OrderCommand::Probe {
@@ -70,6 +70,9 @@ impl Coordinator {
     /// was lost or not answered in time.
     pub fn handle_probe_failed(&mut self, now: Micros, server: ServerId, refused: bool) {
         self.advance_clock(now);
+        if let Some(opening) = &mut self.leader.opening {
+            opening.record_absence(server);
+        }
         if let Some(watch) = self.leader.detector.watch(server) {
             self.leader.cuts.record(server, LinkWatch::lost_order);
             self.leader.checkups.lost_order(server);
@@ -81,7 +84,7 @@ impl Coordinator {
                     self.admit(claimant);
                 }
             }
-            self.dirty |= self.leader.cuts.start_checks(self.now, &self.state);
+            self.dirty |= self.leader.cuts.start_checks(self.now);
         }
         self.reconcile();
     }
@@ -228,9 +231,6 @@ impl Coordinator {
             (OrderCommand::Move(order), reply) => {
                 self.dirty |= self.leader.moves.answered(now, server, order, reply, &mut effects);
             }
-            (OrderCommand::Recall(id), OrderReply::Recalled(recalled)) => {
-                self.dirty |= self.leader.moves.recalled(server, *id, recalled);
-            }
             (
                 OrderCommand::Offer { .. } | OrderCommand::OfferHot { .. },
                 OrderReply::Offered(ranges),
@@ -258,18 +258,11 @@ impl Coordinator {
                     self.leader.sizes.record(now, &self.state, server, asked, &tables, taken);
                 self.dirty |= self.leader.planner.weighed(now, growth);
             }
-            (OrderCommand::Count, OrderReply::Counted(served)) => {
-                let load = MasterLoad { operations: served, ..MasterLoad::default() };
-                self.leader.planner.traffic.counted(now, server, load);
-            }
             (OrderCommand::ReportLoad, OrderReply::Load(load)) => {
                 self.leader.planner.traffic.counted(now, server, load);
             }
             (OrderCommand::Merge(_), OrderReply::Merged { tablets, at }) => {
                 merged(&self.state, server, tablets, at, &mut effects);
-            }
-            (OrderCommand::NextMove(after), OrderReply::NextMove(found)) => {
-                self.dirty |= self.leader.move_search.answered(&self.state, server, *after, found);
             }
             (_, OrderReply::NotReady) => {}
             (command, reply) => {

@@ -10,7 +10,7 @@ impl Coordinator {
     /// Makes later messages wait for the last binding decision.
     pub(super) fn bind(&mut self) {
         if self.leads() {
-            self.leader.publisher.bind(self.now, &self.state, self.last_binding);
+            self.leader.publisher.bind(self.now, self.last_binding);
         }
     }
 

@@ -19,6 +19,8 @@ impl Coordinator {
         self.drain_actions();
         if self.leads() {
             self.act();
+        } else {
+            self.advance_opening();
         }
         // The commands that were just proposed may be decided already.
         self.drain_actions();
@@ -102,10 +104,9 @@ impl Coordinator {
             self.leader.checkups.due(),
             self.leader.moves.due(),
             self.leader.handbacks.due(&self.view()),
-            self.leader.move_search.due(),
-            self.leader.planner.due(&self.view()),
+            Some(self.leader.planner.due()),
             self.leader.leases.due(),
-            self.recoveries.due(&self.state),
+            self.recoveries.due(),
             self.waiting.due(),
             self.claims.due(),
         ];
@@ -186,7 +187,7 @@ impl Coordinator {
     fn fence(&mut self) {
         // The view borrows all of `self`, so a feature is moved out while it changes.
         let mut fences = std::mem::take(&mut self.leader.fences);
-        let due = fences.take_due(&self.view(), &self.recoveries);
+        let due = fences.take_due(&self.view());
         self.leader.fences = fences;
         for server in due {
             self.propose(&Command::Fenced { server }, Origin::Fence(server));
@@ -204,7 +205,6 @@ impl Coordinator {
         let mut moves = std::mem::take(&mut self.leader.moves);
         let mut planner = std::mem::take(&mut self.leader.planner);
         let mut handbacks = std::mem::take(&mut self.leader.handbacks);
-        let mut search = std::mem::take(&mut self.leader.move_search);
         let view = self.view();
         let mut effects = Vec::new();
         // The planner must hear of closed moves first, or it would plan with sizes from before them.
@@ -212,12 +212,10 @@ impl Coordinator {
             planner.move_closed(&view, closed);
         }
         handbacks.advance(&view, &mut effects);
-        if planner.due(&view).is_some_and(|due| due <= self.now) {
+        if planner.due() <= self.now {
             self.leader.sizes.refresh(&self.state);
             planner.check(&self.view(), &mut effects);
         }
-        search.advance(&self.view(), &mut effects);
-        self.leader.move_search = search;
         self.leader.handbacks = handbacks;
         self.leader.moves = moves;
         self.leader.planner = planner;
@@ -227,7 +225,7 @@ impl Coordinator {
     fn send_orders(&mut self) {
         for (server, task) in self.leader.tasks.take_due(self.now) {
             let changes = match (task, self.leader.detector.known_to(server)) {
-                (OrderTask::Update, Some(known)) => self.list_changes(known),
+                (OrderTask::Update, Some(known)) => Some(self.list_changes(known)),
                 _ => None,
             };
             let order = changes

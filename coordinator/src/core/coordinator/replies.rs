@@ -120,20 +120,16 @@ impl Coordinator {
         self.respond(token, response, None);
     }
 
-    /// The changes to the server list since `known`. `None` in a cluster of version 12.
-    pub(super) fn list_changes(&mut self, known: ListVersion) -> Option<ListChanges> {
-        let mut changes = self.leader.lists.changes(&self.state, known)?;
-        if self.state.cluster_version() < ProtocolVersion::V16 {
-            changes.draining.extend(self.leader.cuts.on_probation());
-        } else {
-            // Masters would take a joining server that an operator drains for one on probation.
-            let is_up = |id| self.state.live_server(id).is_ok_and(|it| it.state == ServerState::Up);
-            changes.draining.retain(|id| is_up(*id));
-            changes.draining.extend(self.state.probation());
-        }
+    /// The changes to the server list since `known`.
+    pub(super) fn list_changes(&mut self, known: ListVersion) -> ListChanges {
+        let mut changes = self.leader.lists.changes(&self.state, known);
+        // Masters would take a joining server that an operator drains for one on probation.
+        let is_up = |id| self.state.live_server(id).is_ok_and(|it| it.state == ServerState::Up);
+        changes.draining.retain(|id| is_up(*id));
+        changes.draining.extend(self.state.probation());
         changes.draining.sort_unstable();
         changes.draining.dedup();
-        Some(changes)
+        changes
     }
 
     pub(super) fn answer_enlisted(&mut self, token: u64, server: ServerId) {
@@ -147,19 +143,9 @@ impl Coordinator {
         let settings = constants.settings.clone();
         // Only masters hash keys and verify leases.
         let secrets = if found.roles.master { constants.secrets } else { Secrets::default() };
-        let answer = match self.list_changes(ListVersion(0)) {
-            Some(changes) => {
-                Answer::EnlistedWithDomains { server, cluster, key, secrets, settings, changes }
-            }
-            None => Answer::Enlisted {
-                server,
-                cluster,
-                key,
-                secrets,
-                settings,
-                list: self.state.server_list(),
-            },
-        };
+        let changes = self.list_changes(ListVersion(0));
+        let answer =
+            Answer::EnlistedWithDomains { server, cluster, key, secrets, settings, changes };
         self.publish(Publication::Enlisted { token, server, answer: Box::new(answer) });
     }
 
@@ -315,6 +301,16 @@ impl Coordinator {
         match self.view().diverged.objection() {
             Some(_) => Vec::new(),
             None => self.recoveries.power_losses(),
+        }
+    }
+
+    pub(super) fn answer_power_losses(&mut self, token: u64, caller: ProtocolVersion) {
+        let losses = self.power_losses();
+        let opened =
+            losses.iter().find_map(|it| self.state.version_of_unsynced_log(it.accept.master));
+        match opened.filter(|_| caller >= ProtocolVersion::V19) {
+            Some(opened) => self.reply(token, Answer::PowerLossesMayTear { losses, opened }),
+            None => self.reply(token, Answer::PowerLosses(losses)),
         }
     }
 

@@ -85,7 +85,7 @@ impl Coordinator {
             Request::Servers { known } => self.servers(token, user, known),
             Request::Status => self.answer_status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
-            Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
+            Request::PowerLosses => self.answer_power_losses(token, version),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::Copies => self.answer_copies(token),
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
@@ -178,12 +178,9 @@ impl Coordinator {
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
             Request::SetMinReplicas(backups) => Command::SetMinReplicas(backups),
-            Request::SetTogether { name, is_together } => placement::on_request(
-                &self.state,
-                name,
-                is_together,
-                Principal { user, once: None },
-            ),
+            Request::SetTogether { name, is_together } => {
+                placement::on_request(name, is_together, Principal { user, once: None })
+            }
             Request::SetBalancing(true) => Command::SetBalancing(Balancing::On),
             Request::SetBalancing(false) => Command::SetBalancing(Balancing::Off),
             Request::BalanceOnce if self.view().needs_default_balancing() => {
@@ -284,7 +281,7 @@ impl Coordinator {
             let is_first = self.leader.detector.heartbeat(server).is_none();
             self.dirty |= self.leader.checkups.record_heartbeat(now, &report, is_first);
             if self.leader.checkups.disks.has_fault(server) {
-                self.dirty |= self.leader.cuts.start_checks(now, &self.state);
+                self.dirty |= self.leader.cuts.start_checks(now);
             }
             self.leader.detector.record_heartbeat(report, account, version);
         }
@@ -294,12 +291,10 @@ impl Coordinator {
         let ended = ended.unwrap_or_default();
         // An unpublished list follows with an order.
         let is_behind = known < self.state.list_version() && self.leader.publisher.is_current();
-        let answer = match is_behind.then(|| self.list_changes(known)).flatten() {
-            Some(changes) => Answer::HeardWithChanges { changes, lease_us, ended, over },
-            None => {
-                let list = is_behind.then(|| self.state.server_list());
-                Answer::Heard { list, lease_us, ended, over }
-            }
+        let answer = if is_behind {
+            Answer::HeardWithChanges { changes: self.list_changes(known), lease_us, ended, over }
+        } else {
+            Answer::Heard { list: None, lease_us, ended, over }
         };
         self.reply(token, answer);
     }
@@ -336,7 +331,7 @@ impl Coordinator {
         if self.leader.detector.heard(self.now, &self.state, by) {
             let others = peers.iter().copied().filter(|peer| *peer != by);
             self.leader.cuts.record(by, |links| links.report(self.now, others, needed));
-            self.dirty |= self.leader.cuts.start_checks(self.now, &self.state);
+            self.dirty |= self.leader.cuts.start_checks(self.now);
         }
         self.reply(token, Answer::Noted);
     }
@@ -387,7 +382,7 @@ impl Coordinator {
         let version = caller.min(self.state.cluster_version());
         if version >= ProtocolVersion::V19 && !also_absent.is_empty() {
             self.reply(token, Answer::CheckupsWithAbsent { report, details, also_absent });
-        } else if version < ProtocolVersion::V17 || details == CheckupDetails::default() {
+        } else if details == CheckupDetails::default() {
             self.reply(token, Answer::Checkups(report));
         } else {
             self.reply(token, Answer::DetailedCheckups(report, details));
@@ -417,7 +412,7 @@ impl Coordinator {
     /// the replicas of the masters that the rescue has lost (SAFETY 127).
     fn enlist_after(&mut self, server: Enlisting, published: DecisionId) {
         planted::hook!(ENLIST_THE_DIVERGED => return self.enlist(server));
-        if !self.state.has_lost(published) {
+        if !self.state.lineage().has_lost(published) {
             return self.enlist(server);
         }
         if let Err(why) = check_enlist(&server.request) {
@@ -439,7 +434,7 @@ impl Coordinator {
         // A supervisor restarts such a server again and again, which is not worth a decision each.
         let is_new = self.leader.diverged.add(address, server);
         planted::hook!(ELECTION_FORGETS_DIVERGED => let is_new = false);
-        if is_new && self.state.cluster_version() >= ProtocolVersion::V16 {
+        if is_new {
             self.propose(
                 &Command::ServerDiverged { address: address.clone(), server },
                 Origin::Own,

@@ -38,9 +38,10 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::{FailingLink, FailureReport, MAX_NAMED_LINKS, ServerState};
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
-use ramkeep_wire::{ListVersion, Micros, PeerId, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, Micros, PeerId, ServerId};
 
 use self::fitness::{Connectivity, Unfitness};
+use self::probation::first_watch;
 pub(super) use self::stepping_down::StepDown;
 pub(super) use self::watch::LinkWatch;
 use super::backoff::{FailedAddresses, FailureCause};
@@ -57,8 +58,6 @@ pub(super) struct Cuts {
     links: BTreeMap<ServerId, LinkWatch>,
     /// The newest server list under which each log that awaits its recovery had all its copies.
     replicated_before_crash: BTreeMap<ServerId, ListVersion>,
-    /// Whether `links` has followed the server list yet.
-    has_followed: bool,
     /// When the next check is due; `None` while no link is in doubt.
     next_check: Option<Micros>,
     named: Vec<FailingLink>,
@@ -80,9 +79,9 @@ impl Cuts {
                 continue;
             }
             addresses.inherit_failures(state, server);
-            let watch = self.first_watch(now, state, server, found, addresses.is_cut_off(found));
+            let watch = first_watch(now, state, server, addresses.is_cut_off(found));
             if watch.is_on_probation() {
-                self.start_checks(now, state);
+                self.start_checks(now);
             }
             self.links.insert(server, watch);
         }
@@ -91,7 +90,6 @@ impl Cuts {
             state.servers().by_id(*id).is_some()
                 && !up.any(|(next, server)| next > *id && succeeds(state, server, *id))
         });
-        self.has_followed = true;
     }
 
     /// The links of a live server.
@@ -130,10 +128,9 @@ impl Cuts {
         self.named.iter().any(|link| link.from == Some(from) && link.to == to)
     }
 
-    /// Starts periodic checks of the links, which servers report from version 14 on. Returns whether
-    /// they were off.
-    pub(super) fn start_checks(&mut self, now: Micros, state: &State) -> bool {
-        let starts = self.next_check.is_none() && state.cluster_version() >= ProtocolVersion::V14;
+    /// Starts periodic checks of the links. Returns whether they were off.
+    pub(super) fn start_checks(&mut self, now: Micros) -> bool {
+        let starts = self.next_check.is_none();
         if starts {
             self.next_check = Some(now);
         }
@@ -255,12 +252,9 @@ impl Cuts {
         failing: &'a [FailingLink],
     ) -> Connectivity<'a> {
         let state = view.state;
-        // Below version 16, masters would count the successor of a server that is taken out.
-        let may_degrade = state.cluster_version() >= ProtocolVersion::V16;
         let members = self.links.iter().filter_map(|(id, links)| {
             let server = state.live_server(*id).ok()?;
-            let counts =
-                server.state == ServerState::Up || (may_degrade && !links.is_being_tested());
+            let counts = server.state == ServerState::Up || !links.is_being_tested();
             counts.then_some((*id, server.roles))
         });
         let watches = self.links.iter();
@@ -270,7 +264,7 @@ impl Cuts {
             failing,
             bad_disks: view.checkups.disks.unfit(view.now, state, view.addresses),
             replicas: state.replicas().into(),
-            min_replicas: if may_degrade { state.min_replicas() } else { state.replicas() }.into(),
+            min_replicas: state.min_replicas().into(),
         }
     }
 

@@ -13,20 +13,18 @@
 //!
 //! # Invariants
 //! 1. A server on probation stays joining, so it gets no tablets (SAFETY 89).
-//! 2. From cluster version 16 on, the state has every new server on probation, and masters do not count
-//!    it (SAFETY 129). Below that, only this leader knows, and tests only those that were cut off.
+//! 2. The state has every new server on probation, and masters do not count it (SAFETY 129).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::{FailingLink, ServerState};
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::fitness::{Connectivity, Unfitness};
 use super::{Cuts, LinkWatch};
 use crate::core::backoff::FailedAddresses;
 use crate::core::checkups::UnknownTime;
 use crate::core::view::LeaderView;
-use crate::limits::PROBATION;
 use crate::state::{Server, State};
 
 /// The probation of one server.
@@ -99,26 +97,22 @@ impl<'a> Jury<'a> {
     }
 
     fn judge(&self, server: ServerId, found: &Server, links: &LinkWatch) -> ProbationVerdict {
-        let LeaderView { now, state, addresses, checkups, .. } = *self.view;
+        let LeaderView { now, addresses, checkups, .. } = *self.view;
         let needs_all_links = addresses.needs_all_links(found);
         if let Some(why) = self.cluster.objection(server, found.roles, needs_all_links) {
             return ProbationVerdict::Unfit(why);
         }
-        let mut length = PROBATION.min;
-        if state.probation().contains(&server) {
-            if let Some(wait) = self.missing_evidence(server) {
-                return wait;
-            }
-            let is_cut_off = addresses.is_cut_off(found);
-            // Recoveries would wait for a disk that hangs, until it counts as slow.
-            if !checkups.disks.has_ever_synced(server) && (is_cut_off || self.has_enough_backups())
-            {
-                return ProbationVerdict::Unsynced;
-            } else if !is_cut_off {
-                return ProbationVerdict::Passed;
-            }
-            length = addresses.probation_of(found);
+        if let Some(wait) = self.missing_evidence(server) {
+            return wait;
         }
+        let is_cut_off = addresses.is_cut_off(found);
+        // Recoveries would wait for a disk that hangs, until it counts as slow.
+        if !checkups.disks.has_ever_synced(server) && (is_cut_off || self.has_enough_backups()) {
+            return ProbationVerdict::Unsynced;
+        } else if !is_cut_off {
+            return ProbationVerdict::Passed;
+        }
+        let length = addresses.probation_of(found);
         let fit_for = links.probation.map(|probation| now.since(probation.fit_since));
         if fit_for.min(links.steady_for(now)) >= Some(length) {
             ProbationVerdict::Passed
@@ -154,39 +148,24 @@ impl<'a> Jury<'a> {
     }
 }
 
-impl Cuts {
-    /// The watch of a server that is new to this leader, perhaps on probation.
-    pub(super) fn first_watch(
-        &self,
-        now: Micros,
-        state: &State,
-        server: ServerId,
-        found: &Server,
-        is_cut_off: bool,
-    ) -> LinkWatch {
-        let mut watch = LinkWatch::default();
-        let is_tested = match state.cluster_version() {
-            version if version >= ProtocolVersion::V16 => state.probation().contains(&server),
-            version if version < ProtocolVersion::V14 => false,
-            // A new leader does not know who was cut off, so it tests every successor.
-            _ => {
-                let mut servers = state.servers().iter();
-                let is_successor = found.replaces.is_some()
-                    || servers.any(|(_, old)| old.is_crashed() && old.addresses == found.addresses);
-                found.state == ServerState::Joining
-                    && (is_cut_off || (is_successor && !self.has_followed))
-            }
-        };
-        planted::hook!(NO_PROBATION => let is_tested = false);
-        if is_tested {
-            if is_cut_off {
-                watch = LinkWatch::after_cut(now);
-            }
-            watch.probation = Some(Probation::new(now));
-        }
-        watch
+/// The watch of a server that is new to this leader, perhaps on probation.
+pub(super) fn first_watch(
+    now: Micros,
+    state: &State,
+    server: ServerId,
+    is_cut_off: bool,
+) -> LinkWatch {
+    let is_tested = state.probation().contains(&server);
+    planted::hook!(NO_PROBATION => let is_tested = false);
+    if !is_tested {
+        return LinkWatch::default();
     }
+    let mut watch = if is_cut_off { LinkWatch::after_cut(now) } else { LinkWatch::default() };
+    watch.probation = Some(Probation::new(now));
+    watch
+}
 
+impl Cuts {
     /// Judges the servers on probation. One that passes counts for those after it.
     pub(in crate::core) fn judge_probation(
         &self,

@@ -71,8 +71,6 @@ impl Fills {
         let state = view.state;
         if state.tables().lost().next().is_some() {
             return Err("a table is being recovered".to_owned());
-        } else if state.moves().searches_after().is_some() {
-            return Err("the leader asks for the moves that a rescue has lost".to_owned());
         } else if view.detector.holds_crashes(view.now) {
             return Err("the cluster is stopping".to_owned());
         }

@@ -4,7 +4,7 @@
 
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
-use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{Micros, ServerId};
 
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
@@ -97,10 +97,9 @@ fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
         .reports()
         .filter(|report| report.what.to == successor && report.what.stage == MoveStage::Aborted);
     let is_busy = |server| moves.open().any(|open| open.from == server || open.to == server);
-    let is_possible = state.cluster_version() >= ProtocolVersion::V15
-        && state.live_server(successor).ok()?.is_ready_master()
+    let is_possible = state.live_server(successor).ok()?.is_ready_master()
         && state.tables().lost().next().is_none()
-        && !(is_busy(standby) || is_busy(successor) || moves.doubts(standby));
+        && !(is_busy(standby) || is_busy(successor));
     let is_wise = aborts.count() < MAX_ABORTS
         && !moves.draining().contains(&successor)
         && !view.detector.holds_crashes(view.now)

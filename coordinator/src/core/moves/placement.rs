@@ -2,7 +2,7 @@
 
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{MoveId, ProtocolVersion, TableId};
+use ramkeep_wire::{MoveId, TableId};
 
 use super::fills::{Fills, MasterFill};
 use crate::command::{Command, Principal};
@@ -16,21 +16,16 @@ pub(in crate::core) fn creation(view: &LeaderView<'_>, name: String, by: Princip
     let is_whole = fills.absent.is_empty() && view.state.adoptions().next().is_none();
     let lacks_room =
         fills.staying().any(MasterFill::is_tight) && (is_whole || fills.is_whole_cluster_tight());
-    if view.state.cluster_version() >= ProtocolVersion::V17 && !lacks_room {
-        Command::CreateOnOneMaster { name, by }
-    } else {
+    if lacks_room {
         Command::CreateTable { name, by }
+    } else {
+        Command::CreateOnOneMaster { name, by }
     }
 }
 
 /// The command for `table together` or `table spread`.
-pub(in crate::core) fn on_request(
-    state: &State,
-    name: String,
-    is_together: bool,
-    by: Principal,
-) -> Command {
-    if is_together || state.cluster_version() < ProtocolVersion::V17 {
+pub(in crate::core) fn on_request(name: String, is_together: bool, by: Principal) -> Command {
+    if is_together {
         Command::SetTogether { name, is_together, by }
     } else {
         Command::SpreadTable { name, by }
@@ -43,8 +38,7 @@ pub(in crate::core) fn after_manual_move(state: &State, id: MoveId) -> Option<Co
     let mut tables = Vec::from_iter(ranges.iter().map(|range| range.table));
     tables.dedup();
     let placement = Placement::Spread(SpreadCause::Moved);
-    (state.cluster_version() >= ProtocolVersion::V17)
-        .then_some(Command::SetPlacement { tables, placement })
+    Some(Command::SetPlacement { tables, placement })
 }
 
 /// The command by which tables begin or end their spread.
@@ -54,14 +48,10 @@ pub(super) fn change(
     placement: Placement,
 ) -> Option<Command> {
     tables.truncate(MAX_MOVED_RANGES);
-    let name = state.table(*tables.first()?)?.table.name.clone();
+    let name = &state.table(*tables.first()?)?.table.name;
     if let Placement::Spreading(cause) = placement {
         let others = tables.len() - 1;
         tracing::info!(table = name, others, why = cause.explanation(), "a table spreads");
     }
-    Some(if state.cluster_version() >= ProtocolVersion::V17 {
-        Command::SetPlacement { tables, placement }
-    } else {
-        Command::SetTogether { name, is_together: false, by: Principal::default() }
-    })
+    Some(Command::SetPlacement { tables, placement })
 }

@@ -21,7 +21,7 @@ use paxos::Slot;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{ListVersion, Micros, MoveId, ServerId, TableId};
 
 use super::absence::ServerAbsence;
 use super::departed::DepartedMasters;
@@ -53,7 +53,7 @@ struct DatedPlan {
 
 impl DatedPlan {
     fn new(plan: LayoutPlan, view: &LeaderView<'_>, is_fresh: bool) -> Self {
-        let is_informed = is_fresh && view.sizes.silent_owner(view.state).is_none();
+        let is_informed = is_fresh && view.sizes.silent_owner().is_none();
         Self { plan, applied: view.applied, is_informed }
     }
 }
@@ -64,11 +64,8 @@ pub(in crate::core) struct Planner {
     next_check: Micros,
     /// When the last check began, until a later input tells how long it took.
     check_began: Option<Micros>,
-    /// The last decided slot and the list version at the last check.
-    slot: Slot,
+    /// The list version at the last check.
     list: ListVersion,
-    /// Describes the lagging coordinator that blocked moves at the last check.
-    lagging: Option<String>,
     /// The decision, the revision of the sizes and the masters for which the last plan had nothing to do.
     rests_at: Option<(Slot, u64, Fills)>,
     /// The plan of the last check, which reports show.
@@ -95,8 +92,8 @@ impl Planner {
     }
 
     /// When the next check is due.
-    pub(in crate::core) fn due(&self, view: &LeaderView<'_>) -> Option<Micros> {
-        (view.state.cluster_version() >= ProtocolVersion::V13).then_some(self.next_check)
+    pub(in crate::core) fn due(&self) -> Micros {
+        self.next_check
     }
 
     /// Notes an input. The first one after a check bounds the time that the check took. If that is more than
@@ -130,9 +127,6 @@ impl Planner {
         self.absence.observe(view);
         self.departed.observe(view.now, &all_capacities(state));
         view.sizes.request(view, effects);
-        // Followers of a busy leader always lack the newest slot, so ask for that of the last check.
-        self.lagging = view.coordinator_without(self.slot);
-        self.slot = view.node.decided();
         self.last_plan = None;
         let Ok(fills) = self.fills(view) else {
             // A recovery may wait for long, and nothing moves meanwhile. No client must be slowed for that.
@@ -143,7 +137,7 @@ impl Planner {
         let plan = self.plan_unless_resting(view, &fills, last_goal);
         let is_fresh = self.rounds.is_fresh(view, &fills);
         self.last_plan = Some(DatedPlan::new(plan.clone(), view, is_fresh));
-        let may_move = self.rounds.is_free(view) && self.lagging.is_none();
+        let may_move = self.rounds.is_free(view);
         match priorities.next_work(plan, |source| self.rounds.retries.backoff(view.now, source)) {
             NextWork::Place(tables, placement) => {
                 let command = placement::change(state, tables, placement);
@@ -248,15 +242,12 @@ impl Planner {
         let min_bytes = u64::from(state.segment_size()) / 2;
         if let Some((wanted, per_mille)) =
             self.traffic.hot_move(fills, min_bytes, |it| state.is_kept(it))
-            && self.lagging.is_none()
             && self.rounds.hot_retries.backoff(view.now, wanted.from).is_none()
         {
             effects.push(self.rounds.request_hot_range(view.now, wanted, per_mille));
         }
-        let has_loads = state.cluster_version() >= ProtocolVersion::V17;
         for master in fills.staying() {
-            let order = if has_loads { OrderCommand::ReportLoad } else { OrderCommand::Count };
-            effects.push(LeaderEffect::Order(master.server, order));
+            effects.push(LeaderEffect::Order(master.server, OrderCommand::ReportLoad));
         }
     }
 
@@ -336,8 +327,7 @@ impl Planner {
         match priorities.next_work(plan, |source| self.rounds.retries.why(source)) {
             NextWork::Nothing => (is_placed, stays_hot()),
             NextWork::Wait(why) => (false, Some(why)),
-            NextWork::Place(..) => (false, None),
-            NextWork::Evacuate(_) | NextWork::Move(_) => (false, self.lagging.clone()),
+            NextWork::Place(..) | NextWork::Evacuate(_) | NextWork::Move(_) => (false, None),
         }
     }
 }

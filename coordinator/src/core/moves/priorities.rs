@@ -75,7 +75,7 @@ impl Priorities {
             )
         } else if !evacuations.is_empty() {
             spreads_only(None, evacuations)
-        } else if let Some(server) = view.sizes.silent_owner(state) {
+        } else if let Some(server) = view.sizes.silent_owner() {
             let why = format!("server {server} has not reported the sizes of its tables yet");
             spreads_only(Some(why), evacuations)
         } else if absence.delays_balancing(view, fills) {

@@ -113,9 +113,8 @@ impl TableSizes {
     }
 
     /// An owner of tablets that has never answered this leader.
-    pub(super) fn silent_owner(&self, state: &State) -> Option<ServerId> {
-        let mut owners = self.by_owner.keys().copied().filter(|_| can_weigh(state));
-        owners.find(|owner| !self.answers.contains_key(owner))
+    pub(super) fn silent_owner(&self) -> Option<ServerId> {
+        self.by_owner.keys().copied().find(|owner| !self.answers.contains_key(owner))
     }
 
     /// Changes whenever a size or a part may have.
@@ -131,7 +130,7 @@ impl TableSizes {
         }
         if self.map != state.map_version() {
             // A table that appears later is new, and weighs nothing until it is reported.
-            let is_empty = self.revision > 0 || !can_weigh(state);
+            let is_empty = self.revision > 0;
             self.map = state.map_version();
             self.changes += 1;
             self.tables.retain(|table, _| state.table(*table).is_some());
@@ -157,7 +156,7 @@ impl TableSizes {
 
     /// Asks the masters whose data or tablets have changed.
     pub(super) fn request(&self, view: &LeaderView<'_>, effects: &mut Vec<LeaderEffect>) {
-        for (&server, tables) in self.by_owner.iter().filter(|_| can_weigh(view.state)) {
+        for (&server, tables) in &self.by_owner {
             let stats = view.detector.heartbeat(server).and_then(|report| report.master);
             let (total, order): (_, fn(_) -> _) = if self.weighs_memory {
                 (view.detector.account(server).map(MemoryAccount::taken), OrderCommand::WeighMemory)
@@ -212,11 +211,6 @@ impl TableSizes {
         self.changes += 1;
         growth
     }
-}
-
-/// Below this version, all tables weigh nothing.
-fn can_weigh(state: &State) -> bool {
-    state.cluster_version() >= ProtocolVersion::V15
 }
 
 /// Below this version, masters weigh only the entries of a table.

@@ -35,12 +35,11 @@ use paxos::{Entry, Slot};
 use ramkeep_wire::coordinator::Answer;
 use ramkeep_wire::mirror::{MirrorPart, MirrorProgress};
 use ramkeep_wire::order::OrderCommand;
-use ramkeep_wire::{Ballot, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{Ballot, Micros, ServerId};
 
 use self::mirrors::Mirrors;
 use super::view::LeaderView;
 use crate::limits::MIRROR_TIMEOUT;
-use crate::state::State;
 
 /// A message that tells a server or a client of a decision.
 #[derive(Debug)]
@@ -98,9 +97,9 @@ impl Publisher {
     }
 
     /// Notes that later messages must wait for `slot`, which has a binding command.
-    pub(super) fn bind(&mut self, now: Micros, state: &State, slot: Slot) {
+    pub(super) fn bind(&mut self, now: Micros, slot: Slot) {
         let is_new = self.unpublished.back().is_none_or(|(last, _)| *last < slot);
-        if is_new && state.cluster_version() >= ProtocolVersion::V16 {
+        if is_new {
             self.unpublished.push_back((slot, now));
         }
     }
@@ -177,9 +176,6 @@ impl Publisher {
         ballot: Ballot,
         applied: Slot,
     ) -> Vec<(ServerId, MirrorPart)> {
-        if view.state.cluster_version() < ProtocolVersion::V16 {
-            return Vec::new();
-        }
         self.mirrors.follow(view);
         self.mirrors.renew(view, ballot, applied);
         self.mirrors.poll(view, self.wanted())

@@ -25,7 +25,7 @@
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::copies::COLD_START_WAIT;
 use ramkeep_wire::order::Estimate;
-use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{ServerId, TableId};
 
 use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Candidate, LostTable, Share};
@@ -47,7 +47,7 @@ impl RecoveryProgress {
     pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> PlanNeeds {
         let record = view.state.recoveries().by_master(master);
         let has_lost_master = |part: &Partition| view.state.live_server(part.by).is_err();
-        let is_blocked = self.obstacle.is_some() || self.doubt.is_some() || self.replay_failed();
+        let is_blocked = self.obstacle.is_some() || self.replay_failed();
         if record.is_some_and(|record| record.partitions.iter().any(has_lost_master))
             && !is_blocked
             && view.are_frames_few()
@@ -148,11 +148,6 @@ impl RecoveryProgress {
         if let Some(why) = self.awaits_claims(master, found.bytes, view) {
             return self.wait(view, why);
         }
-        // This standby may have acknowledged writes to the tablets, which a replay elsewhere would
-        // lose (SAFETY 99).
-        if let Some(by) = view.serving_standby(master).filter(|_| !self.has_failed) {
-            return self.propose_plan(master, &[Share { by, weight: 1 }], 0, round);
-        }
         let stats = report.and_then(|report| report.master);
         if self.refused + REFUSAL_TTL <= view.now {
             self.trust_reports();
@@ -199,7 +194,7 @@ impl RecoveryProgress {
         budget.add(master, PlanNeeds::AtMost(allotted.clone()));
         self.allotted = Some(allotted);
         let whole = size.map(|_| Estimate { bytes, objects });
-        self.divide_estimate(whole.filter(|_| !has_shrunk), &masters, view);
+        self.divide_estimate(whole.filter(|_| !has_shrunk), &masters);
         self.obstacle = None;
         self.measured = None;
         let whole_limit = partitions::whole_table_limit(&candidates, &masters, bytes);
@@ -215,9 +210,8 @@ impl RecoveryProgress {
     }
 
     /// Gives each master its share of the `whole` size, unless the attempts must measure.
-    fn divide_estimate(&mut self, whole: Option<Estimate>, all: &[Share], view: &RecoveryView<'_>) {
-        let is_understood = view.state.cluster_version() >= ProtocolVersion::V13;
-        let whole = whole.filter(|_| is_understood && !self.has_failed);
+    fn divide_estimate(&mut self, whole: Option<Estimate>, all: &[Share]) {
+        let whole = whole.filter(|_| !self.has_failed);
         let part = |share: &Share| {
             let bytes = share.of(whole?.bytes, all);
             let objects = share.of(whole?.objects, all);

@@ -41,7 +41,6 @@ mod queries;
 mod recording;
 mod replay;
 mod report;
-mod rescued;
 mod search;
 mod securing;
 mod standby;
@@ -54,7 +53,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::coordinator::{DamagedReplica, Heartbeat, TabletState};
 use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder};
-use ramkeep_wire::{AttemptId, ClientId, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{AttemptId, ClientId, Micros, ServerId};
 
 pub(super) use self::forecast::{shortage_without, shortages};
 pub(super) use self::partitions::Partitioning;
@@ -108,10 +107,6 @@ impl Recoveries {
                 *lost += some.count;
             }
         }
-        // These logs are searched even if the map gives them no tablet.
-        for master in rescued::possible_standbys(state) {
-            counts.entry(master).or_default();
-        }
         let over = |master: &ServerId, _: &mut RecoveryProgress| !counts.contains_key(master);
         for (master, mut progress) in self.active.extract_if(.., over) {
             if self.ended.len() == MAX_ENDED {
@@ -137,10 +132,9 @@ impl Recoveries {
     }
 
     /// When the next timed work is due.
-    pub(super) fn due(&self, state: &State) -> Option<Micros> {
-        let free =
-            self.active.iter().filter(|(master, progress)| !progress.is_held(**master, state));
-        free.filter_map(|(_, progress)| progress.due()).min()
+    pub(super) fn due(&self) -> Option<Micros> {
+        let free = self.active.values().filter(|progress| !progress.awaits_diverged);
+        free.filter_map(RecoveryProgress::due).min()
     }
 
     fn last_report(&self, master: ServerId) -> Option<LastReport> {
@@ -165,13 +159,11 @@ impl Recoveries {
             given_up: state.losses().of(master).map(|loss| loss.segments.clone()),
             ended: state.clients().ended_from(from),
             last: self.last_report(master),
-            team: Vec::new(),
+            unused: 0,
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
         // A standby adopts a log whole or not at all, and gets only the first attempt.
-        let takes_over = record.is_first_attempt()
-            && order.given_up.is_none()
-            && state.cluster_version() >= ProtocolVersion::V14;
+        let takes_over = record.is_first_attempt() && order.given_up.is_none();
         Some(match (estimate.copied(), state.adopted_by(master)) {
             (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
             (estimate, None) if takes_over => OrderCommand::TakeOver(order, estimate),
@@ -187,7 +179,6 @@ impl Recoveries {
         }
         self.hold_for_diverged(view);
         let view = &RecoveryView::new(view);
-        self.review_doubts(view);
         let searches = self.active.values().filter(|recovery| recovery.is_searching());
         let searches_left = MAX_SEARCHES.checked_sub(searches.count());
         let searches_left = searches_left.expect("no search begins beyond the limit");

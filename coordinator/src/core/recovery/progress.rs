@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::order::{Estimate, LogEnd, TabletGrant};
-use ramkeep_wire::{EndedRound, ListVersion, Micros, ProtocolVersion, ServerId};
+use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
 
 use super::budget::PlanResources;
 use super::end::{CrashedBackups, EndFinder, FoundEnd, PowerCut};
-use super::rescued::RescueDoubt;
 use super::search::EndSearch;
 use super::securing::EndSecuring;
 use crate::limits::RECOVERY_BACKOFF;
@@ -109,8 +108,6 @@ pub(super) struct RecoveryProgress {
     /// Commands proposed and not decided.
     pub(super) proposed: usize,
     pub(super) obstacle: Option<Obstacle>,
-    /// Why the log may not be replayed yet, after a rescue.
-    pub(super) doubt: Option<RescueDoubt>,
     /// Whether a server that a rescue has missed may have more of this log.
     pub(super) awaits_diverged: bool,
     /// The last reason that was logged, without its figures.
@@ -198,9 +195,7 @@ impl RecoveryProgress {
         // A single partition cannot disagree with another about the end. Tablets that are still
         // down will form a further one.
         let is_divided = parts.len() > 1 || self.down > 0;
-        let needs_securing = is_divided
-            && state.cluster_version() >= ProtocolVersion::V15
-            && !state.recoveries().is_partly_recovered(master);
+        let needs_securing = is_divided && !state.recoveries().is_partly_recovered(master);
         planted::hook!(END_UNSECURED => let needs_securing = false);
         let end =
             record.map(|record| record.end).filter(|end| needs_securing && *end != LogEnd::NOTHING);

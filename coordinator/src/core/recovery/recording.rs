@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::Micros;
 use ramkeep_wire::order::Estimate;
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use crate::command::Command;
 use crate::core::view::LeaderView;
@@ -23,7 +23,7 @@ impl SizeRecorder {
     /// The command that records the sizes which have changed, if one is due.
     pub(in crate::core) fn poll(&mut self, view: &LeaderView<'_>) -> Option<Command> {
         let state = view.state;
-        if view.now < self.next_look || state.cluster_version() < ProtocolVersion::V18 {
+        if view.now < self.next_look {
             return None;
         }
         self.next_look = view.now + INTERVAL;

@@ -125,12 +125,6 @@ impl Recoveries {
 }
 
 fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -> (String, bool) {
-    if view.state.moves().doubts(master) {
-        return (
-            "after a rescue, the leader asks the masters which tablets have moved".into(),
-            false,
-        );
-    }
     if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
         let mut why = why.clone() + &describe_damage(progress);
         let may_have_saved = view.state.replicas() > 0 && is_directory_absent(view, master);
@@ -138,9 +132,6 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
             why += &format!("; server {master} may have saved its log in its own directory");
         }
         return (why, true);
-    }
-    if let Some(doubt) = progress.doubt.filter(|_| !progress.is_searching()) {
-        return (doubt.text(), false);
     }
     if let Some(record) = view.state.recoveries().by_master(master) {
         return replays(record, progress, &RecoveryView::new(view));

@@ -4,8 +4,6 @@
 //! 1. A standby gets one attempt. After any failure, and after an accepted loss, the log is scattered.
 //! 2. A standby that lacks memory takes over only if moves can relieve it at once. Its backups must have
 //!    the frames for a copy of the data.
-//! 3. After a rescue, the leader waits for every master's report before it plans. A standby may
-//!    serve the tablets by a decision that was lost, and only it may get them then (SAFETY 99).
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::standby::{Readiness, moves_can_spread};
@@ -22,20 +20,12 @@ const MIN_BYTES_TO_AWAIT_STANDBY: u64 = 32 << 20;
 
 impl RecoveryView<'_> {
     /// A master whose claims this leader has not received yet.
-    pub(super) fn unreported_master(&self) -> Option<ServerId> {
+    fn unreported_master(&self) -> Option<ServerId> {
         let mut masters =
             self.state.servers().iter().filter(|(_, server)| server.is_ready_master());
         let is_unreported =
             |id| self.detector.is_watched(id) && self.detector.heartbeat(id).is_none();
         masters.find(|(id, _)| is_unreported(*id)).map(|(id, _)| id)
-    }
-
-    /// The live server that serves the tablets of a crashed master, although they are down.
-    pub(super) fn serving_standby(&self, master: ServerId) -> Option<ServerId> {
-        let (standby, readiness) = self.standbys.of(self.now, master)?;
-        planted::hook!(RESCUE_FORGETS_ADOPTION => return None);
-        let is_decided = self.state.adopted_master(standby) == Some(master);
-        (readiness == Readiness::Serves && !is_decided).then_some(standby)
     }
 
     /// Counts the frames that standbys need for the data that they are copying (SAFETY 24).
@@ -58,9 +48,6 @@ impl RecoveryProgress {
         bytes: u64,
         view: &RecoveryView<'_>,
     ) -> Option<String> {
-        if let Some(doubt) = self.doubt {
-            return Some(doubt.text());
-        }
         let may_have_standby = bytes >= MIN_BYTES_TO_AWAIT_STANDBY
             && view.now < self.since + JOIN_TIMEOUT
             && view.standbys.of(view.now, master).is_none();
@@ -92,7 +79,7 @@ impl RecoveryProgress {
             Readiness::NeedsMoves => {
                 let memory = |server| state.live_server(server).map_or(0, |server| server.memory);
                 let masters = candidates.iter().map(|master| (master.free, memory(master.server)));
-                view.can_move && bytes.is_none_or(|bytes| moves_can_spread(bytes, masters))
+                bytes.is_none_or(|bytes| moves_can_spread(bytes, masters))
             }
             Readiness::Serves => false,
         };

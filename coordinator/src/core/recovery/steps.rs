@@ -45,14 +45,13 @@ impl RecoveryProgress {
         round: &mut RecoveryRound<'_>,
     ) {
         let view = round.view;
-        self.restore_takeover(master, round);
         if let Some(securing) = &mut self.securing {
             securing.poll(view.now, master, &view.live_backups(master), &mut |server, request| {
                 round.ask(master, server, request)
             });
         }
         // The state does not show an undecided command, so a further step would propose it again.
-        if self.proposed > 0 || self.is_held(master, view.state) {
+        if self.proposed > 0 || self.awaits_diverged {
             return;
         }
         reassign(self, master, round);
@@ -91,11 +90,6 @@ impl RecoveryProgress {
         if self.down > 0 && self.found.is_some() {
             self.plan(master, report, round);
         }
-    }
-
-    /// Whether the recovery must wait after a rescue, because newer data may be elsewhere.
-    pub(super) fn is_held(&self, master: ServerId, state: &State) -> bool {
-        self.awaits_diverged || state.moves().doubts(master)
     }
 
     /// Starts a search if none runs and one is allowed. Returns whether a search runs.
@@ -234,7 +228,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         // After a failure, check the log first: no master can replay a damaged log.
         let needs_another =
             if replay.replay_failed() { progress.checked } else { !lives || starved };
-        if replay.proposed || !needs_another || progress.doubt.is_some() {
+        if replay.proposed || !needs_another {
             continue;
         }
         // The attempt's number changes with each assignment, so the first range names the

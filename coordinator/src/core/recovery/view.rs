@@ -30,8 +30,6 @@ pub(super) struct RecoveryView<'a> {
     pub(super) accepts_power_losses: bool,
     pub(super) standbys: &'a Standbys,
     pub(super) sizes: &'a TableSizes,
-    /// Whether enough coordinators follow the leader, so that moves may begin.
-    pub(super) can_move: bool,
 }
 
 impl<'a> RecoveryView<'a> {
@@ -50,7 +48,6 @@ impl<'a> RecoveryView<'a> {
             accepts_power_losses: view.policy.accepts_power_losses,
             standbys: view.standbys,
             sizes: view.sizes,
-            can_move: view.can_move(),
         }
     }
 

@@ -168,7 +168,7 @@ fn poll_replay(lab: &mut Lab, server: ServerId, attempt: u32) -> usize {
         given_up: None,
         ended: EndedClients::among(std::iter::empty(), ClientId(1)),
         last: None,
-        team: Vec::new(),
+        unused: 0,
     });
     let now = lab.now;
     let gateway = lab.leads();

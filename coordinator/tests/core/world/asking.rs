@@ -162,7 +162,6 @@ pub fn done(command: &OrderCommand) -> OrderReply {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
         OrderCommand::Checkup(checkup) => crate::healthy_vitals(checkup),
-        OrderCommand::NextMove(_) => OrderReply::NextMove(None),
         OrderCommand::Mirror(part) => OrderReply::Mirrored(MirrorProgress {
             received: part.offset + part.bytes.len() as u64,
             saved: DecisionId { era: part.lineage.era, slot: part.through.unwrap_or(0) },

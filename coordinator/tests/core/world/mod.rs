@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use paxos::limits::Timing;
 use paxos::{Record, Stored};
 use ramkeep_coordinator::core::default_settings;
+use ramkeep_coordinator::core::opening::Unopenable;
 use ramkeep_coordinator::{Config, Coordinator, DiskJob, State};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::Response;
@@ -56,6 +57,8 @@ pub struct Machine {
     /// Orders to servers that do not answer by themselves.
     pub orders: Vec<(ServerId, Order)>,
     pub removed: bool,
+    /// Why the last process has refused to run the cluster.
+    pub unopenable: Option<Unopenable>,
 }
 
 /// A message in flight to a server.

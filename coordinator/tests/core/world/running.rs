@@ -104,6 +104,10 @@ impl World {
                 machine.removed = true;
             }
             CoreOutput::Stop(why) => panic!("{why}"),
+            CoreOutput::Unopenable(why) => {
+                machine.unopenable = Some(why);
+                self.stop(peer);
+            }
         }
     }
 

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::standby::{Absorbing, TakeoverMark};
+use ramkeep_wire::standby::Absorbing;
 use ramkeep_wire::{CertificateKey, KeyHash, LogPosition, Micros, SegmentId, ServerId, TableId};
 
 use crate::log::Log;
@@ -205,15 +205,6 @@ impl Adoptions {
         }
     }
 
-    /// The mark that the log needs before it serves `grants`, if they have the first adopted tablet
-    /// (SAFETY 99).
-    pub(crate) fn missing_mark(&self, grants: &[TabletGrant]) -> Option<TakeoverMark> {
-        let adoption = self.active.as_ref().filter(|adoption| !adoption.was_served)?;
-        let is_needed = grants.iter().any(|grant| adoption.overlaps(grant));
-        planted::hook!(TAKEOVER_UNMARKED => let is_needed = false);
-        is_needed.then_some(TakeoverMark { master: adoption.master, takeover: adoption.takeover? })
-    }
-
     /// The adoption, once all its tablets are served or given up.
     pub(crate) fn served(&self, replays: &Replays) -> Option<&Adoption> {
         self.active.as_deref().filter(|adoption| !replays.has(adoption.replay))
@@ -297,12 +288,6 @@ impl Adoptions {
         self.ended
     }
 
-    pub(crate) fn taken_over_from(&self) -> Option<ServerId> {
-        let Adoptions { active, ended, .. } = self;
-        let active = active.as_ref().filter(|active| active.was_served).map(|active| active.master);
-        active.or(ended.filter(|ended| ended.takeover.is_some()).map(|ended| ended.master))
-    }
-
     pub(crate) fn next_damaged(&self, last: SegmentId) -> Option<DamagedSegment> {
         let adoption = self.active.as_ref()?;
         let later = adoption.damaged.iter().find(|id| **id > last);
@@ -312,9 +297,9 @@ impl Adoptions {
         Some(DamagedSegment { master: adoption.master, segment, length })
     }
 
-    /// Forgets the ended adoption if its master `is_over`. Returns whether it did.
-    pub(crate) fn forget(&mut self, is_over: impl Fn(ServerId) -> bool) -> bool {
-        self.ended.take_if(|ended| is_over(ended.master)).is_some()
+    /// Forgets the ended adoption if its master `is_over`.
+    pub(crate) fn forget(&mut self, is_over: impl Fn(ServerId) -> bool) {
+        self.ended.take_if(|ended| is_over(ended.master));
     }
 
     pub(crate) fn flip(&mut self, segment: SegmentId, offset: usize) -> Option<()> {

@@ -4,7 +4,6 @@
 //! 1. Every object in the index is counted, also in a table without a quota. So a new quota
 //!    applies at once. A lock counts with the bytes that its commit will add.
 //! 2. A master that serves a whole table has its whole quota. Otherwise it has an [`Allowance`].
-//!    Below cluster version 16, its share of the quota is its share of the table's key hashes.
 //! 3. Only a client's mutation that adds bytes is refused. Replay and cleaning ignore quotas.
 //! 4. Transactions that shrink a table as a whole take it at most [`QUOTA_OVERDRAFT`] above its share,
 //!    or above its use if that was higher.
@@ -44,7 +43,6 @@ pub(crate) struct Quotas {
     shares: BTreeMap<TableId, QuotaShare>,
     /// The allowances of the tables with a quota that other masters serve too.
     allowances: BTreeMap<TableId, Allowance>,
-    has_surveys: bool,
     /// Whether an allowance may want a survey. The store reads it without the writer's lock.
     is_survey_due: Arc<AtomicBool>,
     /// Whether an allowance may have waiting writes.
@@ -261,15 +259,9 @@ impl Quotas {
 
 /// The allowances and their surveys.
 impl Quotas {
-    pub(crate) fn enable_surveys(&mut self) {
-        if !std::mem::replace(&mut self.has_surveys, true) {
-            self.add_allowances();
-        }
-    }
-
     fn add_allowances(&mut self) {
         let is_shared = |(_, share): &(_, &QuotaShare)| share.hashes < ALL_HASHES;
-        for (table, share) in self.shares.iter().filter(|_| self.has_surveys).filter(is_shared) {
+        for (table, share) in self.shares.iter().filter(is_shared) {
             let new = Allowance::new(share.quota, self.used(*table), self.now);
             self.allowances.entry(*table).or_insert(new);
         }

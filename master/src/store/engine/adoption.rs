@@ -139,11 +139,6 @@ impl Store {
         self.writer().adoptions.ended()
     }
 
-    /// The crashed master whose tablets this master has served by its last adoption.
-    pub(crate) fn taken_over_from(&self) -> Option<ServerId> {
-        self.writer().adoptions.taken_over_from()
-    }
-
     /// An adopted segment that needs an intact replica. Takes the one after `last` first.
     pub(crate) fn damaged_adopted(&self, last: SegmentId) -> Option<DamagedSegment> {
         self.writer().adoptions.next_damaged(last)
@@ -151,10 +146,7 @@ impl Store {
 
     /// Forgets an adoption that has ended, if nothing of its master is needed any more.
     pub fn forget_adoption(&self, is_over: impl Fn(ServerId) -> bool) {
-        let mut writer = self.writer();
-        if writer.adoptions.forget(is_over) {
-            writer.log.unmark_takeover();
-        }
+        self.writer().adoptions.forget(is_over);
     }
 
     /// Replaces the damaged replica of an adopted segment. Returns false if `contents` do not match

@@ -85,12 +85,6 @@ impl Store {
                 Ok(tablets.take(*grant, began.unwrap_or(now))?)
             })
             .collect::<Result<_, NotTaken>>()?;
-        let segments = writer.cleaner_segment_limit();
-        if let Some(mark) = writer.adoptions.missing_mark(grants)
-            && !writer.log.mark_takeover(mark, segments)
-        {
-            return Err(NotTaken::Unmarked);
-        }
         let unserved = |writer: &Writer, table| (table, writer.unserved_hashes(table));
         let tables = writer.quotas.tables_with_unserved_bytes();
         let before = Vec::from_iter(tables.into_iter().map(|table| unserved(writer, table)));

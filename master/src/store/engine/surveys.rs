@@ -9,11 +9,9 @@ use super::{Store, Writer};
 use crate::state::{whole, width};
 
 impl Store {
-    /// Advances the time of the allowances. Call it on each tick, from cluster version 16 on. Until
-    /// the first call, a master's share of a quota is its share of the table's key hashes.
+    /// Advances the time of the allowances. Call it on each tick.
     pub fn tick_quotas(&self, now: Micros) {
         let writer = &mut *self.writer();
-        writer.quotas.enable_surveys();
         writer.forget_unserved_bytes();
         let Writer { quotas, evictor, .. } = writer;
         quotas.handle_tick(now, |table, counts| evictor.quota_headroom(table, counts));
@@ -37,7 +35,6 @@ impl Store {
     pub fn answer_quota_survey(&self, from: ServerId, claims: &[QuotaClaim]) -> Vec<QuotaHolding> {
         let writer = &mut *self.writer();
         // The sender may have learned the cluster's version first.
-        writer.quotas.enable_surveys();
         writer.forget_unserved_bytes();
         let me = writer.log.config().master;
         let answer = |asked: &QuotaClaim| {

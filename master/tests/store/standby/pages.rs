@@ -17,8 +17,7 @@ use ramkeep_wire::moves::{Move, MoveStage};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::transaction::{Change, Decision, Shrinks};
 use ramkeep_wire::{
-    Ballot, ClientId, KeyHash, Micros, MoveId, ProtocolVersion, ServerId, Spot, Version, WallTime,
-    postcards,
+    Ballot, ClientId, KeyHash, Micros, MoveId, ServerId, Spot, Version, WallTime, postcards,
 };
 
 use super::master;
@@ -227,7 +226,7 @@ fn a_move_outlasts_a_failed_page() {
             if let OrderReply::Moved { takeover, .. } = order(&target, MoveStage::Copying) {
                 return Some(takeover);
             }
-            if let Some((_, pull)) = target.poll_pull(now, ProtocolVersion::V16) {
+            if let Some((_, pull)) = target.poll_pull(now) {
                 let mut part = Vec::new();
                 source.handle_pull(now, target.me(), &pull, &mut part);
                 target.handle_pulled(now, &pull, Some(&part));

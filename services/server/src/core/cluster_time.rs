@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, WallTime};
 
-/// The origin before the first checkup, and so always below cluster version 16.
+/// The origin before the first checkup.
 const UNSET: i64 = i64::MIN;
 
 /// A server's estimate of the time that most servers show.

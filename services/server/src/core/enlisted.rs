@@ -141,12 +141,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Applies the first server list, under the ballot of the enlistment.
-    pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList, outbox: &Outbox) {
+    pub(super) fn begin(&mut self, ballot: Ballot, list: &ServerList) {
         self.take_list(list);
         if let Some(plane) = &self.plane {
-            if outbox.has_version(ProtocolVersion::V16) {
-                plane.master().heed_probation();
-            }
             let command = OrderCommand::UpdateServers(list.clone());
             plane.master().handle_order(Order { ballot, command });
         }
@@ -192,16 +189,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             planted::hook!(KNOW_BEFORE_FENCING => self.fence());
             if let Some(plane) = self.plane.clone() {
                 plane.master().handle_tick(now);
-                if outbox.has_version(ProtocolVersion::V15) {
-                    plane.master().request_min_replicas();
-                }
-                if outbox.has_version(ProtocolVersion::V16) {
-                    plane.master().heed_probation();
-                    self.surveys.handle_tick(now, plane.master().store(), &self.list);
-                }
+                plane.master().request_min_replicas();
+                self.surveys.handle_tick(now, plane.master().store(), &self.list);
                 self.connect_backups(now, &plane);
                 self.resolve(now, plane.master(), outbox);
-                let from = self.standby_from.filter(|_| outbox.has_version(ProtocolVersion::V14));
+                let from = self.standby_from;
                 plane.set_may_have_standby(from.is_some());
                 if let Some(backup) = self.backup.as_ref().filter(|_| from.is_some()) {
                     backup.lock().free_returned_frames();
@@ -240,9 +232,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Probes other servers, and reports those that do not answer to the leader.
     fn probe(&mut self, now: Micros, outbox: &mut Outbox) {
         let mut requests = self.probes.handle_tick(now);
-        if outbox.has_version(ProtocolVersion::V14)
-            && self.probes.is_round_due(now)
-            && let failing = self.failing_paths(now, outbox)
+        if self.probes.is_round_due(now)
+            && let failing = self.failing_paths(now)
             && let Some(peers) = self.probes.poll_silent(now, failing)
         {
             let needed = self.resolver.needed_among(now, &peers);
@@ -256,11 +247,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// The peers to which real work does not get through, although they may answer probes.
-    fn failing_paths(&mut self, now: Micros, outbox: &Outbox) -> Vec<ServerId> {
-        // An earlier leader would not test the other paths, and so might blame the wrong end.
-        if !outbox.has_version(ProtocolVersion::V17) {
-            return Vec::new();
-        }
+    fn failing_paths(&mut self, now: Micros) -> Vec<ServerId> {
         let mut awaited = self.master().map(|master| master.awaited_backups()).unwrap_or_default();
         let unconnected = self.links.keys().filter(|backup| !self.links.is_up(backup));
         awaited.extend(unconnected.map(|backup| (*backup, Micros(0))));
@@ -284,11 +271,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             self.backup.as_ref().map(|backup| backup.lock().check_disk(now, checkup.is_thorough));
         let anew = checkup.is_thorough;
         let mut unanswered = self.probes.probe_unanswered(now, anew);
-        if outbox.has_version(ProtocolVersion::V17) {
-            unanswered.extend(self.paths.check_peers(now, &self.probes.probed(), anew));
-            unanswered.sort_unstable();
-            unanswered.dedup();
-        }
+        unanswered.extend(self.paths.check_peers(now, &self.probes.probed(), anew));
+        unanswered.sort_unstable();
+        unanswered.dedup();
         let coordinators = outbox.leader.conversation().peers().members();
         let vitals = Vitals {
             list: self.list.version,
@@ -300,7 +285,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let mut faults = self.paths.faults(now);
         faults.truncate(MAX_PATH_FAULTS);
         let is_lost = |backup: &SharedBackup<S>| !backup.lock().store().is_in_place();
-        if outbox.has_version(ProtocolVersion::V18) && self.backup.as_ref().is_some_and(is_lost) {
+        if self.backup.as_ref().is_some_and(is_lost) {
             OrderReply::VitalsWithoutDirectory(Box::new(vitals), faults)
         } else if faults.is_empty() {
             OrderReply::Vitals(vitals)
@@ -359,7 +344,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         plane.links().remove(plane.master(), is_over);
     }
 
-    /// Registers the failure domain until the list shows it. A list of version 12 has no domains.
+    /// Registers the failure domain until the list shows it.
     fn register_domain(&mut self, now: Micros, outbox: &mut Outbox) {
         let is_unnamed = matches!(self.list.domains.get(&self.me), Some(Domain::Machine(_)));
         if let Some((name, due)) = &mut self.domain
@@ -392,7 +377,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Names the masters that this server can take over from. A leader that has its heartbeat then
-    /// knows them too (SAFETY 99).
+    /// knows them too.
     fn claim_standbys(&mut self, now: Micros, outbox: &mut Outbox) {
         let masters = self.master().map(|master| master.standby_claims()).unwrap_or_default();
         let had_claims = std::mem::replace(&mut self.has_claims, !masters.is_empty());
@@ -406,12 +391,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Stops serving permanently, so that others can take over at once. Returns the leases to the
-    /// backups, and notifies the leader (SAFETY 102). Returns false if the master has no backups,
-    /// or the cluster version is too low.
+    /// backups, and notifies the leader (SAFETY 102). Returns false if the master has no backups.
     pub(super) fn leave(&mut self, now: Micros, outbox: &mut Outbox) -> bool {
         let has_backups = self.master().is_some_and(|master| master.has_backups());
-        let may_leave = has_backups && outbox.has_version(ProtocolVersion::V14);
-        let Some(plane) = self.plane.clone().filter(|_| may_leave) else {
+        let Some(plane) = self.plane.clone().filter(|_| has_backups) else {
             return false;
         };
         // Reads must stop first: once the leases are back, another master may take writes.

@@ -31,7 +31,6 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::Order,
     Kind::StatusRequest,
     Kind::Probe,
-    Kind::Extract,
     Kind::SnapshotRequest,
     Kind::Pull,
     Kind::InspectRequest,

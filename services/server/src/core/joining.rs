@@ -49,7 +49,7 @@ impl Joining {
             memory: config.memory,
             name: name.map(str::to_owned),
         };
-        // Only a cluster of version 16 gives a server a mirror.
+        // A directory without a mirror knows of no decision.
         let request = if published == DecisionId::default() {
             Request::Enlist(request)
         } else {
@@ -92,7 +92,6 @@ pub(super) fn enlist<S: FrameStore, C: LinkCarrier>(
     config: &ServerConfig,
     backup: Option<SharedBackup<S>>,
     response: &Response,
-    outbox: &Outbox,
 ) -> Result<Enlisted<S, C>, ServerEnd> {
     let (server, cluster, key, secrets, settings, list) = match &response.answer {
         Answer::Enlisted { server, cluster, key, secrets, settings, list } => {
@@ -130,6 +129,6 @@ pub(super) fn enlist<S: FrameStore, C: LinkCarrier>(
         plane = Some(Arc::new(DataPlane::new(master)));
     }
     let mut enlisted = Enlisted::new(now, cluster, server, config, settings, backup, plane);
-    enlisted.begin(response.ballot, list, outbox);
+    enlisted.begin(response.ballot, list);
     Ok(enlisted)
 }

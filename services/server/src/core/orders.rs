@@ -4,7 +4,6 @@
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
-use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
@@ -131,9 +130,6 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 let response = DataPlane::inspect(self.plane.as_deref(), now, request);
                 (Kind::InspectResponse, encode(&response))
             }
-            // Only a recovery master of an older release sends one. After this reply it stops
-            // waiting for extracts from this server, and fetches those segments itself.
-            Kind::Extract => (Kind::ExtractReply, encode(&ExtractReply::Unwanted)),
             Kind::StopForecastRequest => {
                 let anew = postcards::decode(envelope.payload).map_err(malformed)?;
                 (Kind::StopForecastResponse, encode(&self.forecast_stop(now, anew)))
@@ -209,7 +205,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let pull = Pull::read(envelope.payload).map_err(malformed)?;
+        let pull = postcards::decode::<Pull>(envelope.payload).map_err(malformed)?;
         let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
             return Err(Refusal::Malformed("only masters move tablets".into()));
         };
@@ -307,14 +303,14 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Move(_)
         | OrderCommand::Offer { .. }
         | OrderCommand::OfferHot { .. }
-        | OrderCommand::Count
+        | OrderCommand::Unused1
         | OrderCommand::LimitGrowth(_)
         | OrderCommand::ReportLoad
         | OrderCommand::CountCopies
         | OrderCommand::Absorb(_)
         | OrderCommand::Merge(_)
-        | OrderCommand::Recall(_)
-        | OrderCommand::NextMove(_)
+        | OrderCommand::Unused2
+        | OrderCommand::Unused3
         | OrderCommand::Weigh(_)
         | OrderCommand::WeighMemory(_)
         | OrderCommand::OfferExcept { .. }

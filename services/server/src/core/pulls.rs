@@ -51,8 +51,7 @@ impl Pulls {
         if master.drive_move(now) {
             outbox.request_pump();
         }
-        let version = outbox.leader.conversation().peers().cluster_version();
-        while let Some((from, pull)) = master.poll_pull(now, version) {
+        while let Some((from, pull)) = master.poll_pull(now) {
             self.send(now, master, from, pull);
             // The pull may have asked the backups for a sync.
             outbox.request_pump();
@@ -67,7 +66,15 @@ impl Pulls {
         }
         let addresses = master.addresses_of(from);
         let party = Party::server(from);
-        match self.calls.call(now, &from, &addresses, party, Kind::Pull, &pull.to_bytes(), pull) {
+        match self.calls.call(
+            now,
+            &from,
+            &addresses,
+            party,
+            Kind::Pull,
+            &ramkeep_wire::postcards::encode(&pull),
+            pull,
+        ) {
             Ok(()) => self.silence.record_request(now),
             Err(pull) => master.handle_pulled(now, &pull, None),
         }

@@ -437,7 +437,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let Ok(response) = &answered.outcome else {
             return;
         };
-        match joining::enlist(now, &self.config, self.backup.clone(), response, &self.outbox) {
+        match joining::enlist(now, &self.config, self.backup.clone(), response) {
             Err(end) => self.end(end),
             Ok(enlisted) => {
                 assert!(self.me().is_none(), "a server never changes its id");

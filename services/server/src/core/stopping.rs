@@ -71,11 +71,8 @@ impl Stops {
     }
 
     pub(super) fn handle_probe_reply(&mut self, now: Micros, peer: ServerId, payload: &[u8]) {
-        let Some(inquiry) = self.inquiry.as_mut().filter(|_| !payload.is_empty()) else { return };
-        match DirectoryCheck::read(payload) {
-            Some(answer) => inquiry.handle_answer(now, peer, answer),
-            // A server below version 18 shows only that it runs.
-            None => inquiry.record(now, peer, DirectoryState::Sound),
+        if let (Some(inquiry), Some(answer)) = (&mut self.inquiry, DirectoryCheck::read(payload)) {
+            inquiry.handle_answer(now, peer, answer);
         }
     }
 }

@@ -75,7 +75,7 @@ impl QuotaSurveys {
         self.end_if_answered(store);
     }
 
-    /// Gives up on the masters that are late or have crashed. Call it from cluster version 16 on.
+    /// Gives up on the masters that are late or have crashed.
     pub(super) fn handle_tick(&mut self, now: Micros, store: &Store, list: &ServerList) {
         store.tick_quotas(now);
         let mut lost = Vec::from_iter(self.calls.handle_tick(now).into_iter().map(|(to, ())| to));

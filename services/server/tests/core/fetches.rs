@@ -6,7 +6,6 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::ServerState::{Crashed, Up};
 use ramkeep_wire::envelope::Kind;
-use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::order::{
     LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder, TabletGrant,
 };
@@ -37,7 +36,7 @@ pub(crate) fn recovery() -> RecoveryOrder {
         attempt: 1,
         tablets: vec![LostTablet { range: whole(), takeover: LogPosition::ZERO }],
         given_up: None,
-        team: Vec::new(),
+        unused: 0,
         last: None,
     }
 }
@@ -126,23 +125,6 @@ fn what_a_backup_answers_reaches_the_recovery() {
     stage.run(TICK);
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");
-}
-
-/// After any other reply, a released master would wait a second or two for this server's extracts.
-#[test]
-fn an_extract_of_a_released_master_is_unwanted_before_and_during_a_recovery() {
-    let part = postcards::encode(&ExtractPart {
-        to: recovery().id(),
-        team: vec![1, 2],
-        pass: 1,
-        segment: SegmentId(1),
-        offset: 0,
-        total: 0,
-    });
-    for mut stage in [Stage::enlisted(BOTH, 0, list(1, &[(OTHER.0, Up)])), recovering()] {
-        let reply = stage.ask(Kind::Extract, Party::server(OTHER), &part).unwrap();
-        assert_eq!(reply, postcards::encode(&ExtractReply::Unwanted));
-    }
 }
 
 planted::caught! {

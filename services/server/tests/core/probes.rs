@@ -40,24 +40,29 @@ fn probed(stage: &mut Stage) -> ConnectRequest {
 
 #[test]
 fn what_a_probe_meets_is_told_as_the_symptom_that_it_is() {
-    let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
+    // After a failure, further probes come out of turn. So each case has a server of its own.
+    let with_peer = || Stage::enlisted(ONLY_BACKUP, 0, list(1, &[(OTHER.0, Up)]));
+    let mut stage = with_peer();
     let asked = probed(&mut stage);
     stage.down(asked.connection, &OutboundEnd::Nobody);
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Refused]);
     // An inconclusive failure is noticed only by the timeout.
+    let mut stage = with_peer();
     let asked = probed(&mut stage);
     stage.down(asked.connection, &OutboundEnd::Unclear("slow".to_owned()));
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), []);
     stage.run(PROBE_INTERVAL / 2);
     assert_eq!(symptoms(&mut stage), [Symptom::Silent]);
+    let mut stage = with_peer();
     let asked = probed(&mut stage);
     stage.up(asked.connection, asked.to);
     stage.down(asked.connection, &broken());
     stage.run(TICK);
     assert_eq!(symptoms(&mut stage), [Symptom::Closed]);
     // A server that answers is not reported, and is probed again on the same connection.
+    let mut stage = with_peer();
     let asked = probed(&mut stage);
     stage.sent.clear();
     stage.up(asked.connection, asked.to);

@@ -10,7 +10,9 @@
 //! 5. Both sides belong to one cluster. If one side does not know its cluster, the accepting side
 //!    is a coordinator and the connecting side is not an enlisted server (SAFETY 30).
 //! 6. Both sides refuse a connection that is meant for another process (SAFETY 6).
+//! 7. No connection opens with a process or a cluster below `ProtocolVersion::OLDEST` (SAFETY 41).
 
+mod cluster_version;
 mod refusal;
 mod states;
 
@@ -22,8 +24,8 @@ use ramkeep_wire::limits::MAX_HELLO;
 use ramkeep_wire::{ClusterId, Party, ProtocolVersion, Role, postcards};
 
 pub use self::refusal::{HelloError, refusal_envelope};
-use self::refusal::{append, append_with_version, refuse};
-use self::states::{AwaitHello, AwaitWelcome, HandshakeState, HandshakeStep};
+use self::refusal::{append, append_with_version, readable, refuse};
+use self::states::{Agreed, AwaitHello, AwaitWelcome, HandshakeState, HandshakeStep};
 use crate::protocol::identity::Identity;
 use crate::protocol::principal::PeerPrincipal;
 use crate::protocol::receive::refusal_of;
@@ -116,7 +118,7 @@ impl Handshake {
                     return Ok(None);
                 }
                 Ok(Some(HandshakeStep::Await(state))) => self.state = state,
-                Ok(Some(HandshakeStep::Open { peer, local, cluster, version })) => {
+                Ok(Some(HandshakeStep::Open(Agreed { peer, local, cluster, version }))) => {
                     return Ok(Some(Opened {
                         peer,
                         local,
@@ -129,7 +131,7 @@ impl Handshake {
                 Err(error) => {
                     if let HelloError::Refuse(refusal) = &error {
                         let from = self.identity.party();
-                        append(out, Kind::Refusal, from, Party::NONE, refusal);
+                        append(out, Kind::Refusal, from, Party::NONE, &readable(refusal));
                     }
                     return Err(error);
                 }
@@ -166,6 +168,11 @@ impl Handshake {
                 state.handle(&header, &welcome, out)?
             }
             HandshakeState::AwaitProof(state) => state.handle(&decode(payload)?)?,
+            HandshakeState::AwaitClusterVersion(agreed) => {
+                cluster_version::check(&decode(payload)?)?;
+                // The envelope stays in `rest`, because the coordinator does not name the version again.
+                return Ok(Some(HandshakeStep::Open(agreed)));
+            }
             HandshakeState::Ended => unreachable!("a state that has ended expects nothing"),
         };
         self.received.drain(..len);

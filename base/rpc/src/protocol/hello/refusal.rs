@@ -41,7 +41,7 @@ pub(super) fn append<T: Serialize>(
     to: Party,
     message: &T,
 ) {
-    append_with_version(out, kind, from, to, ProtocolVersion::V12, message);
+    envelope::append(out, Header::new(kind, 0, to, from), &postcards::encode(message));
 }
 
 /// Appends a hello or a welcome, whose header names a version.
@@ -53,8 +53,13 @@ pub(super) fn append_with_version<T: Serialize>(
     version: ProtocolVersion,
     message: &T,
 ) {
-    let header = Header::new(kind, version.to_correlation(), to, from);
+    let header = Header::new(kind, version.0.into(), to, from);
     envelope::append(out, header, &postcards::encode(message));
+}
+
+/// The refusal in a form that the peer can decode. A peer that is too old gets the reason as text.
+pub(super) fn readable(refusal: &Refusal) -> Refusal {
+    if refusal.is_too_old() { Refusal::Malformed(refusal.to_string()) } else { refusal.clone() }
 }
 
 pub(super) fn refuse<T>(refusal: Refusal) -> Result<T, HelloError> {

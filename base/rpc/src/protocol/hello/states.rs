@@ -5,6 +5,7 @@ use ramkeep_wire::hello::{Hello, Proof, Refusal, SharedKey, Side, Welcome, mac};
 use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
 use subtle::ConstantTimeEq;
 
+use super::cluster_version;
 use super::refusal::{HelloError, append, append_with_version, refuse};
 use crate::protocol::identity::{
     Identity, IdentityMismatch, PartyInCluster, check_same_cluster, is_for,
@@ -16,6 +17,7 @@ pub(super) enum HandshakeState {
     AwaitHello(AwaitHello),
     AwaitWelcome(AwaitWelcome),
     AwaitProof(AwaitProof),
+    AwaitClusterVersion(Agreed),
     /// A connection is open, or refused.
     Ended,
 }
@@ -23,7 +25,17 @@ pub(super) enum HandshakeState {
 /// The result of handling one envelope.
 pub(super) enum HandshakeStep {
     Await(HandshakeState),
-    Open { peer: Party, local: Party, cluster: ClusterId, version: ProtocolVersion },
+    Open(Agreed),
+}
+
+/// What the hello and the welcome have established.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Agreed {
+    pub(super) peer: Party,
+    pub(super) local: Party,
+    pub(super) cluster: ClusterId,
+    /// The newest version of the peer.
+    pub(super) version: ProtocolVersion,
 }
 
 impl HandshakeState {
@@ -33,6 +45,7 @@ impl HandshakeState {
             Self::AwaitHello(_) => Kind::Hello,
             Self::AwaitWelcome(_) => Kind::Welcome,
             Self::AwaitProof(_) => Kind::Proof,
+            Self::AwaitClusterVersion(_) => Kind::CoordinatorResponse,
             Self::Ended => panic!("a handshake that has ended was given more bytes"),
         }
     }
@@ -69,11 +82,8 @@ impl AwaitHello {
         }
         let key = self.identity.key().cloned();
         let mut welcome = Welcome { cluster, party: local, nonce: self.nonce, mac: [0; 32] };
-        let theirs = header_version(header, self.identity.newest());
-        let ours = match theirs {
-            ProtocolVersion::V12 => theirs,
-            _ => self.identity.newest(),
-        };
+        let theirs = peer_version(header)?;
+        let ours = self.identity.newest();
         let versions = [theirs, ours];
         welcome.mac = mac(key.as_ref(), Side::Accepting, &hello, &welcome, versions);
         append_with_version(out, Kind::Welcome, local, hello.from, ours, &welcome);
@@ -99,7 +109,7 @@ impl AwaitWelcome {
         out: &mut Vec<u8>,
     ) -> Result<HandshakeStep, HelloError> {
         let Self { key, hello, ours } = self;
-        let theirs = header_version(header, ours);
+        let theirs = peer_version(header)?;
         let expected = |side| mac(key.as_ref(), side, &hello, welcome, [ours, theirs]);
         if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
             return refuse(Refusal::Key);
@@ -113,12 +123,17 @@ impl AwaitWelcome {
         }
         let proof = Proof { mac: expected(Side::Connecting) };
         append(out, Kind::Proof, hello.from, hello.to, &proof);
-        Ok(HandshakeStep::Open {
+        let agreed = Agreed {
             peer: welcome.party,
             local: hello.from,
             cluster: welcome.cluster,
             version: theirs,
-        })
+        };
+        if cluster_version::is_in_question(&agreed, ours) {
+            cluster_version::ask(&agreed, out);
+            return Ok(HandshakeStep::Await(HandshakeState::AwaitClusterVersion(agreed)));
+        }
+        Ok(HandshakeStep::Open(agreed))
     }
 }
 
@@ -141,21 +156,23 @@ impl AwaitProof {
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }
-        Ok(HandshakeStep::Open {
+        Ok(HandshakeStep::Open(Agreed {
             peer: hello.from,
             local: welcome.party,
             cluster: hello.cluster,
             version: versions[0],
-        })
+        }))
     }
 }
 
-/// The version in the header of a hello or welcome, as a side that speaks `ours` reads it.
-fn header_version(header: &Header, ours: ProtocolVersion) -> ProtocolVersion {
-    match ours {
-        ProtocolVersion::V12 => ours,
-        _ => ProtocolVersion::from_correlation(header.correlation),
+/// The version in the header of a hello or welcome, unless that is too old.
+fn peer_version(header: &Header) -> Result<ProtocolVersion, HelloError> {
+    let version = ProtocolVersion(u16::try_from(header.correlation).unwrap_or(u16::MAX));
+    planted::hook!(HELLO_ANY_VERSION => return Ok(version));
+    if version < ProtocolVersion::OLDEST {
+        return refuse(Refusal::OldProcess);
     }
+    Ok(version)
 }
 
 fn connecting(hello: &Hello) -> PartyInCluster {

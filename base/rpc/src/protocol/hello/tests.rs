@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use super::*;
 
-const V12: ProtocolVersion = ProtocolVersion::V12;
 const OURS: ClusterId = ClusterId([1; 16]);
 const OTHER: ClusterId = ClusterId([2; 16]);
 const UNKNOWN: ClusterId = ClusterId([0; 16]);
@@ -71,7 +70,7 @@ fn kind(bytes: &[u8]) -> Kind {
 
 fn enveloped<T: Serialize>(kind: Kind, from: Party, to: Party, message: &T) -> Vec<u8> {
     let mut out = Vec::new();
-    append(&mut out, kind, from, to, message);
+    append_with_version(&mut out, kind, from, to, ProtocolVersion::NEWEST, message);
     out
 }
 
@@ -110,34 +109,71 @@ fn both_sides_know_each_other_in_the_end() {
 }
 
 #[test]
-fn each_side_learns_the_newest_version_of_the_other_unless_one_speaks_only_12() {
-    for (ours, theirs) in [(13, 13), (13, 14), (14, 13), (12, 13), (14, 12), (12, 12)] {
+fn each_side_learns_the_newest_version_of_the_other() {
+    for (ours, theirs) in [(19, 19), (18, 19), (19, 18), (19, 20)] {
         let connecting = caller().speaking(ProtocolVersion(ours));
         let accepting = listener().speaking(ProtocolVersion(theirs));
         let learned = shake(&connecting, server(7), &accepting).map(|end| end.unwrap().version.0);
-        let expected = match ours.min(theirs) {
-            12 => [12, 12],
-            _ => [theirs, ours],
-        };
-        assert_eq!(learned, expected);
+        assert_eq!(learned, [theirs, ours]);
     }
 }
 
 #[test]
-fn a_peer_of_version_12_is_welcomed_with_the_bytes_of_version_12() {
-    let (_, hello) = connect(&caller().speaking(V12), server(7));
-    let [old, new] = [listener().speaking(V12), listener()].map(|identity| {
+fn each_side_refuses_a_peer_that_is_too_old_and_names_the_step_in_words_that_the_peer_reads() {
+    // The first release has 0 in the place of the version.
+    for old in [0, ProtocolVersion::OLDEST.0 - 1].map(ProtocolVersion) {
+        let (mut connecting, hello) = connect(&caller().speaking(old), server(7));
+        let mut answer = Vec::new();
+        let accepted = accept(&listener()).handle(&hello, &mut answer);
+        assert_eq!(accepted, Err(HelloError::Refuse(Refusal::OldProcess)));
+        let told = connecting.handle(&answer, &mut Vec::new()).unwrap_err();
+        assert!(
+            matches!(told.refusal(), Refusal::Malformed(why) if why.contains("upgrade finish")),
+            "{told}"
+        );
+
+        let [connected, _] = shake(&caller(), server(7), &listener().speaking(old));
+        assert_eq!(connected, Err(HelloError::Refuse(Refusal::OldProcess)));
+    }
+}
+
+#[test]
+fn a_coordinator_of_the_latest_release_must_show_that_its_cluster_has_finished_the_upgrade() {
+    use ramkeep_wire::coordinator::{Answer, GroupCounters, Response};
+    let oldest = ProtocolVersion::OLDEST;
+    for (first, is_open) in [
+        (Answer::ClusterVersion(oldest), true),
+        (Answer::ClusterVersion(ProtocolVersion(oldest.0 - 1)), false),
+        (Answer::Counters(GroupCounters::default()), false),
+    ] {
+        let identity = |party| Identity::new(None).with_party(party).with_cluster(OURS);
+        let (mut connecting, hello) = connect(&identity(server(3)), Party::NONE);
+        let mut accepting = accept(&identity(coordinator(1)).speaking(oldest));
         let mut welcome = Vec::new();
-        assert_eq!(accept(&identity).handle(&hello, &mut welcome), Ok(None));
-        welcome
-    });
-    assert_eq!(old, new);
+        assert_eq!(accepting.handle(&hello, &mut welcome), Ok(None));
+        let mut proof = Vec::new();
+        assert_eq!(connecting.handle(&welcome, &mut proof), Ok(None));
+        let question = accepting.handle(&proof, &mut Vec::new()).unwrap().unwrap().rest;
+        assert_eq!(
+            envelope::parse(&question).unwrap().unwrap().0.header.kind,
+            Kind::CoordinatorRequest
+        );
+
+        let mut answer = Vec::new();
+        let response = Response::new(ramkeep_wire::Ballot::default(), first);
+        append(&mut answer, Kind::CoordinatorResponse, coordinator(1), server(3), &response);
+        let rest = connecting.handle(&answer, &mut Vec::new()).map(|opened| opened.unwrap().rest);
+        assert_eq!(
+            rest,
+            if is_open { Ok(answer) } else { Err(HelloError::Refuse(Refusal::OldCluster)) }
+        );
+    }
 }
 
 #[test]
 fn a_version_that_was_changed_on_the_way_fails_the_mac() {
-    let (mut connecting, _) = connect(&caller().speaking(ProtocolVersion(14)), server(7));
-    let (_, lowered) = connect(&caller().speaking(ProtocolVersion(13)), server(7));
+    let (mut connecting, _) = connect(&caller().speaking(ProtocolVersion::NEWEST), server(7));
+    let (_, lowered) = connect(&caller().speaking(ProtocolVersion::OLDEST), server(7));
     let mut welcome = Vec::new();
     assert_eq!(accept(&listener()).handle(&lowered, &mut welcome), Ok(None));
     assert_eq!(refused(&mut connecting, &welcome), Refusal::Key);
@@ -191,7 +227,8 @@ fn the_connecting_side_refuses_a_server_that_knows_no_cluster() {
     let mut welcome = Welcome { cluster: UNKNOWN, party: server(7), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [V12; 2]);
+    welcome.mac =
+        ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [ProtocolVersion::NEWEST; 2]);
     let bytes = enveloped(Kind::Welcome, server(7), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Cluster(OURS));
 }
@@ -231,7 +268,8 @@ fn the_connecting_side_refuses_a_welcome_of_another_process() {
     let mut welcome = Welcome { cluster: OURS, party: server(8), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [V12; 2]);
+    welcome.mac =
+        ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [ProtocolVersion::NEWEST; 2]);
     let bytes = enveloped(Kind::Welcome, server(8), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Party(server(8)));
 }
@@ -430,6 +468,8 @@ fn bytes_may_be_cut_anywhere() {
 }
 
 planted::caught! {
+    crate::mutants::HELLO_ANY_VERSION => each_side_refuses_a_peer_that_is_too_old_and_names_the_step_in_words_that_the_peer_reads,
+    crate::mutants::HELLO_ANY_CLUSTER_VERSION => a_coordinator_of_the_latest_release_must_show_that_its_cluster_has_finished_the_upgrade,
     crate::mutants::HELLO_ANY_CLUSTER => another_cluster_is_refused,
     crate::mutants::HELLO_UNKNOWN_CLUSTER => no_server_has_a_link_whose_cluster_one_side_does_not_know,
     crate::mutants::IGNORE_SERVER_ID => what_is_for_another_process_is_refused,

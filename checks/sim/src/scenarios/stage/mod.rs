@@ -90,13 +90,6 @@ impl ScenarioStage {
         Self::within(world, group, 4, FRAMES)
     }
 
-    /// The same with three coordinators, at the last version at which servers keep no mirrors.
-    pub fn without_mirrors(backups: usize, lines: Lines) -> Result<Self, String> {
-        let mut world = Self::world(REPLICAS, PARTITION, lines);
-        world.releases.usual = ProtocolVersion::V15;
-        Self::within(world, 3, backups, FRAMES)
-    }
-
     /// The same, whose machines are dealt to this many failure domains in turn.
     pub fn in_domains(domains: usize, backups: usize, lines: Lines) -> Result<Self, String> {
         let mut world = Self::world(REPLICAS, PARTITION, lines);

@@ -1,6 +1,5 @@
 //! A stage whose master has a standby.
 
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::standby::StandbyState;
 
@@ -19,21 +18,11 @@ pub(in crate::scenarios) struct StandbyPlan {
     /// The standby's memory, in segments.
     pub(in crate::scenarios) segments: u64,
     pub(in crate::scenarios) disk: Option<FrameDisk>,
-    pub(in crate::scenarios) release: ProtocolVersion,
 }
 
 impl StandbyPlan {
-    pub(in crate::scenarios) const USUAL: Self = Self {
-        replicas: REPLICAS,
-        coordinators: 1,
-        lease_us: 50_000,
-        segments: 60,
-        disk: None,
-        release: ProtocolVersion::NEWEST,
-    };
-    /// Three coordinators, at the last version at which a rescue must search for lost takeovers.
-    pub(in crate::scenarios) const WITHOUT_MIRRORS: Self =
-        Self { coordinators: 3, release: ProtocolVersion::V15, ..Self::USUAL };
+    pub(in crate::scenarios) const USUAL: Self =
+        Self { replicas: REPLICAS, coordinators: 1, lease_us: 50_000, segments: 60, disk: None };
 }
 
 impl ScenarioStage {
@@ -45,7 +34,6 @@ impl ScenarioStage {
     ) -> Result<(Self, usize), String> {
         let mut world = Self::world(plan.replicas, PARTITION, lines);
         world.config.settings.lease_us = plan.lease_us;
-        world.releases.usual = plan.release;
         world.standby_from = Some(0);
         world.frame_disks.extend(plan.disk);
         world.ledger = plan.disk.map(|_| Ledger::default());

@@ -23,8 +23,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// One in this many random transactions has a short deadline, and may leave the line for its keys.
 const SHORT_DEADLINE_ONE_IN: u64 = 8;
 const SHORT_DEADLINE: Duration = Duration::from_millis(10);
-/// The interval between checks of whether the cluster has transactions.
-const UPGRADE_POLL: Duration = Duration::from_millis(300);
+/// The interval between checks of whether the session has a map, which a commit needs.
+const MAP_POLL: Duration = Duration::from_millis(300);
 /// The index that every object is in at one place, and the one that comes and goes.
 const BY_KIND: &str = "kind";
 const BY_BALANCE: &str = "balance";
@@ -111,7 +111,7 @@ pub struct Teller {
     set_up: usize,
     running: Option<RunningJob>,
     next_job: Micros,
-    is_allowed: bool,
+    has_map: bool,
     /// The error of the last job.
     pub failure: Option<Error>,
 }
@@ -131,7 +131,7 @@ impl Teller {
             set_up: 0,
             running: None,
             next_job: Micros(0),
-            is_allowed: false,
+            has_map: false,
             failure: None,
         }
     }
@@ -150,7 +150,7 @@ impl Teller {
     /// Whether it has nothing to do, or waits for an upgrade.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.running.is_none() && !(self.has_work() && self.is_allowed)
+        self.running.is_none() && !(self.has_work() && self.has_map)
     }
 
     /// When [`Teller::act`] is due.
@@ -205,10 +205,10 @@ impl Teller {
         context: &mut Context<'_>,
         session: &mut ClientSession<L>,
     ) -> Option<Job> {
-        self.is_allowed = Attempt::is_allowed(session);
-        if !self.is_allowed {
+        self.has_map = session.map_number() > 0;
+        if !self.has_map {
             session.refresh_map();
-            self.next_job = context.now + UPGRADE_POLL;
+            self.next_job = context.now + MAP_POLL;
             return None;
         }
         if self.set_up < Self::SETUP {

@@ -48,7 +48,6 @@ use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
-use ramkeep_wire::standby::TakeoverMark;
 use ramkeep_wire::{
     BootId, ClusterId, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
 };
@@ -150,8 +149,6 @@ pub(super) struct EndFinder {
     too_new: BTreeMap<HeadClaim, TooNew>,
     /// Segments that a recovery master could not verify.
     pub(super) suspects: Suspects,
-    /// The latest takeover of which a verified head has the mark.
-    pub(super) mark: Option<TakeoverMark>,
     /// The bytes of the decided end's head, if it was just verified.
     pub(super) decided_head: Option<Vec<u8>>,
 }
@@ -402,8 +399,6 @@ impl EndFinder {
                         | Entry::SegmentHeader(_) => {}
                     }
                 }
-                let mark = facts.digest.as_deref().and_then(TakeoverMark::of);
-                self.mark = self.mark.into_iter().chain(mark).max_by_key(|mark| mark.takeover);
                 self.facts.insert(head_claim(replica), facts);
                 if dead.decided.is_some_and(|end| end.segment == replica.segment) {
                     self.decided_head = Some(contents.to_vec());
