@@ -57,11 +57,6 @@ impl World {
         state.map(|state| state.cluster_version()).unwrap_or_default()
     }
 
-    /// The release of the process on a machine.
-    #[must_use]
-    pub fn running_release(&self, machine: usize) -> Option<ProtocolVersion> {
-        Some(self.running(machine)?.release)
-    }
 
     /// An operator asks the leader to finish the upgrade. `None`: nobody leads.
     pub fn ask_to_finish(&mut self) -> Option<()> {

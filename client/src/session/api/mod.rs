@@ -103,6 +103,7 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// Whether a map has brought the hash seed, without which no commit can begin.
+    #[cfg(feature = "shell")]
     pub(crate) fn has_hash_seed(&self) -> bool {
         self.cluster.has_hash_seed()
     }
