@@ -127,9 +127,13 @@ impl Visit {
                     Err(error) => refused(&error),
                 }
             }
-            VisitPhase::Said => match delivered(bytes).header.kind {
-                Kind::Refusal => VisitEffect::Closed,
-                kind => VisitEffect::Wrong(format!("answered with {kind:?}")),
+            VisitPhase::Said => match delivered(bytes).header {
+                Header { kind: Kind::Refusal, .. } => VisitEffect::Closed,
+                // The handshake has asked for the cluster version. A stranger's own request has the correlation 1.
+                Header { kind: Kind::CoordinatorResponse, correlation: 0, .. } => {
+                    VisitEffect::Nothing
+                }
+                Header { kind, .. } => VisitEffect::Wrong(format!("answered with {kind:?}")),
             },
         }
     }

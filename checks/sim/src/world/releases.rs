@@ -57,7 +57,6 @@ impl World {
         state.map(|state| state.cluster_version()).unwrap_or_default()
     }
 
-
     /// An operator asks the leader to finish the upgrade. `None`: nobody leads.
     pub fn ask_to_finish(&mut self) -> Option<()> {
         let request = Request::RaiseVersion(ProtocolVersion::NEWEST);
