@@ -223,7 +223,7 @@ impl State {
 
     /// A planted fault: a build that numbers, and so places, new tables in a way of its own.
     pub(crate) fn diverge_placement(&mut self, command: &Command) {
-        if let Command::CreateTable { .. } = command {
+        if let Command::CreateTable { .. } | Command::CreateOnOneMaster { .. } = command {
             self.tables.skip_versions(1);
         }
     }

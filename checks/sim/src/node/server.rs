@@ -387,7 +387,7 @@ impl ServerNode {
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
-            ConnectionEvent::Accepted { inbound, version, .. } => {
+            ConnectionEvent::Accepted { inbound, .. } => {
                 self.accepted.insert(inbound, now);
             }
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),

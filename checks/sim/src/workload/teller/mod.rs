@@ -5,7 +5,6 @@ mod transacting;
 
 use std::time::Duration;
 
-use ramkeep_client::internal::Attempt;
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{AnyOperation, Error, Outcome};
 use ramkeep_wire::coordinator::{Answer, Request};
