@@ -98,6 +98,7 @@ fn a_running_cluster_that_has_not_finished_its_upgrade_is_refused_until_it_is_st
         let before = census(&testbed);
         testbed.switch_to(TODAY);
         assert_refused(&testbed, &["table", "drop", "flights"], &THE_STEP);
+        assert_refused(&testbed, &["status", "--wait-whole"], &["needs_upgrade"]);
         assert_server_is_refused(&mut testbed);
         testbed.kill("coordinator-1");
         assert_refused(&testbed, &START_COORDINATOR, &THE_STEP);
@@ -107,6 +108,20 @@ fn a_running_cluster_that_has_not_finished_its_upgrade_is_refused_until_it_is_st
         assert_eq!(census(&testbed), before);
         assert_opens_whole(testbed, &expected);
     }
+}
+
+#[test]
+#[ignore = "builds earlier releases from the git history"]
+fn a_server_that_was_started_again_with_its_old_binary_keeps_the_cluster_unopened() {
+    let (release, expected) = releases().pop().unwrap();
+    let mut testbed = unpack_rebooted(&release.join(SEALED));
+    testbed.switch_to(binary_of(1));
+    let log = testbed.spawn_logging("server-2", &server_flags("server-2"));
+    let waits = || std::fs::read_to_string(&log).unwrap().find("waiting for a coordinator");
+    eventually("the server waits", waits).unwrap();
+    testbed.switch_to(TODAY);
+    assert_refused(&testbed, &START_COORDINATOR, &["server-2.socket", "Nothing was changed"]);
+    assert_opens_whole(testbed, &expected);
 }
 
 #[test]

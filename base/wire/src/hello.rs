@@ -132,10 +132,10 @@ pub enum Refusal {
     Unlisted(Party),
     /// One side speaks no version from [`ProtocolVersion::OLDEST`] on.
     #[error(
-        "a process from before ramkeep {LATEST_RELEASE} cannot work with ramkeep {}. {}. Rebuild clients with \
-         {LATEST_RELEASE} or later",
-        env!("CARGO_PKG_VERSION"),
-        upgrade_step()
+        "a process from before ramkeep {LATEST_RELEASE} cannot work with ramkeep {this}. Restart that process with \
+         {this}, or rebuild it if it is a client. If the whole cluster is that old: {}",
+        upgrade_step(),
+        this = env!("CARGO_PKG_VERSION")
     )]
     OldProcess,
     /// The coordinator's cluster runs below [`ProtocolVersion::OLDEST`].

@@ -135,6 +135,3 @@ pub struct MovesReport {
     /// Why the leader begins no move although one is due, or why its last one has failed.
     pub obstacle: Option<String>,
 }
-
-#[cfg(test)]
-mod tests {}

@@ -10,6 +10,7 @@ use ramkeep_rpc::{Address, Caller, Closed, Identity, Link, PollMode};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::mirror::{MAX_MIRROR, MAX_MIRROR_PART, MirrorReport};
+use ramkeep_wire::version::LATEST_RELEASE;
 use ramkeep_wire::{Party, postcards};
 use tokio::time::timeout;
 
@@ -25,7 +26,7 @@ enum NoReport {
     /// A process runs there, and does not accept this command's key or certificate.
     Refused(String),
     /// A server of an earlier release runs there.
-    TooOld(String),
+    TooOld,
 }
 
 /// Asks at `further` addresses, and at all that the survivor or any mirror knows, except the `skipped`.
@@ -60,8 +61,11 @@ pub(super) async fn ask_all(
                         "--ask {address}: {why}. Nothing was changed"
                     )));
                 }
-                Err(NoReport::TooOld(why)) => {
-                    return Err(Failure::new(format_args!("{why}. Nothing was changed")));
+                Err(NoReport::TooOld) => {
+                    return Err(Failure::new(format_args!(
+                        "the server at {address} runs a release before {LATEST_RELEASE}. Leave the servers running, \
+                         and run this command with ramkeep {LATEST_RELEASE}. Nothing was changed"
+                    )));
                 }
                 // The report names the silent servers, and the operator decides.
                 Err(NoReport::Silent(_)) => {}
@@ -90,7 +94,7 @@ async fn ask(identity: &Identity, address: &str) -> Result<MirrorReport, NoRepor
         let is_foreign = matches!(error.refusal(), Some(Refusal::Cluster(_) | Refusal::Version(_)));
         let wants_proof = matches!(error.refusal(), Some(Refusal::Stranger));
         if error.refusal().is_some_and(Refusal::is_too_old) {
-            NoReport::TooOld(error.to_string())
+            NoReport::TooOld
         } else if (error.is_final() && !is_foreign) || wants_proof {
             NoReport::Refused(error.to_string())
         } else {

@@ -140,8 +140,9 @@ impl RightsWatcher {
             };
             match reached.await {
                 Err(Failure::Failed(kind, why)) if kind != FailureKind::Credentials => {
-                    tracing::warn!(why, "the front waits for its cluster");
-                    *self.unready_reason.lock() = Some(why);
+                    if self.unready_reason.lock().replace(why.clone()).as_ref() != Some(&why) {
+                        tracing::warn!(why, "the front waits for its cluster");
+                    }
                 }
                 reached => return reached,
             }

@@ -96,6 +96,9 @@ pub enum CoreOutput {
     /// Send a request to a backup. Pass the answer, or its loss, to
     /// [`Coordinator::handle_backup_answer`].
     Ask { server: ServerId, addresses: Vec<String>, token: u64, request: BackupRequest },
+    /// Find out whether a process of an earlier release runs at these addresses, and call
+    /// [`Coordinator::handle_server_probed`].
+    Probe { server: ServerId, addresses: Vec<String> },
     /// Another coordinator has replaced this one: the process exits.
     Removed,
     /// This build can't read a decision: the process ends.

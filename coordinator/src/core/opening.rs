@@ -33,8 +33,9 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(3);
 /// Why this build does not run a cluster. Nothing that an earlier release needs was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unopenable {
-    #[error("{}", still_runs("server", .0))]
-    ServerRuns(ServerId),
+    /// It has the server's addresses.
+    #[error("{}", still_runs("the server at", .0.escape_debug()))]
+    ServerRuns(String),
     #[error("{}", still_runs("coordinator", .0))]
     CoordinatorRuns(PeerId),
     #[error(
@@ -47,7 +48,8 @@ pub enum Unopenable {
 
 fn still_runs(role: &str, id: impl std::fmt::Display) -> String {
     format!(
-        "the cluster is below version {}, and {role} {id} still runs an earlier release. Nothing was changed. {}",
+        "the cluster is below version {}, and {role} {id} still runs an earlier release. Nothing was changed, so this \
+         coordinator can run its old binary again. {}",
         ProtocolVersion::OLDEST,
         upgrade_step()
     )
@@ -73,18 +75,20 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    /// Begins the wait. The caller probes the [`awaited`](Self::awaited) servers.
+    /// Begins the wait. The caller probes the servers that it [awaits](Self::awaits).
     pub(super) fn new(now: Micros, state: &State) -> Self {
+        // A crashed server without a successor may have been started again with its old binary.
         let mut awaited = BTreeSet::from_iter(state.servers().live().map(|(id, _)| id));
+        awaited.extend(state.servers().away());
         planted::hook!(OPEN_BESIDE_SERVERS => awaited.clear());
         Self { awaited, probes_end: now + PROBE_TIMEOUT, next_check: now }
     }
 
-    pub(super) fn awaited(&self) -> impl Iterator<Item = ServerId> {
-        self.awaited.iter().copied()
+    pub(super) fn awaits(&self, server: ServerId) -> bool {
+        self.awaited.contains(&server)
     }
 
-    /// Records that a server's probe has failed.
+    /// Records that no old process runs at a server's addresses.
     pub(super) fn record_absence(&mut self, server: ServerId) {
         self.awaited.remove(&server);
     }

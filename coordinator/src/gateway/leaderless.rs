@@ -6,6 +6,7 @@ use paxos::{Group, Setup};
 use ramkeep_wire::{Micros, PeerId};
 
 use super::Gateway;
+use crate::core::opening::is_unopened;
 
 /// The time without a leader before a warning is logged. It is longer than elections take.
 const WARN_AFTER: Duration = Duration::from_secs(2);
@@ -69,7 +70,14 @@ impl Gateway {
                  moved it, restart another coordinator with {me}={at} in --peers"
             ));
         }
-        self.why_no_majority(group)
+        let why = self.why_no_majority(group)?;
+        if is_unopened(self.core.state()) {
+            return Some(format!(
+                "the directories are of an earlier release, and a coordinator exits while a process of that \
+                 release still runs: see the logs of the missing ones first. Apart from that, {why}"
+            ));
+        }
+        Some(why)
     }
 
     /// Which members an election lacks, and what to do. `None` if a majority can vote.

@@ -25,6 +25,7 @@ mod maps;
 mod member_paths;
 mod moved;
 mod peers;
+mod server_probes;
 mod server_requests;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ use maps::EncodedMap;
 use member_paths::MemberPaths;
 use moved::OldAddressCheck;
 use peers::PeerConnections;
+use server_probes::ServerProbes;
 
 pub use crate::core::DiskJob;
 pub use callers::{MAX_UNANSWERED, SessionId};
@@ -112,6 +114,7 @@ pub struct Gateway {
     pruned_at: ListVersion,
     peers: PeerConnections,
     paths: MemberPaths,
+    probes: ServerProbes,
     maps: EncodedMap,
     /// The cluster of the last `SetCluster`.
     cluster: ClusterId,
@@ -156,6 +159,7 @@ impl Gateway {
             pruned_at: ListVersion(0),
             peers: PeerConnections::new(),
             paths: MemberPaths::new(),
+            probes: ServerProbes::new(),
             maps: EncodedMap::default(),
             cluster: ClusterId::default(),
             servers: ListVersion(0),
@@ -313,6 +317,8 @@ impl Gateway {
             }
         } else if connection.space == member_paths::ID_SPACE {
             self.paths.tests.handle_up(connection, local, peer);
+        } else if let Some((server, is_old)) = self.probes.handle_up(connection, local, peer) {
+            self.core.handle_server_probed(server, is_old);
         } else if !self.peers.handle_up(connection, local, peer) {
             self.server_requests.handle_up(connection, local, peer);
         }
@@ -320,12 +326,10 @@ impl Gateway {
 
     /// Handles an outbound connection that ended or failed to connect.
     pub fn handle_outbound_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
-        if *end == OutboundEnd::Refused(Refusal::OldProcess) {
-            let server =
-                self.server_requests.outbound().key(connection).copied().map(Party::server);
-            if let Some(party) = server.or(self.peers.peer_of(connection).map(Party::coordinator)) {
-                self.core.handle_old_process(party);
-            }
+        if *end == OutboundEnd::Refused(Refusal::OldProcess)
+            && let Some(peer) = self.peers.peer_of(connection)
+        {
+            self.core.handle_old_coordinator(peer);
         }
         if let Some(moved) = &mut self.moved {
             match moved.ended(now, connection, end) {
@@ -335,6 +339,8 @@ impl Gateway {
             }
         } else if connection.space == member_paths::ID_SPACE {
             self.paths.tests.handle_down(now, connection, end);
+        } else if let Some((server, is_old)) = self.probes.handle_down(now, connection, end) {
+            self.core.handle_server_probed(server, is_old);
         } else if !self.server_requests_ended(now, connection, end)
             && let Some(gone) = self.peers.handle_down(now, connection, end)
         {
@@ -487,7 +493,7 @@ impl Gateway {
         while let Some((follower, checkup)) = self.core.poll_member_checkup() {
             self.peers.send_checkup(follower, Kind::MemberCheckup, &checkup);
         }
-        let output = self.peers.poll_output();
+        let output = self.peers.poll_output().or_else(|| self.probes.poll_output());
         output.or_else(|| self.server_requests.outbound().poll_output())
     }
 
@@ -518,6 +524,10 @@ impl Gateway {
             CoreOutput::Ask { server, addresses, token, request } => {
                 let payload = postcards::encode(&request);
                 self.send(now, server, &addresses, &payload, ServerRequest::Ask(token));
+                None
+            }
+            CoreOutput::Probe { server, addresses } => {
+                self.probes.begin(now, server, &addresses);
                 None
             }
             CoreOutput::Removed => Some(self.ends(GatewayEnd::Removed)),

@@ -6,8 +6,7 @@ use ramkeep_coordinator::core::opening::Unopenable;
 use ramkeep_coordinator::{Command, State};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::Request;
-use ramkeep_wire::order::{OrderCommand, OrderReply};
-use ramkeep_wire::{ClusterId, Party, PeerId, ProtocolVersion, Secrets, ServerId};
+use ramkeep_wire::{ClusterId, PeerId, ProtocolVersion, Secrets, ServerId};
 
 use super::world::*;
 
@@ -49,7 +48,7 @@ fn start_majority(world: &mut World) -> u32 {
     world.start(2);
     for _ in 0..OPENED_WITHIN_MS {
         world.run(1);
-        if let Some(peer) = [1, 2].into_iter().find(|peer| !world.machines[peer].orders.is_empty())
+        if let Some(peer) = [1, 2].into_iter().find(|peer| !world.machines[peer].probed.is_empty())
         {
             return peer;
         }
@@ -72,7 +71,7 @@ fn a_majority_raises_the_version_no_further_than_needed_and_answers_nothing_befo
     let elected = start_majority(&mut world);
     let token = world.ask_of(elected, Request::Status);
     assert!(is_not_leader(world.given_by(elected, token).as_ref()));
-    world.input(elected, |core, now| core.handle_probe_failed(now, SERVER, true));
+    world.input(elected, |core, _| core.handle_server_probed(SERVER, false));
     world.run(20);
     assert_eq!(world.state().cluster_version(), ProtocolVersion::OLDEST);
     world.start(3);
@@ -85,7 +84,7 @@ fn a_crash_at_any_moment_of_the_raise_leaves_it_to_the_next_leader() {
     for millis in 0..8 {
         let mut world = stopped_cluster();
         let elected = start_majority(&mut world);
-        world.input(elected, |core, now| core.handle_probe_failed(now, SERVER, true));
+        world.input(elected, |core, _| core.handle_server_probed(SERVER, false));
         world.run(millis);
         world.stop(elected);
         world.start(3);
@@ -99,20 +98,9 @@ fn a_cluster_whose_server_still_runs_is_not_opened() {
     let mut world = stopped_cluster();
     let elected = start_majority(&mut world);
     world.run(100);
-    world.input(elected, |core, now| {
-        core.handle_order_reply(now, SERVER, &OrderCommand::Probe, OrderReply::Done);
-    });
-    assert_refused(&mut world, elected, Unopenable::ServerRuns(SERVER));
-
-    let elected = start_majority_again(&mut world);
-    world.input(elected, |core, _| core.handle_old_process(Party::server(SERVER)));
-    assert_refused(&mut world, elected, Unopenable::ServerRuns(SERVER));
-}
-
-fn start_majority_again(world: &mut World) -> u32 {
-    world.stop(1);
-    world.stop(2);
-    start_majority(world)
+    world.input(elected, |core, _| core.handle_server_probed(SERVER, true));
+    let address = enlistment(1).addresses.join(",");
+    assert_refused(&mut world, elected, Unopenable::ServerRuns(address));
 }
 
 #[test]
@@ -124,7 +112,7 @@ fn a_cluster_whose_coordinator_still_runs_the_latest_release_is_not_opened() {
         if world.machines[&elected].core.is_some() {
             world.input(elected, |core, now| {
                 core.handle_peer_version(now, old, ProtocolVersion::OLDEST);
-                core.handle_probe_failed(now, SERVER, true);
+                core.handle_server_probed(SERVER, false);
             });
         }
         if world.machines[&elected].core.is_some() {

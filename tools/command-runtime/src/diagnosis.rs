@@ -29,6 +29,8 @@ enum Obstacle {
     Silence,
     NotACoordinator,
     Version,
+    /// The cluster needs an upgrade first. The refusal has the advice.
+    TooOld,
     Credentials,
     NoLeader,
     /// No election is possible. The coordinator supplies the reason and the advice.
@@ -57,6 +59,7 @@ impl Obstacle {
         };
         match refusal {
             Some(Refusal::Version(_)) => Self::Version,
+            Some(Refusal::OldProcess | Refusal::OldCluster) => Self::TooOld,
             Some(Refusal::Key | Refusal::Stranger | Refusal::Role(_)) => Self::Credentials,
             Some(Refusal::Blocked(_)) => Self::Blocked,
             Some(Refusal::Busy) => Self::Busy,
@@ -65,7 +68,9 @@ impl Obstacle {
     }
 
     fn kind_and_message(self) -> (FailureKind, &'static str) {
-        use FailureKind::{Credentials, Denied, NoCluster, NoQuorum, Unavailable, Usage};
+        use FailureKind::{
+            Credentials, Denied, NeedsUpgrade, NoCluster, NoQuorum, Unavailable, Usage,
+        };
         match self {
             Self::ConnectionRefused | Self::Unreachable | Self::Silence => {
                 (NoCluster, "no cluster answers")
@@ -73,6 +78,7 @@ impl Obstacle {
             Self::UnknownName | Self::SlowLookup => (NoCluster, "no cluster is found"),
             Self::NotACoordinator => (NoCluster, "no coordinator answers"),
             Self::Version => (Usage, "another version runs"),
+            Self::TooOld => (NeedsUpgrade, "an earlier release runs"),
             Self::Credentials => (Credentials, "authentication fails"),
             Self::NoLeader | Self::NoElection => (NoQuorum, "no leader with a quorum answers"),
             Self::Blocked => (Denied, "access is refused"),
@@ -97,7 +103,7 @@ impl Obstacle {
                 "give the cluster's --key-file or a --certificate of its authority"
             }
             Self::NoLeader => "a majority of the coordinators must run and be reachable",
-            Self::NotACoordinator | Self::NoElection => return None,
+            Self::NotACoordinator | Self::NoElection | Self::TooOld => return None,
             Self::Blocked => "an operator can run `ramkeep user unblock`",
             Self::Busy => "close idle clients, or raise `ulimit -n` of the coordinators",
             Self::NotReady => "`ramkeep status` shows more",

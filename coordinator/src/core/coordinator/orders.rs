@@ -25,7 +25,6 @@ impl Coordinator {
         reply: OrderReply,
     ) {
         self.advance_clock(now);
-        self.refuse_if_opening(server);
         if self.leader.detector.heard(self.now, &self.state, server) {
             self.leader.cuts.record(server, LinkWatch::answered);
             if *command == OrderCommand::Probe {
@@ -70,9 +69,6 @@ impl Coordinator {
     /// was lost or not answered in time.
     pub fn handle_probe_failed(&mut self, now: Micros, server: ServerId, refused: bool) {
         self.advance_clock(now);
-        if let Some(opening) = &mut self.leader.opening {
-            opening.record_absence(server);
-        }
         if let Some(watch) = self.leader.detector.watch(server) {
             self.leader.cuts.record(server, LinkWatch::lost_order);
             self.leader.checkups.lost_order(server);

@@ -56,6 +56,8 @@ pub struct Machine {
     pub answers: BTreeMap<u64, Given>,
     /// Orders to servers that do not answer by themselves.
     pub orders: Vec<(ServerId, Order)>,
+    /// The servers that the process has probed before it opens a cluster.
+    pub probed: Vec<ServerId>,
     pub removed: bool,
     /// Why the last process has refused to run the cluster.
     pub unopenable: Option<Unopenable>,
@@ -202,6 +204,7 @@ impl World {
         let config = self.config(peer);
         let machine = self.machine(peer);
         machine.orders.clear();
+        machine.probed.clear();
         machine.core = Some(Coordinator::new(now, config, machine.disk.clone()).unwrap());
         self.pump(peer);
     }

@@ -99,6 +99,7 @@ impl World {
                     mail.push_back(Mail::Question(server, token, request));
                 }
             }
+            CoreOutput::Probe { server, .. } => machine.probed.push(server),
             CoreOutput::Removed => {
                 assert!(!alone, "nobody takes its place");
                 machine.removed = true;

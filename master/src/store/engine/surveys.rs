@@ -34,7 +34,6 @@ impl Store {
     #[must_use]
     pub fn answer_quota_survey(&self, from: ServerId, claims: &[QuotaClaim]) -> Vec<QuotaHolding> {
         let writer = &mut *self.writer();
-        // The sender may have learned the cluster's version first.
         writer.forget_unserved_bytes();
         let me = writer.log.config().master;
         let answer = |asked: &QuotaClaim| {

@@ -77,10 +77,15 @@ impl HandshakeError {
     /// Logs the failure at a limited rate, because any unauthenticated peer can cause it.
     pub(crate) fn log(&self, address: &dyn Display) {
         static REFUSED: LogThrottle = LogThrottle::new();
+        static TOO_OLD: LogThrottle = LogThrottle::new();
         static FAILED: LogThrottle = LogThrottle::new();
         if self.is_auth_failure() {
             if let Some(times) = REFUSED.count(clock::now()) {
                 tracing::warn!(%address, error = %self, times, "a key or certificate was refused");
+            }
+        } else if self.refusal().is_some_and(Refusal::is_too_old) {
+            if let Some(times) = TOO_OLD.count(clock::now()) {
+                tracing::warn!(%address, error = %self, times, "a process of an earlier release was refused");
             }
         } else if let Some(times) = FAILED.count(clock::now()) {
             tracing::info!(%address, error = %self, times, "the handshake failed");
