@@ -15,7 +15,7 @@ use ramkeep_wire::coordinator::{
     Answer, MappedTable, Refused, Request, Tablet, TabletMap, TabletOwner, TabletState,
 };
 use ramkeep_wire::data::{
-    Attributes, Item, Items, Op, ResponseItem, ScanCursor, ScanObject, Status,
+    Attributes, Item, Items, Op, ResponseItem, ScanBounds, ScanCursor, ScanObject, Status,
 };
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::hello::{Refusal, SharedKey};
@@ -332,7 +332,9 @@ impl World {
 
     fn apply(&mut self, server: ServerId, item: &Item<'_>, out: &mut Vec<u8>) {
         let hash = match item.op {
-            Op::Scan => *ScanCursor::read(item.value).unwrap().hashes[0].start(),
+            Op::Scan => *ScanCursor::read(ScanBounds::read(item.value).unwrap().1).unwrap().hashes
+                [0]
+            .start(),
             _ => HASHER.hash(item.table, item.key),
         };
         if self.owner(item.table, hash) != Some(server) {
@@ -394,7 +396,7 @@ impl World {
     }
 
     fn page(&self, item: &Item<'_>) -> Vec<u8> {
-        let cursor = ScanCursor::read(item.value).unwrap();
+        let cursor = ScanCursor::read(ScanBounds::read(item.value).unwrap().1).unwrap();
         let from = (item.table, cursor.at, cursor.after.to_vec());
         let mut until = cursor.at;
         let mut page = u64::MAX.to_le_bytes().to_vec();

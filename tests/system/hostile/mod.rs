@@ -411,9 +411,13 @@ fn nobody_acts_in_the_name_of_another_client() {
         );
         let mut stream = greeted(coordinator, from);
         stream.write_all(&close).unwrap();
-        let (kind, answer) = receive(&mut stream);
-        assert_eq!(kind, Kind::CoordinatorResponse);
-        let answer = postcards::decode::<Response>(&answer).unwrap().answer;
+        let mut answers = std::iter::repeat_with(|| {
+            let (kind, answer) = receive(&mut stream);
+            assert_eq!(kind, Kind::CoordinatorResponse);
+            postcards::decode::<Response>(&answer).unwrap().answer
+        });
+        // A coordinator names the cluster version unasked.
+        let answer = answers.find(|answer| !matches!(answer, Answer::ClusterVersion(_))).unwrap();
         assert!(
             matches!(answer, Answer::Refused(Refused::Unknown | Refused::NotLeader { .. })),
             "{answer:?}"
