@@ -68,9 +68,9 @@ fn a_loss_that_is_accepted_once_more_gives_up_no_plan_that_was_made_with_it() {
     let acceptance = accept(dead, &[], &[4], false);
     decide(&mut state, &acceptance);
     decide(&mut state, &plan(dead, 7, &[(&[whole], b)]));
-    let before = postcards::encode(&state);
+    let before = state.to_bytes();
     decide(&mut state, &acceptance);
-    assert_eq!(postcards::encode(&state), before, "the try goes on");
+    assert_eq!(state.to_bytes(), before, "the try goes on");
     // What is lost since is another loss.
     decide(&mut state, &accept(dead, &[], &[4, 5], false));
     assert!(state.recoveries().by_master(dead).is_none());

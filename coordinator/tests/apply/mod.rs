@@ -23,13 +23,14 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::limits::{MAX_EPOCH, MAX_JUMP};
 use ramkeep_wire::order::{LogEnd, TabletGrant};
 use ramkeep_wire::{
-    CertificateKey, ClientId, ClusterId, KeyHash, LeaseSecret, LogPosition, ReplicationEpoch,
-    Secrets, SegmentId, ServerId, TableId, postcards,
+    CertificateKey, ClientId, ClusterId, KeyHash, LeaseSecret, LogPosition, ProtocolVersion,
+    ReplicationEpoch, Secrets, SegmentId, ServerId, TableId, postcards,
 };
 
 fn bootstrapped() -> State {
     let mut state = State::default();
-    let bootstrap = Command::Bootstrap {
+    let bootstrap = Command::BootstrapAt {
+        version: ProtocolVersion::NEWEST,
         cluster: ClusterId([1; 16]),
         secrets: Secrets::default(),
         settings: default_settings(),
@@ -40,7 +41,8 @@ fn bootstrapped() -> State {
 
 fn enlist(nonce: u8, replaces: Option<u64>) -> Command {
     let address = format!("127.0.0.1:{}", 7_000 + u16::from(nonce));
-    Command::Enlist {
+    Command::EnlistAt {
+        version: ProtocolVersion::NEWEST,
         request: Enlist {
             roles: Roles { master: !nonce.is_multiple_of(5), backup: true },
             replaces: replaces.map(ServerId),
@@ -183,8 +185,8 @@ fn a_retried_enlistment_gets_the_same_id_and_key() {
     let mut state = bootstrapped();
     let first = joined(&mut state, 1);
     let retry = match enlist(1, None) {
-        Command::Enlist { request, .. } => {
-            Command::Enlist { request, key: CertificateKey([9; 32]) }
+        Command::EnlistAt { version, request, .. } => {
+            Command::EnlistAt { version, request, key: CertificateKey([9; 32]) }
         }
         other => other,
     };
@@ -207,11 +209,11 @@ fn a_server_that_returns_with_a_directory_ends_its_predecessor_in_the_same_comma
 fn a_server_that_is_blocked_is_dead_and_its_name_joins_no_more() {
     let mut state = bootstrapped();
     let named = |nonce: u8, name: &str| {
-        let Command::Enlist { mut request, key } = enlist(nonce, None) else {
+        let Command::EnlistAt { version, mut request, key } = enlist(nonce, None) else {
             unreachable!("it enlists")
         };
         request.name = Some(name.to_owned());
-        Command::Enlist { request, key }
+        Command::EnlistAt { version, request, key }
     };
     let block = |who, blocked| Command::Block { who, blocked };
     decide(&mut state, &named(1, "one"));
@@ -271,7 +273,7 @@ fn nothing_is_done_for_the_dead() {
         crash(&mut state, server);
     }
     let grant = grants(&state, table).into_iter().find(|(o, _)| *o == dead).unwrap().1;
-    let before = postcards::encode(&state);
+    let before = state.to_bytes();
     let commands = [
         epoch(dead, 1, 3, &[other]),
         epoch(dead, 1, 2, &[other]),
@@ -284,7 +286,7 @@ fn nothing_is_done_for_the_dead() {
     for command in commands {
         assert_eq!(state.apply(&command), Err(Refused::Crashed), "{command:?}");
     }
-    assert_eq!(postcards::encode(&state), before);
+    assert_eq!(state.to_bytes(), before);
     // Nor may a live master count on a dead backup.
     assert_invalid(&mut state, &epoch(other, 1, 2, &[dead]));
 }
@@ -423,13 +425,13 @@ fn what_a_client_repeats_runs_once() {
     assert_eq!(dropped, Ok(Applied::Table(first)));
     let_go(&mut state, first);
     let second = made(&mut state, "t");
-    let before = postcards::encode(&state);
+    let before = state.to_bytes();
     for (again, ran) in
         [(create_once("t", once(client, 1)), first), (drop_once("t", once(client, 2)), first)]
     {
         assert_eq!(state.apply(&again), Ok(Applied::Table(ran)));
     }
-    assert_eq!(postcards::encode(&state), before);
+    assert_eq!(state.to_bytes(), before);
     assert!(state.table(second).is_some());
     // Nor does a late one whose result the client has, or that of a client that is gone.
     let received =
@@ -465,7 +467,7 @@ fn the_oldest_crashed_servers_are_forgotten_but_still_known_to_be_dead() {
     let mut state = bootstrapped();
     let enlisted = |number: u64| {
         let mut command = enlist(1, (number > 1).then(|| number - 1));
-        if let Command::Enlist { request, .. } = &mut command {
+        if let Command::EnlistAt { request, .. } = &mut command {
             request.nonce[..8].copy_from_slice(&number.to_le_bytes());
         }
         command
@@ -492,7 +494,7 @@ fn the_server_list_is_bounded_in_bytes() {
     let mut refused = None;
     for number in 0..5_000_u64 {
         let mut command = enlist(1, None);
-        if let Command::Enlist { request, .. } = &mut command {
+        if let Command::EnlistAt { request, .. } = &mut command {
             request.nonce[..8].copy_from_slice(&number.to_le_bytes());
             request.addresses = vec!["x".repeat(256); 4];
         }

@@ -160,10 +160,10 @@ proptest! {
             let command = &fitting(&state, command);
             let outcome = state.apply(command);
             // The other goes through its bytes at each step, as a snapshot would.
-            other = postcards::decode(&postcards::encode(&other)).unwrap();
+            other = State::from_bytes(&other.to_bytes(), ProtocolVersion::NEWEST).unwrap();
             prop_assert_eq!(outcome, other.apply(command));
         }
-        prop_assert_eq!(postcards::encode(&state), postcards::encode(&other));
+        prop_assert_eq!(state.to_bytes(), other.to_bytes());
     }
 
     #[test]
@@ -186,7 +186,7 @@ proptest! {
                 prop_assert_eq!(&before, &state, "a refused command changed something");
             }
             match (&outcome, command) {
-                (Ok(Applied::Server(server)), Command::Enlist { request, .. }) => {
+                (Ok(Applied::Server(server)), Command::EnlistAt { request, .. }) => {
                     prop_assert_eq!(*nonces.entry(*server).or_insert(request.nonce), request.nonce);
                 }
                 (Ok(Applied::Table(table)), Command::CreateTable { name, .. }) => {

@@ -68,7 +68,7 @@ fn where_a_log_ends_is_decided_once() {
 #[test]
 fn a_plan_tiles_whole_tablets_that_are_down() {
     let (mut state, dead, [b, c], table) = crashed();
-    let before = postcards::encode(&state);
+    let before = state.to_bytes();
     let bad: [&[TabletGrant]; 5] = [
         &[range(table, 0, 99)],
         &[range(table, 1, u64::MAX)],
@@ -83,7 +83,7 @@ fn a_plan_tiles_whole_tablets_that_are_down() {
     assert_invalid(&mut state, &plan(b, 7, &[(&[whole], c)]));
     let by_the_dead = state.apply(&plan(dead, 7, &[(&[whole], dead)]));
     assert_eq!(by_the_dead, Err(Refused::Crashed));
-    assert_eq!(postcards::encode(&state), before);
+    assert_eq!(state.to_bytes(), before);
 }
 
 #[test]
@@ -190,7 +190,7 @@ pub(super) fn accept(master: ServerId, dead: &[ServerId], segments: &[u64], tail
 fn a_loss_is_accepted_only_of_a_log_that_is_waited_for_and_with_servers_that_are_dead() {
     let (mut state, dead, [b, c], _) = crashed();
     crash(&mut state, c);
-    let before = postcards::encode(&state);
+    let before = state.to_bytes();
     let wrong = [
         accept(b, &[], &[], true),
         accept(c, &[], &[], true),
@@ -203,7 +203,7 @@ fn a_loss_is_accepted_only_of_a_log_that_is_waited_for_and_with_servers_that_are
     for command in wrong {
         assert_invalid(&mut state, &command);
     }
-    assert_eq!(postcards::encode(&state), before);
+    assert_eq!(state.to_bytes(), before);
     decide(&mut state, &accept(dead, &[c], &[4, 5], false));
     let lost = state.losses().of(dead).unwrap();
     assert_eq!(lost.segments, [SegmentId(4), SegmentId(5)]);

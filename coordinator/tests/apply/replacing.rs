@@ -43,7 +43,7 @@ fn safety_74_tables_get_their_names_only_when_no_master_serves_the_old_ones() {
     assert_eq!(holders(&state), [Some(a), Some(b), None]);
 
     // The decision outlives a restart, and a repeated request changes nothing.
-    let mut restarted = State::from_bytes(&state.to_bytes(), ProtocolVersion::OLDEST).unwrap();
+    let mut restarted = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap();
     assert_eq!(decide(&mut restarted, &command), Applied::Table(a));
     assert_eq!(restarted, state);
 
