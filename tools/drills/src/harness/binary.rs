@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ramkeep_cluster::{ClusterError, command};
 use ramkeep_command_runtime::Failure;
+use ramkeep_wire::version::LATEST_RELEASE;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -15,8 +16,6 @@ use crate::harness::workload::ClusterAccess;
 
 /// Timeout for the `--version` probe of a binary.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
-/// The oldest release that can run in one cluster with this build.
-const OLDEST_RELEASE: [u64; 3] = [0, 1, 6];
 
 /// The old binary of an upgrade or, without a path, the drill's own. Its commands come from
 /// [`ramkeep_cluster::Binary`], but do not block the workload. Dropping one kills it.
@@ -60,12 +59,11 @@ impl DrillBinary {
         let Some(release) = parse_release(&String::from_utf8_lossy(&output.stdout)) else {
             return Err(wrong(&"it is not a ramkeep binary"));
         };
-        if release < OLDEST_RELEASE {
-            let [release, oldest] = [release, OLDEST_RELEASE]
-                .map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+        if Some(release) < release_numbers(LATEST_RELEASE) {
+            let release = release.map(|number| number.to_string()).join(".");
             return Err(wrong(&format_args!(
-                "it is release {release}, and only {oldest} or later can run in one cluster with this \
-                 build; docs/upgrading.md says how to upgrade an older cluster"
+                "it is release {release}, and only {LATEST_RELEASE} or later can run in one cluster \
+                 with this build; docs/upgrading.md says how to upgrade an older cluster"
             )));
         }
         Ok(old)
@@ -116,7 +114,11 @@ impl DrillBinary {
 
 /// The release that `ramkeep --version` has printed.
 fn parse_release(printed: &str) -> Option<[u64; 3]> {
-    let release = printed.strip_prefix("ramkeep ")?.split([' ', '-', '\n']).next()?;
+    release_numbers(printed.strip_prefix("ramkeep ")?.split([' ', '-', '\n']).next()?)
+}
+
+/// The numbers of a release such as `0.1.6`, which compare in the order of releases.
+fn release_numbers(release: &str) -> Option<[u64; 3]> {
     let numbers: Option<Vec<u64>> = release.split('.').map(|number| number.parse().ok()).collect();
     numbers?.try_into().ok()
 }
