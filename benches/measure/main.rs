@@ -14,7 +14,6 @@ mod locks;
 mod members;
 mod network;
 mod repair;
-mod utilization;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -62,8 +61,6 @@ enum Benchmark {
         #[arg(default_value = "target")]
         data: PathBuf,
     },
-    /// Overwrites in more and less full masters
-    Utilization,
 }
 
 fn main() -> ExitCode {
@@ -84,7 +81,6 @@ fn main() -> ExitCode {
         Benchmark::RepairEdges { data } => repair::edges(&data),
         Benchmark::Ageing { data } => ageing::run(&data),
         Benchmark::Footprint { data } => footprint::run(&data),
-        Benchmark::Utilization => utilization::run(),
     };
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
     eprintln!("measure: {failure}");

@@ -1,7 +1,7 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ramkeep_cluster::blocking::Supervised;
@@ -25,8 +25,12 @@ pub struct BenchCluster {
 impl BenchCluster {
     /// Starts `ramkeep up` with these flags, and waits until the cluster is ready.
     pub fn start(flags: &str) -> BenchResult<Self> {
-        let program = program()?;
-        let process = spawn(&program, &format!("{} {flags}", Up::ARGUMENTS.join(" ")))?;
+        Self::start_program(&program()?, flags)
+    }
+
+    /// Does what [`Self::start`] does, with another `ramkeep`.
+    pub fn start_program(program: &Path, flags: &str) -> BenchResult<Self> {
+        let process = spawn(program, &format!("{} {flags}", Up::ARGUMENTS.join(" ")))?;
         Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
     }
 

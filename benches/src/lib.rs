@@ -4,6 +4,7 @@
 //! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
 
+pub mod certificates;
 pub mod cluster;
 pub mod directory;
 pub mod footprint;

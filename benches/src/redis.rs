@@ -14,6 +14,7 @@ use ramkeep_cluster::blocking::{Supervised, free_address};
 use tempfile::{TempDir, tempdir_in};
 
 use crate::BenchResult;
+use crate::certificates::BenchCertificates;
 use crate::process::{installed, output, tethered};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -73,6 +74,26 @@ impl Rival {
         Ok(nodes)
     }
 
+    /// Does what [`Self::start`] does, with replication in TLS. Also returns where the primary accepts
+    /// TLS. Each node keeps its plain port for [`RedisNode::ask`].
+    pub fn start_with_tls(
+        &self,
+        parent: &Path,
+        flags: &str,
+        certificates: &BenchCertificates,
+    ) -> BenchResult<(SocketAddr, Vec<RedisNode>)> {
+        let flags = format!("{flags} {}", certificates.redis_flags());
+        let plain = free_address()?;
+        let secure = free_address()?;
+        let listening = format!("{flags} --tls-port {}", secure.port());
+        let mut nodes = vec![self.start_node(plain, plain, tempdir_in(parent)?, &listening)?];
+        for _ in 0..2 {
+            nodes.push(self.start_node(free_address()?, secure, tempdir_in(parent)?, &flags)?);
+        }
+        until_at_rest(&nodes, 1)?;
+        Ok((secure, nodes))
+    }
+
     /// Starts a Redis Cluster of three primaries, which come first, with two replicas each.
     pub fn start_cluster(&self, parent: &Path, flags: &str) -> BenchResult<Vec<RedisNode>> {
         let mut nodes = Vec::new();
@@ -99,6 +120,15 @@ impl RedisNode {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
         Some(answer)
+    }
+
+    /// The number after `label` in the answer to a command.
+    pub fn number(&self, command: &str, label: &str) -> BenchResult<u64> {
+        let answer = self.ask(command).unwrap_or_default();
+        let number = answer.lines().find_map(|line| line.strip_prefix(label));
+        Ok(number
+            .ok_or_else(|| format!("Redis has answered {command} with {answer:?}"))?
+            .parse()?)
     }
 
     /// Waits until the answer to a command has this line.

@@ -15,6 +15,13 @@ const FIRST_OPERATIONS: f64 = 32.0;
 /// The time to live in the mass expiry. All its keys must be written in this time.
 const EXPIRY: Duration = Duration::from_secs(25);
 
+/// The row that has the servers' CPU time for each write.
+pub(super) const WRITE_COST: &str = "write, 1 x 512, 4 million keys";
+/// The keys of a table of the size that real data has.
+const LARGE_TABLE_KEYS: u32 = 4_000_000;
+/// That table and its index take half of three such masters.
+const HALF_FULL_MIB: u32 = 400;
+
 /// Reads come first. A master packs its log while writes pause, which would spare later writes
 /// their cleaning.
 pub(super) fn throughput(turn: &mut StoreTurn) -> BenchResult<()> {
@@ -24,17 +31,52 @@ pub(super) fn throughput(turn: &mut StoreTurn) -> BenchResult<()> {
         turn.turn_over(1024)?;
         return closed_loops(turn, &mixed);
     }
+    if matches!(turn.store, Contender::RamkeepTls | Contender::RedisTls) {
+        closed_loops(turn, &[("C", 1, 64)])?;
+        turn.turn_over(1024)?;
+        closed_loops(turn, &[("A", 1, 64)])?;
+        return medium_reads(turn);
+    }
     closed_loops(turn, &[("read", 1, 1), ("C", 1, 64)])?;
     turn.turn_over(1024)?;
     closed_loops(turn, &mixed)?;
     closed_loops(turn, &[("A", 1, 256), ("B", 1, 64), ("write", 1, 1)])?;
+    if matches!(turn.store, Contender::Ramkeep | Contender::Redis) {
+        medium_reads(turn)?;
+    }
     // Each size gets a fresh store, because the dead space of another is cheap to clean.
     start_with(turn, 100_000, 1_000)?;
     large_writes(turn, "1,000 bytes", 64)?;
     start_with(turn, 2_000, 128 << 10)?;
     large_writes(turn, "128 KiB", 4)?;
     large_reads(turn)?;
-    large_table(turn)
+    large_table(turn)?;
+    match turn.store {
+        Contender::Redis => measure_write_cost(turn),
+        // Filling and ageing take most of the time, so this cluster runs only in the first round.
+        Contender::Spread if turn.first_run(WRITE_COST, turn.store).is_none() => write_cost(turn),
+        _ => Ok(()),
+    }
+}
+
+/// Gives the first keys of the running store larger values, and reads them.
+fn medium_reads(turn: &mut StoreTurn) -> BenchResult<()> {
+    turn.keys = 500;
+    turn.value_bytes = 100_000;
+    turn.fill("")?;
+    turn.measure("read 100 KB, 1 x 4", "--workload read --depth 4 --seconds 2")
+}
+
+/// Small overwrites in a large table, which fills the masters by half.
+pub(super) fn write_cost(turn: &mut StoreTurn) -> BenchResult<()> {
+    turn.memory_mib = HALF_FULL_MIB;
+    start_with(turn, LARGE_TABLE_KEYS, 100)?;
+    turn.turn_over(1024)?;
+    (0..3).try_for_each(|_| measure_write_cost(turn))
+}
+
+fn measure_write_cost(turn: &mut StoreTurn) -> BenchResult<()> {
+    turn.measure(WRITE_COST, "--workload write --depth 512 --seconds 2")
 }
 
 pub(super) fn large_reads(turn: &mut StoreTurn) -> BenchResult<()> {
@@ -42,12 +84,12 @@ pub(super) fn large_reads(turn: &mut StoreTurn) -> BenchResult<()> {
     turn.measure("read 1 MiB, 1 x 4", "--workload read --depth 4 --seconds 2")
 }
 
-/// A table of the size that real data has. By default it spreads.
+/// By default, a table of this size spreads.
 pub(super) fn large_table(turn: &mut StoreTurn) -> BenchResult<()> {
     if turn.store == Contender::Spread {
         return Ok(());
     }
-    start_with(turn, 4_000_000, 100)?;
+    start_with(turn, LARGE_TABLE_KEYS, 100)?;
     turn.turn_over(1024)?;
     turn.measure("A, 50 x 16, 4 million keys", "--workload a --clients 50 --depth 16 --seconds 2")
 }
@@ -137,7 +179,7 @@ pub(super) fn bulk(turn: &mut StoreTurn) -> BenchResult<()> {
     at_rate(turn, "a mass expiry", 2_000, 10)
 }
 
-fn start_with(turn: &mut StoreTurn, keys: u32, value_bytes: u32) -> BenchResult<()> {
+pub(super) fn start_with(turn: &mut StoreTurn, keys: u32, value_bytes: u32) -> BenchResult<()> {
     turn.keys = keys;
     turn.value_bytes = value_bytes;
     turn.start("")

@@ -1,12 +1,15 @@
 //! Starts a store, fills it, and runs `ramkeep bench` on it.
 
 use std::any::Any;
+use std::fs::File;
+use std::path::PathBuf;
 
 use clap::ValueEnum;
-use ramkeep_benches::cluster::{BenchCluster, FILL_ONLY, built, run};
+use ramkeep_benches::certificates::BenchCertificates;
+use ramkeep_benches::cluster::{BenchCluster, FILL_ONLY, built, program, run};
 use ramkeep_benches::directory::as_word;
 use ramkeep_benches::process::spawn;
-use ramkeep_benches::redis::Rival;
+use ramkeep_benches::redis::{RedisNode, Rival};
 use ramkeep_benches::throttle::SlowMachine;
 use ramkeep_benches::{BenchResult, figure};
 use ramkeep_cluster::ProcessRole;
@@ -27,13 +30,17 @@ const TURNOVER_BYTES_PER_MASTER: f64 = (192 << 20) as f64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Contender {
     Ramkeep,
+    RamkeepTls,
     Spread,
+    /// A spread one with the `ramkeep` in the folder that `BASELINE` names
+    Baseline,
     SpreadOnSix,
     Front,
     SpreadFront,
     /// A spread one with `--unordered-pipelines`
     UnorderedFront,
     Redis,
+    RedisTls,
     Valkey,
     RedisCluster,
     Echo,
@@ -51,11 +58,17 @@ impl Contender {
 
     pub(super) fn rival(self) -> BenchResult<Option<Rival>> {
         match self {
-            Redis | RedisCluster => Rival::redis().map(Some),
+            Redis | RedisTls | RedisCluster => Rival::redis().map(Some),
             Valkey => Rival::valkey().map(Some),
             _ => Ok(None),
         }
     }
+}
+
+/// The `ramkeep` of the servers of [`Baseline`], if there is one.
+pub(super) fn baseline() -> Option<PathBuf> {
+    let folder = std::env::var_os("BASELINE").filter(|folder| !folder.is_empty())?;
+    Some(PathBuf::from(folder).join("ramkeep"))
 }
 
 /// The turn of one store in one round.
@@ -65,6 +78,9 @@ pub(super) struct StoreTurn<'a> {
     rows: &'a mut Vec<RowRuns>,
     pub(super) keys: u32,
     pub(super) value_bytes: u32,
+    /// The memory of each master.
+    pub(super) memory_mib: u32,
+    pub(super) has_balancing: bool,
     pub(super) running: RunningStore,
 }
 
@@ -78,21 +94,40 @@ pub(super) struct RunningStore {
     owned: Vec<Box<dyn Any>>,
 }
 
+impl RunningStore {
+    /// The part of this type, such as the [`BenchCluster`] of a Ramkeep.
+    pub(super) fn part<T: Any>(&self) -> Option<&T> {
+        self.owned.iter().find_map(|part| part.downcast_ref())
+    }
+}
+
 impl<'a> StoreTurn<'a> {
     pub(super) fn new(args: &'a CompareArgs, store: Contender, rows: &'a mut Vec<RowRuns>) -> Self {
-        Self { args, store, rows, keys: 300_000, value_bytes: 100, running: Default::default() }
+        Self {
+            args,
+            store,
+            rows,
+            keys: 300_000,
+            value_bytes: 100,
+            memory_mib: 1024,
+            has_balancing: true,
+            running: RunningStore::default(),
+        }
     }
 
     /// Replaces the running store with a fresh and filled one. A rival's replicas get these flags.
     pub(super) fn start(&mut self, replica_flags: &str) -> BenchResult<()> {
         self.running = RunningStore::default();
+        // Removing the last store's files would keep the disk busy during the next measurement.
+        rustix::fs::syncfs(File::open(&self.args.scratch)?)?;
         match self.store.rival()? {
+            Some(rival) if self.store == RedisTls => self.start_rival_with_tls(&rival)?,
             Some(rival) => self.start_rival(&rival, replica_flags)?,
             None if self.store == Echo => return self.start_echo(),
             None => self.start_ramkeep()?,
         }
         self.fill(match self.store {
-            Spread | SpreadOnSix | SpreadFront | UnorderedFront => "--spread",
+            Spread | Baseline | SpreadOnSix | SpreadFront | UnorderedFront => "--spread",
             // A front keeps a new database together.
             Front => "--together",
             _ => "",
@@ -107,33 +142,67 @@ impl<'a> StoreTurn<'a> {
         Ok(())
     }
 
-    fn start_rival(&mut self, rival: &Rival, replica_flags: &str) -> BenchResult<()> {
+    fn rival_flags(&self) -> String {
         let appends = if self.args.disk { "yes" } else { "no" };
-        let flags = format!("--auto-aof-rewrite-percentage 0 --appendonly {appends}");
+        format!("--auto-aof-rewrite-percentage 0 --appendonly {appends}")
+    }
+
+    fn start_rival(&mut self, rival: &Rival, replica_flags: &str) -> BenchResult<()> {
+        let flags = self.rival_flags();
         let replica = format!("{flags} {replica_flags}");
         let nodes = match self.store {
             RedisCluster => rival.start_cluster(&self.args.scratch, &flags)?,
             _ => rival.start(&self.args.scratch, [&flags, &replica, &replica])?,
         };
-        self.running.direct = format!("--redis redis://{} --wait 2", nodes[0].address);
+        self.adopt_rival(&format!("redis://{}", nodes[0].address), nodes);
+        Ok(())
+    }
+
+    fn start_rival_with_tls(&mut self, rival: &Rival) -> BenchResult<()> {
+        let scratch = &self.args.scratch;
+        let certificates = BenchCertificates::create_in(scratch)?;
+        let (address, nodes) = rival.start_with_tls(scratch, &self.rival_flags(), &certificates)?;
+        let authority = format!("--redis-authority {}/authority.pem", certificates.holder);
+        self.adopt_rival(&format!("rediss://{address} {authority}"), nodes);
+        self.running.owned.push(Box::new(certificates));
+        Ok(())
+    }
+
+    fn adopt_rival(&mut self, target: &str, nodes: Vec<RedisNode>) {
+        self.running.direct = format!("--redis {target} --wait 2");
         self.running.server_pids = nodes.iter().map(|node| node.process.pid()).collect();
         self.running.owned = vec![Box::new(nodes)];
-        Ok(())
     }
 
     /// The servers replicate over TCP, as separate machines do.
     fn start_ramkeep(&mut self) -> BenchResult<()> {
         let files = tempfile::tempdir_in(&self.args.scratch)?;
         let resp = if matches!(self.store, Front | SpreadFront) { "--resp" } else { "" };
-        let mut flags =
-            format!("--servers {} --memory 1GiB --transport tcp {resp}", self.store.machines());
+        let size = format!("--servers {} --memory {}MiB", self.store.machines(), self.memory_mib);
+        let mut flags = format!("{size} --transport tcp {resp}");
         if self.args.disk {
             flags += &format!(" --data {}/data", as_word(files.path())?);
         }
-        let cluster = BenchCluster::start(&flags)?;
+        let certificates =
+            (self.store == RamkeepTls).then(|| BenchCertificates::create_in(files.path()));
+        let certificates = certificates.transpose()?;
+        let mut credentials = String::new();
+        if let Some(BenchCertificates { authority, holder, .. }) = &certificates {
+            flags += &format!(" --encrypt --authority {authority}");
+            credentials = format!("--encrypt --certificate {holder}");
+        }
+        let program = match self.store {
+            Baseline => baseline().ok_or("the store baseline needs a folder in BASELINE")?,
+            _ => program()?,
+        };
+        let mut cluster = BenchCluster::start_program(&program, &flags)?;
+        if !self.has_balancing {
+            cluster = cluster.without_balancing()?;
+        }
         let up = &cluster.up;
         let running = &mut self.running;
-        running.direct = format!("--transport tcp --coordinators {}", up.coordinators.join(","));
+        let coordinators = up.coordinators.join(",");
+        running.direct = format!("--transport tcp --coordinators {coordinators} {credentials}");
         let unordered = (self.store == UnorderedFront)
             .then(|| cluster.start_beside("resp --transport tcp --unordered-pipelines"));
         let unordered = unordered.transpose()?;
@@ -145,7 +214,8 @@ impl<'a> StoreTurn<'a> {
         }
         let servers = up.of_role(ProcessRole::Server).chain(up.of_role(ProcessRole::Resp));
         running.server_pids = servers.map(|server| server.pid).collect();
-        running.owned = vec![Box::new(unordered), Box::new(cluster), Box::new(files)];
+        running.owned =
+            vec![Box::new(unordered), Box::new(cluster), Box::new(certificates), Box::new(files)];
         Ok(())
     }
 
@@ -183,8 +253,13 @@ impl<'a> StoreTurn<'a> {
 
     /// Adds a run with these flags to a row.
     pub(super) fn measure(&mut self, row: &str, flags: &str) -> BenchResult<()> {
+        self.record(row, self.warm_run(flags)?)
+    }
+
+    /// A run with these flags, after a short warm-up.
+    pub(super) fn warm_run(&self, flags: &str) -> BenchResult<Value> {
         let target = self.running.front.as_ref().unwrap_or(&self.running.direct);
-        self.record(row, self.load(target, &format!("--warm-up 200ms {flags}"))?)
+        self.load(target, &format!("--warm-up 200ms {flags}"))
     }
 
     /// Saves a run at once, so that a later failure does not lose it.
@@ -196,6 +271,11 @@ impl<'a> StoreTurn<'a> {
         };
         row.runs.push(run);
         row.save(&self.args.folder)
+    }
+
+    /// The first run that a store has added to a row.
+    pub(super) fn first_run(&self, row: &str, store: Contender) -> Option<&Value> {
+        self.rows.iter().find(|it| it.name == row)?.of(store).next()
     }
 
     /// With one seed for all, every run would choose the same keys.

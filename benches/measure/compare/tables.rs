@@ -7,9 +7,11 @@ use ramkeep_benches::cluster::run_with;
 use ramkeep_benches::{BenchResult, cell, figure, median, median_run, print_table, range, short};
 use serde_json::Value;
 
+use super::loads::WRITE_COST;
 use super::stores::Contender::{self, *};
 
 const THROUGHPUT: &str = "/throughput_per_s";
+const SERVERS_CPU: &str = "/cpu/servers/us_per_operation";
 const P99: [&str; 2] = ["/latency_us/read/p99", "/latency_us/write/p99"];
 
 /// The runs of one load, of all stores and rounds.
@@ -31,7 +33,7 @@ impl RowRuns {
         Ok(Self { name: name.to_owned(), runs })
     }
 
-    fn of(&self, store: Contender) -> impl Iterator<Item = &Value> {
+    pub(super) fn of(&self, store: Contender) -> impl Iterator<Item = &Value> {
         self.runs.iter().filter(move |run| run["name"] == store.name())
     }
 
@@ -111,9 +113,66 @@ pub(super) fn throughput(rows: &[RowRuns]) {
     by_row("load | ramkeep, bytes | redis, bytes", rows, |row| {
         each(&[Ramkeep, Redis], |store| cell(row.median(store, "/disk_bytes_per_byte"), 1))
     });
-    for row in rows.iter().filter(|row| row.of(Ramkeep).any(|run| run["store"]["masters"] != 1)) {
-        eprintln!("note: the default table had spread before a run of {}", row.name);
+    with_tls(rows);
+    write_cost(rows);
+    for row in rows {
+        if row.of(Ramkeep).chain(row.of(RamkeepTls)).any(|run| run["store"]["masters"] != 1) {
+            eprintln!("note: the default table had spread before a run of {}", row.name);
+        }
     }
+}
+
+/// Each ratio is to the same store without TLS.
+fn with_tls(rows: &[RowRuns]) {
+    let pairs = [[RamkeepTls, Ramkeep], [RedisTls, Redis]];
+    let head = each(&pairs, |[tls, _]| format!("{}, op/s | ratio | range", tls.name()));
+    by_row(&format!("load | {head}"), rows, |row| {
+        each(&pairs, |[tls, plain]| {
+            let ratio = row.ratio(tls, &[plain], THROUGHPUT);
+            format!("{} | {ratio}", short(row.median(tls, THROUGHPUT)))
+        })
+    });
+}
+
+pub(super) fn write_cost(rows: &[RowRuns]) {
+    let head = "load | store | op/s | CPU of all servers, us/op | ratio to baseline | range";
+    let writes = rows.iter().filter(|row| row.name == WRITE_COST);
+    by_store(head, writes, &[Spread, Baseline, Redis], |row, store| {
+        let rate = short(row.median(store, THROUGHPUT));
+        let cpu = cell(row.median(store, SERVERS_CPU), 2);
+        format!("{rate} | {cpu} | {}", row.ratio(store, &[Baseline], SERVERS_CPU))
+    });
+}
+
+/// The ratio is to the first row with values of the same size.
+pub(super) fn utilization(rows: &[RowRuns], stores: &[Contender]) {
+    let rate = |row: &RowRuns, store| row.median(store, "/fastest/throughput_per_s");
+    let size = |row: &RowRuns| figure(&row.runs[0], "/fastest/settings/value_size/max");
+    let paces = ["lower", "higher"];
+    let tails = each(&paces, |pace| format!("{pace} rate, op/s | p99, ms | p99.9, ms"));
+    let head = format!("data | store | keys | full rate, op/s | ratio | {tails}");
+    by_store(&head, rows.iter(), stores, |row, store| {
+        let first = rows.iter().find(|other| size(other) == size(row)).unwrap_or(row);
+        let tails = each(&paces, |pace| {
+            let at = |path: &str| row.median(store, &format!("/{pace}/{path}"));
+            let millis = |quantile| cell(at(&format!("latency_us/write/{quantile}")) / 1e3, 1);
+            format!("{} | {}", short(at("open_loop/rate")), each(&["p99", "p999"], millis))
+        });
+        let keys = short(row.median(store, "/keys"));
+        let ratio = cell(rate(row, store) / rate(first, store), 2);
+        format!("{keys} | {} | {ratio} | {tails}", short(rate(row, store)))
+    });
+    let cleaning = |pace| format!("{pace}: bytes copied per byte | lost, ms | waits");
+    let head =
+        format!("data | store | full, % | {}", each(&["full rate", "fixed rates"], cleaning));
+    by_store(&head, rows.iter(), stores, |row, store| {
+        let cleaning = each(&["at_full_rate", "at_fixed_rates"], |pace| {
+            let at = |name| row.median(store, &format!("/{pace}/{name}"));
+            let copied = cell(at("relocated") / at("written"), 2);
+            format!("{copied} | {}", each(&["waited_ms", "waits"], |name| cell(at(name), 0)))
+        });
+        format!("{} | {cleaning}", cell(100.0 * row.median(store, "/full"), 0))
+    });
 }
 
 pub(super) fn latencies(label: &str, rows: &[RowRuns], stores: &[Contender]) {
