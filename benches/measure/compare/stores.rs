@@ -234,14 +234,16 @@ impl<'a> StoreTurn<'a> {
     }
 
     /// Overwrites until each log is well past its limit of dead space, so that the next writes pay
-    /// for cleaning. A rival gets as many writes as one master. The cleaner's counters cannot tell
-    /// when to stop, because they also rise below that limit.
+    /// for cleaning. The cleaner's counters cannot tell when to stop, because they also rise below that
+    /// limit. A rival keeps no dead space, so it gets only the least writes of one master.
     pub(super) fn turn_over(&self, tasks: u32) -> BenchResult<()> {
         let load = format!("--workload write --depth {tasks} --warm-up 0s --seconds 1");
         let entry_bytes = f64::from(self.value_bytes) + ENTRY_BYTES;
+        let is_rival = self.running.part::<Vec<RedisNode>>().is_some();
+        let writes_per_key = if is_rival { 0.0 } else { TURNOVER_WRITES_PER_KEY };
         let mut writes = 0.0;
         let mut masters = 1.0;
-        while writes < f64::from(self.keys) * TURNOVER_WRITES_PER_KEY
+        while writes < f64::from(self.keys) * writes_per_key
             || writes * entry_bytes < masters * TURNOVER_BYTES_PER_MASTER
         {
             let run = self.load(&self.running.direct, &load)?;
