@@ -201,6 +201,62 @@ async fn a_link_outgrown_by_its_sender_is_full_until_the_peer_reads() {
     }
 }
 
+/// Answers each request with [`reply_payload`], which bypasses the send queue if it may.
+struct DirectReplier;
+
+/// The lengths lie around those of a TLS record, and of the pieces that are encrypted at once.
+fn reply_payload(correlation: u64) -> Vec<u8> {
+    let lengths = [1, 16_384, 100_000, 131_072, 131_073, 700_000];
+    vec![correlation as u8; lengths[correlation as usize % lengths.len()]]
+}
+
+impl Session for DirectReplier {
+    fn handle_batch(
+        &mut self,
+        _now: Micros,
+        batch: &mut Batch<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let direct = batch.direct();
+        for request in batch {
+            let payload = reply_payload(request.header.correlation);
+            envelope::append(out, request.header.reply(Kind::StatusResponse), &payload);
+            if let Some(direct) = direct {
+                out.truncate(out.len() - payload.len());
+                direct.send(out, &payload);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn replies_that_bypass_the_queue_arrive_whole_although_the_socket_fills() {
+    const REPLIES: u64 = 48;
+    for way in ways().filter(|way| way.mode == PollMode::Never) {
+        let service = Arc::new(|_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(DirectReplier) });
+        let server = Server::routed(way, Router::new().route(&[Kind::StatusRequest], service));
+        let link = server.link(way).await;
+        let ask = |out: &mut Vec<u8>| {
+            for correlation in 0..REPLIES {
+                envelope::append(out, link.header(Kind::StatusRequest, correlation), &[]);
+            }
+        };
+        link.send(ask).unwrap();
+        // The socket fills meanwhile, in the middle of a reply.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let mut received = 0;
+        while received < REPLIES {
+            tokio::time::timeout(TIMEOUT, link.ready()).await.unwrap();
+            link.try_receive(&mut |reply| {
+                assert!(reply.payload == reply_payload(received), "reply {received}, {way:?}");
+                received += 1;
+            });
+            assert_eq!(link.closed_reason(), None);
+        }
+    }
+}
+
 #[test]
 fn a_link_is_used_from_another_runtime_than_its_own() {
     let server = Server::start(PollMode::Never);

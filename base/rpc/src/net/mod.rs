@@ -11,8 +11,8 @@
 //! | `platform` | holds what a client does otherwise on macOS and Windows |
 //!
 //! # Large values
-//! Values of 64 KiB or more go from the segment directly to an unencrypted socket. Bytes that the
-//! socket does not take are copied, so a slow reader holds no segment.
+//! Values of 64 KiB or more go from the segment directly to the socket, or to its encryption. Bytes
+//! that the socket does not take are copied, so a slow reader holds no segment.
 //!
 //! # Rejected alternatives
 //! - **Holding a batch's reads until its writes are durable, or one message in flight to each

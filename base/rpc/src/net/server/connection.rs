@@ -329,7 +329,8 @@ impl Connection {
         if let Some(unread) = &mut self.unread {
             let held = self.dispatch.held();
             unread.set(self.out.unsent(), held);
-            unread.set_pinned(self.out.pinned() + held);
+            let encrypted = if self.out.unsent() > 0 { self.socket.pinned() } else { 0 };
+            unread.set_pinned(self.out.pinned() + encrypted + held);
         }
     }
 

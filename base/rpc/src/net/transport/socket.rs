@@ -71,21 +71,30 @@ impl Socket {
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<Transferred> {
         match self.channel.get() {
             None => self.stream.send(bytes),
-            Some(channel) => channel.send(&self.stream, bytes),
+            Some(channel) => channel.send(&self.stream, bytes, &[]),
         }
     }
 
     /// Writes as much of `front` and then `back` as the stream takes at once, and returns the
-    /// number of bytes: 0 with TLS. An error is reported when the rest is sent.
+    /// number of bytes. The caller must send the rest next and unchanged, because some of it may be
+    /// encrypted already. An error is reported when the rest is sent.
     pub(crate) fn send_parts(&self, front: &[u8], back: &[u8]) -> usize {
+        let send = |front, back| match self.channel() {
+            None => self.stream.send_both(front, back),
+            Some(channel) => channel.send(&self.stream, front, back),
+        };
         let mut sent = 0;
-        while self.channel().is_none()
-            && let [front, back @ [_, ..]] = parts_after(front, back, sent)
-            && let Ok(Transferred::Bytes(count @ 1..)) = self.stream.send_both(front, back)
+        while let [front, back @ [_, ..]] = parts_after(front, back, sent)
+            && let Ok(Transferred::Bytes(count @ 1..)) = send(front, back)
         {
             sent += count;
         }
         sent
+    }
+
+    /// The memory that encrypted bytes keep in use after a blocked send.
+    pub(crate) fn pinned(&self) -> usize {
+        self.channel().map_or(0, Channel::pinned)
     }
 
     /// Ready when a read may not block. Only the task that polled last is woken.

@@ -5,8 +5,9 @@
 //!    encrypted once.
 //! 2. The lock of the connection is held while bytes are encrypted or decrypted, never over a
 //!    system call.
+//! 3. Between two reads, a connection keeps about one received record, and no borrowed buffer.
 
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -16,9 +17,11 @@ use crate::net::transport::spare::{self, DECRYPTING, ENCRYPTING};
 use crate::net::transport::{Stream, Transferred};
 
 /// The maximum number of bytes that are encrypted at once, and then sent with few system calls.
-const MAX_ENCRYPT_BYTES: usize = 64 << 10;
-/// The maximum number of bytes that one read receives.
-const MAX_RECEIVE_BYTES: usize = 64 << 10;
+const MAX_ENCRYPT_BYTES: usize = 128 << 10;
+/// The number of bytes that one read asks for, however little room the caller has: about a record.
+const MIN_RECEIVE_BYTES: usize = 16 << 10;
+/// The maximum number of bytes that one read receives, and the size of a borrowed buffer.
+const MAX_RECEIVE_BYTES: usize = 256 << 10;
 
 /// Bytes that may arrive without yielding any plaintext. No valid record is this long.
 const MAX_EMPTY: usize = 32 << 10;
@@ -36,7 +39,7 @@ pub(crate) struct Channel {
 /// Received bytes that are not decrypted yet.
 #[derive(Debug, Default)]
 struct Incoming {
-    /// A borrowed buffer. Only `..end` came from this connection.
+    /// A borrowed buffer, or the rest of one. Only `..end` came from this connection.
     bytes: Vec<u8>,
     taken: usize,
     end: usize,
@@ -72,10 +75,12 @@ impl Channel {
     /// Receives and processes handshake records.
     pub(super) fn receive_handshake(&self, stream: &Stream) -> io::Result<Transferred> {
         let mut incoming = self.incoming.lock();
-        let moved = incoming.fill(stream)?;
+        let moved = incoming.fill(stream, MIN_RECEIVE_BYTES)?;
+        // After a failure the bytes stay for `raw_input`, and must not pin the borrowed buffer.
+        incoming.release_buffer();
         let mut connection = self.connection.lock();
         while connection.is_handshaking() && incoming.advance(&mut connection)? {}
-        incoming.release_if_empty();
+        incoming.release_buffer();
         // Data may have followed the handshake.
         self.left.store(!connection.is_handshaking(), Ordering::Release);
         Ok(moved)
@@ -94,6 +99,11 @@ impl Channel {
         self.left.load(Ordering::Acquire)
     }
 
+    /// The memory that a blocked send keeps in use.
+    pub(crate) fn pinned(&self) -> usize {
+        self.outgoing.lock().bytes.capacity()
+    }
+
     /// The raw bytes of the last read: the peer may have answered in plaintext.
     pub(crate) fn raw_input(&self) -> Vec<u8> {
         let incoming = self.incoming.lock();
@@ -110,11 +120,12 @@ impl Channel {
             // Plaintext may remain inside rustls, where epoll does not see it.
             let has_pending = is_full || incoming.failed.is_some();
             self.left.store(has_pending, Ordering::Release);
-            incoming.release_if_empty();
+            incoming.release_buffer();
             if !matches!(decrypted, Ok(Transferred::Blocked)) {
                 return decrypted;
             }
-            match incoming.fill(stream)? {
+            // Bytes beyond the caller's room would have to wait in this connection (invariant 3).
+            match incoming.fill(stream, into.len().clamp(MIN_RECEIVE_BYTES, MAX_RECEIVE_BYTES))? {
                 // Endless empty records would keep this thread busy.
                 Transferred::Bytes(_) if empty > MAX_EMPTY => {
                     return Err(io::Error::other("records without data, one after the other"));
@@ -125,16 +136,24 @@ impl Channel {
         }
     }
 
-    /// Sends a prefix of `bytes`. After `Blocked`, the caller must offer the same bytes again.
-    pub(crate) fn send(&self, stream: &Stream, bytes: &[u8]) -> io::Result<Transferred> {
+    /// Sends a prefix of `front` and then `back`. After `Blocked`, the caller must offer the same
+    /// bytes again, but may divide them differently.
+    pub(crate) fn send(
+        &self,
+        stream: &Stream,
+        front: &[u8],
+        back: &[u8],
+    ) -> io::Result<Transferred> {
         let mut outgoing = self.outgoing.lock();
         // After a blocked send, these bytes are encrypted already (invariant 1).
         if outgoing.plaintext_len == 0 {
             let mut connection = self.connection.lock();
-            let piece = &bytes[..bytes.len().min(MAX_ENCRYPT_BYTES)];
+            let front = &front[..front.len().min(MAX_ENCRYPT_BYTES)];
+            let back = &back[..back.len().min(MAX_ENCRYPT_BYTES - front.len())];
             // An empty send only flushes records, such as the alert after an error.
-            if !piece.is_empty() {
-                outgoing.plaintext_len = connection.writer().write(piece)?;
+            if !front.is_empty() || !back.is_empty() {
+                let parts = [front, back].map(IoSlice::new);
+                outgoing.plaintext_len = connection.writer().write_vectored(&parts)?;
             }
             if outgoing.bytes.is_empty() {
                 outgoing.bytes = spare::take(&ENCRYPTING).unwrap_or_default();
@@ -198,25 +217,27 @@ impl Incoming {
         Ok(true)
     }
 
-    /// Receives once. All earlier bytes must have been fed to rustls.
-    fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
+    /// Receives up to `max_bytes` once. All earlier bytes must have been fed to rustls.
+    fn fill(&mut self, stream: &Stream, max_bytes: usize) -> io::Result<Transferred> {
         self.bytes = spare::take(&DECRYPTING).unwrap_or_else(|| vec![0; MAX_RECEIVE_BYTES]);
         self.taken = 0;
         self.end = 0;
-        let moved = stream.receive(&mut self.bytes)?;
-        if let Transferred::Bytes(count) = moved {
-            self.end = count;
+        let moved = stream.receive(&mut self.bytes[..max_bytes]);
+        match moved {
+            Ok(Transferred::Bytes(count @ 1..)) => self.end = count,
+            _ => self.release_buffer(),
         }
-        self.release_if_empty();
-        Ok(moved)
+        moved
     }
 
-    /// Gives the buffer back if rustls has all its bytes.
-    fn release_if_empty(&mut self) {
-        if self.taken == self.end {
-            self.taken = 0;
-            self.end = 0;
+    /// Gives a borrowed buffer back, and keeps only the bytes that rustls has not taken.
+    fn release_buffer(&mut self) {
+        let rest = self.bytes[self.taken..self.end].to_vec();
+        if self.bytes.len() == MAX_RECEIVE_BYTES {
             spare::give_back(&DECRYPTING, &mut self.bytes);
         }
+        self.taken = 0;
+        self.end = rest.len();
+        self.bytes = rest;
     }
 }
