@@ -4,14 +4,14 @@ use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_command_runtime::output::{StandardOutput, json_text, object_json, ttl_ms};
+use ramkeep_command_runtime::output::StandardOutput;
 use ramkeep_command_runtime::save::PartialFile;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
-use ramkeep_transfer::export::{DEADLINE_FIELD, ExportSource, ExportedObject};
+use ramkeep_transfer::export::{ExportSource, ExportedObject};
+use ramkeep_transfer::object_lines::{OUTPUT_BUFFER, ObjectLines};
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -36,8 +36,11 @@ impl ExportArgs {
         let source = ExportSource::open(&self.connect, name, prefix).await?;
         let file = self.file.display().to_string();
         if file == "-" {
-            let mut out = BufWriter::new(StandardOutput::lock());
-            let mut write = |found: &ExportedObject| Ok(write_line(&mut out, found)?);
+            let mut out = BufWriter::with_capacity(OUTPUT_BUFFER, StandardOutput::lock());
+            let mut lines = ObjectLines::default();
+            let mut write = |found: &ExportedObject| {
+                Ok(lines.write(&mut out, &found.key, &found.object, found.deadline)?)
+            };
             source.each(&mut write).await?;
             return Ok(out.flush()?);
         }
@@ -58,26 +61,17 @@ impl ExportArgs {
             return Err(cannot(io::Error::other(why)));
         }
         let partial = PartialFile::create_with_signals(path, 0o600).map_err(cannot)?;
-        let mut out = BufWriter::new(partial.file());
+        let mut out = BufWriter::with_capacity(OUTPUT_BUFFER, partial.file());
+        let mut lines = ObjectLines::default();
         let style = ProgressStyle::with_template("{pos} objects").expect("a constant template");
         let bar = ProgressBar::no_length().with_style(style);
         let mut write = |found: &ExportedObject| {
             bar.inc(1);
-            write_line(&mut out, found).map_err(cannot)
+            lines.write(&mut out, &found.key, &found.object, found.deadline).map_err(cannot)
         };
         source.each(&mut write).await?;
         out.into_inner().map_err(|error| cannot(error.into_error()))?;
         partial.finish().map_err(cannot)?;
         Ok(bar.position())
     }
-}
-
-/// Writes the line of `scan --json`, and adds the deadline.
-fn write_line(out: &mut impl Write, found: &ExportedObject) -> io::Result<()> {
-    let mut line = object_json(&found.key, &found.object);
-    if let Some(deadline) = found.deadline {
-        let since_1970 = deadline.duration_since(UNIX_EPOCH).unwrap_or_default();
-        line[DEADLINE_FIELD] = ttl_ms(since_1970).into();
-    }
-    writeln!(out, "{}", json_text(&line))
 }

@@ -8,8 +8,9 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use ramkeep_client::{Error, Object, Range, Scan, Table};
 use ramkeep_command_runtime::connect::operation_failed;
-use ramkeep_command_runtime::output::{StandardOutput, json_text, object_json, shown, value_text};
+use ramkeep_command_runtime::output::{StandardOutput, shown, value_text};
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
+use ramkeep_transfer::object_lines::{OUTPUT_BUFFER, ObjectLines};
 use ramkeep_wire::indexes::prefix_end;
 
 use super::index::is_number;
@@ -129,11 +130,12 @@ impl RangeFlags {
 }
 
 async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), Failure> {
-    let mut out = BufWriter::new(StandardOutput::lock());
+    let mut out = BufWriter::with_capacity(OUTPUT_BUFFER, StandardOutput::lock());
+    let mut lines = ObjectLines::default();
     let write = |key: &[u8], object: &Object| {
         warn_of_front_format(output, key, object);
         if output.is_json() {
-            return Ok(writeln!(out, "{}", json_text(&object_json(key, object)))?);
+            return Ok(lines.write(&mut out, key, object, None)?);
         }
         let line = [&shown(key)[..], b"\t", &shown(&value_text(object)), b"\n"].concat();
         Ok(out.write_all(&line)?)

@@ -1,12 +1,15 @@
 //! Internal API for the Redis front and the command line. Any release may change it.
 
+use std::ops::Range;
+use std::time::Instant;
+
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Request, Tablet};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
 
-use super::{Client, Table, Transaction};
+use super::{Client, Scan, Table, Transaction};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
@@ -22,6 +25,13 @@ pub async fn run_all<'o, O: Into<AnyOperation<'o>>>(
     operation: impl Fn(usize) -> O,
 ) -> Vec<Result<Outcome, Error>> {
     run_batch(&table.shard, count, operation, |result| result, table.deadline).await
+}
+
+/// The times between which a master read the object that `scan` has returned last. The object's time to
+/// live counts from that read.
+#[must_use]
+pub fn read_between(scan: &Scan) -> Range<Instant> {
+    scan.read_between.clone()
 }
 
 /// Makes a client receive nothing from its servers while more than `bytes` of results wait for their

@@ -32,6 +32,14 @@ impl ClusterClock {
 
     /// The master's time, less that of its reply's way.
     pub(crate) fn now(self) -> SystemTime {
-        self.shown + self.received.elapsed()
+        self.at(Instant::now())
+    }
+
+    /// What [`Self::now`] shows at `instant`, which may lie before the reading.
+    pub(crate) fn at(self, instant: Instant) -> SystemTime {
+        match instant.checked_duration_since(self.received) {
+            Some(later) => self.shown + later,
+            None => self.shown - (self.received - instant),
+        }
     }
 }

@@ -4,12 +4,13 @@
 //! 1. A large collection of Redis clients is written as it was at one instant, or the export fails. Its
 //!    parts come right before its key, and no other parts are written.
 //! 2. An object's deadline is by the cluster's clock, and does not depend on how fast lines are taken.
+//!    Its time to live counts from the request for it, so the deadline errs to the early side.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ramkeep_client::internal::run_all;
+use ramkeep_client::internal::{read_between, run_all};
 use ramkeep_client::{AnyOperation, Object, Outcome, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::output::escaped;
@@ -26,9 +27,9 @@ use crate::collections::{Collections, open_collections};
 const BATCH_PARTS: usize = 256;
 /// Bytes of values at which a batch of expiring objects is read again.
 const BATCH_BYTES: usize = 4 << 20;
-
-/// The field of a line that has the object's deadline, in milliseconds since 1970.
-pub const DEADLINE_FIELD: &str = "expires_at_ms";
+/// The longest time from the request for a page to its arrival, for which its times to live are used.
+/// A deadline from that page is at most this much too early.
+const MAX_PAGE_TIME: Duration = Duration::from_millis(100);
 
 /// What one line of an export describes.
 #[derive(Debug)]
@@ -97,6 +98,12 @@ impl<'a> ExportSource<'a> {
                     .await?;
                 continue;
             }
+            let read = read_between(&scan);
+            if read.end - read.start <= MAX_PAGE_TIME {
+                let read_at = self.clock().await?.at(read.start);
+                self.add(ExportedObject::new(key, object, read_at), &mut pending, write).await?;
+                continue;
+            }
             expiring_bytes += object.value.len();
             expiring.push(key);
             if expiring.len() >= MAX_ITEMS || expiring_bytes >= BATCH_BYTES {
@@ -108,15 +115,16 @@ impl<'a> ExportSource<'a> {
         self.write_collections(&pending.roots, write).await
     }
 
-    /// Reads expiring objects again, at a known time. A scan reads ahead, so the times to live that it
-    /// shows are minutes old if the output is a slow pipe. A peek is no use of the key for eviction.
+    /// Reads expiring objects again, at a known time. A scan reads ahead, so if the output is a slow
+    /// pipe, minutes pass between the request for a page and its arrival. The master may have read the
+    /// page at any time in between. A peek is no use of the key for eviction.
     async fn add_expiring(
         &self,
         keys: Vec<Bytes>,
         pending: &mut PendingRoots,
         write: &mut WriteLine<'_>,
     ) -> Result<(), Failure> {
-        let read_at = self.now().await?;
+        let read_at = self.clock().await?.now();
         let peek = |at: usize| AnyOperation::Peek { table: self.table.id(), key: &keys[at] };
         let peeked = run_all(&self.table, keys.len(), peek).await;
         for (key, peeked) in keys.into_iter().zip(peeked) {
@@ -158,7 +166,7 @@ impl<'a> ExportSource<'a> {
         roots: &[ExportedObject],
         write: &mut WriteLine<'_>,
     ) -> Result<(), Failure> {
-        let read_at = self.now().await?;
+        let read_at = self.clock().await?.now();
         let reads =
             roots.iter().map(|root| self.collections.export(&root.key, root.object.clone()));
         for (root, exported) in roots.iter().zip(join_all(reads).await) {
@@ -182,11 +190,10 @@ impl<'a> ExportSource<'a> {
         Ok(())
     }
 
-    /// The cluster's time.
-    async fn now(&self) -> Result<SystemTime, Failure> {
+    async fn clock(&self) -> Result<ClusterClock, Failure> {
         let read = || ClusterClock::read_or_local(&self.table, b"any");
         let clock = self.clock.get_or_try_init(read).await;
-        Ok(clock.map_err(|error| operation_failed(self.table.name(), &error))?.now())
+        clock.copied().map_err(|error| operation_failed(self.table.name(), &error))
     }
 
     fn damaged(&self, key: &[u8]) -> Failure {

@@ -12,6 +12,7 @@ mod cluster_clock;
 pub mod collections;
 pub mod export;
 pub mod load;
+pub mod object_lines;
 mod observer;
 mod pipeline;
 pub mod restore;

@@ -1,19 +1,23 @@
-//! Loads and restores into a cluster that runs inside the test.
+//! Loads, exports and restores, with a cluster that runs inside the test.
 
 // A test fails by panicking, in its helpers too.
 #![allow(clippy::unwrap_used)]
 
 use std::cell::RefCell;
 use std::future::pending;
-use std::time::Duration;
+use std::io::Cursor;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::stream;
-use ramkeep_client::Object;
+use ramkeep_client::{NewObject, NewValue, Object, Version};
+use ramkeep_command_runtime::output::{json_text, object_json};
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, CredentialArgs, Failure};
 use ramkeep_snapshot::shell::{Draft, Location, take};
 use ramkeep_snapshot::take::TakeOptions;
 use ramkeep_testkit::Cluster;
+use ramkeep_transfer::export::{ExportSource, ExportedObject};
 use ramkeep_transfer::load::{Format, LoadOptions, LoadTotals, ReadOptions};
+use ramkeep_transfer::object_lines::ObjectLines;
 use ramkeep_transfer::restore::{RestoreOptions, RestoredSnapshot};
 use ramkeep_transfer::{Observer, StepProgress, StopRequests};
 use tempfile::TempDir;
@@ -70,9 +74,10 @@ impl ObservedCluster {
         }
     }
 
-    async fn load(&self, options: LoadOptions, file: &'static str) -> Result<LoadTotals, Failure> {
+    async fn load(&self, options: LoadOptions, file: &str) -> Result<LoadTotals, Failure> {
         let options = LoadOptions { table: TABLE.to_owned(), ..options };
-        options.load(Box::new(file.as_bytes()), &self.connect, self, Box::new(Unshown)).await
+        let file = Cursor::new(file.to_owned());
+        options.load(Box::new(file), &self.connect, self, Box::new(Unshown)).await
     }
 
     async fn read(&self, key: &str) -> Option<Object> {
@@ -133,6 +138,37 @@ async fn a_load_stores_exactly_the_rows_before_an_unreadable_one() {
 }
 
 #[tokio::test]
+async fn an_export_has_the_same_deadlines_whether_its_output_stalls_or_not() {
+    const OBJECTS: usize = 1_000;
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const STALL: Duration = Duration::from_millis(600);
+    let cluster = ObservedCluster::start().await;
+    let table = cluster.cluster.client().create_table(TABLE).await.unwrap();
+    // The objects fill many pages, so some pages arrive before the stall, and some after it.
+    let object = NewObject { value: NewValue::Bytes(&[b'v'; 2_000]), ttl: Some(HOUR) };
+    let items = Vec::from_iter((0..OBJECTS).map(|key| (key.to_string(), object)));
+    let earliest = SystemTime::now() + HOUR;
+    assert!(table.multi_put(&items).await.iter().all(Result::is_ok));
+    let latest = SystemTime::now() + HOUR;
+    let source = ExportSource::open(&cluster.connect, TABLE, b"").await.unwrap();
+    for stall in [Duration::ZERO, STALL] {
+        let mut deadlines = Vec::new();
+        let mut write = |found: &ExportedObject| {
+            if deadlines.is_empty() {
+                std::thread::sleep(stall);
+            }
+            deadlines.push(found.deadline.unwrap());
+            Ok(())
+        };
+        source.each(&mut write).await.unwrap();
+        assert_eq!(deadlines.len(), OBJECTS);
+        // A busy machine makes deadlines early, by the time that a request waits.
+        let expected = earliest - Duration::from_secs(10)..latest + Duration::from_millis(10);
+        assert!(deadlines.iter().all(|deadline| expected.contains(deadline)), "{stall:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_repeated_load_with_versions_compares_the_table_with_its_input() {
     let cluster = ObservedCluster::start().await;
     let load =
@@ -163,4 +199,44 @@ async fn a_restore_replaces_a_table_only_if_it_may_and_runs_to_its_end() {
     assert_eq!(cluster.restore(&snapshot, true).await.unwrap().names, [TABLE]);
     assert_eq!(cluster.read("1").await, saved);
     assert!(cluster.read("2").await.is_none());
+}
+
+fn object(value: &[u8]) -> Object {
+    Object { value: value.to_vec().into(), version: Version(7), ttl: None, is_counter: false }
+}
+
+#[track_caller]
+fn assert_as_get_prints(key: &[u8], object: &Object, deadline_ms: Option<u64>) {
+    let mut expected = object_json(key, object);
+    if let Some(deadline_ms) = deadline_ms {
+        expected["expires_at_ms"] = deadline_ms.into();
+    }
+    let deadline = deadline_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
+    let mut line = Vec::new();
+    ObjectLines::default().write(&mut line, key, object, deadline).unwrap();
+    assert_eq!(String::from_utf8(line).unwrap(), json_text(&expected) + "\n");
+}
+
+#[test]
+fn each_character_is_written_as_get_prints_it_at_each_place_in_a_word() {
+    for character in ('\0'..'\u{180}').chain(['€', '\u{2028}', '🦀']) {
+        for before in 0..=16 {
+            let text = format!("{}{character}{}", "a".repeat(before), "z".repeat(16 - before));
+            assert_as_get_prints(text.as_bytes(), &object(text.as_bytes()), None);
+        }
+    }
+}
+
+#[test]
+fn each_kind_of_object_has_the_fields_that_get_prints() {
+    let counter = |number: i64| Object { is_counter: true, ..object(&number.to_le_bytes()) };
+    let values = [&b""[..], b"12", b"\xff", &[0xc2; 5_000]].map(object);
+    for object in values.into_iter().chain([-3, 1 << 53, i64::MIN].map(counter)) {
+        for key in [&b"key"[..], b"\xff\0"] {
+            assert_as_get_prints(key, &object, None);
+            let expiring = Object { ttl: Some(Duration::from_micros(1_001)), ..object.clone() };
+            assert_as_get_prints(key, &expiring, None);
+            assert_as_get_prints(key, &expiring, Some(1_800_000_000_000));
+        }
+    }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_core::Stream;
@@ -43,6 +44,8 @@ pub struct Scan {
     ready: VecDeque<(Bytes, Object)>,
     /// When the caller got the first object of `ready`.
     ready_since: Option<Micros>,
+    /// The times between which a master read the objects of `ready`.
+    pub(crate) read_between: Range<Instant>,
     lanes: ScanLanes,
     /// The requested pages, oldest first.
     pages: Vec<PageInFlight>,
@@ -55,6 +58,8 @@ struct PageInFlight {
     call: NextPage,
     /// Set when `call` has ended.
     result: Option<Result<Page, Error>>,
+    /// From the request to the end of `call`, once it has ended.
+    pending_between: Range<Instant>,
     /// The time that the caller has spent on earlier objects since the request.
     consumer_time: Duration,
 }
@@ -81,6 +86,7 @@ impl Table {
             deadline: self.deadline,
             ready: VecDeque::new(),
             ready_since: None,
+            read_between: Instant::now()..Instant::now(),
             lanes: ScanLanes::new(from),
             pages: Vec::new(),
             has_failed: false,
@@ -103,13 +109,21 @@ impl Scan {
             self.pages.iter_mut().for_each(|page| page.consumer_time += now.since(since));
         }
         let ended = self.pages.extract_if(.., |page| page.result.is_some()).next();
-        let Some(PageInFlight { request, result: Some(result), consumer_time, .. }) = ended else {
+        let Some(PageInFlight {
+            request,
+            result: Some(result),
+            pending_between,
+            consumer_time,
+            ..
+        }) = ended
+        else {
             return Ok(());
         };
         match result {
             Ok(mut page) => {
                 self.lanes.handle_page(now, request, &mut page);
                 self.ready_since = (!page.objects.is_empty()).then_some(now);
+                self.read_between = pending_between;
                 self.ready.extend(page.objects);
             }
             Err(_) if consumer_time > self.deadline / CONSUMER_TIME_DIVISOR => {
@@ -136,12 +150,14 @@ impl Scan {
                 request,
                 call,
                 result: None,
+                pending_between: Instant::now()..Instant::now(),
                 consumer_time: Duration::ZERO,
             });
         }
         for page in self.pages.iter_mut().filter(|page| page.result.is_none()) {
             if let Poll::Ready(result) = page.call.as_mut().poll(cx) {
                 page.result = Some(result);
+                page.pending_between.end = Instant::now();
             }
         }
         // The driver may not run until the caller has used all pages that have come.

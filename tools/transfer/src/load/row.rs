@@ -12,7 +12,7 @@ use ramkeep_wire::redis_keys::HashDeadlines;
 use serde_json::Value;
 
 use crate::cluster_clock::ClusterClock;
-use crate::export::DEADLINE_FIELD;
+use crate::object_lines::DEADLINE_FIELD;
 
 /// The fields that `export` and `scan --json` write.
 const EXPORTED: [&str; 8] =
