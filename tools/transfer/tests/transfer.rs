@@ -138,6 +138,24 @@ async fn a_load_stores_exactly_the_rows_before_an_unreadable_one() {
 }
 
 #[tokio::test]
+async fn text_that_spans_many_buffers_of_the_input_is_stored_as_it_is() {
+    let cluster = ObservedCluster::start().await;
+    let text = "é, ] } \"quoted\" \\ \n".repeat(5_000) + &"long ".repeat(5_000);
+    let value = serde_json::json!({ "id": "1", "text": text });
+    let file = format!("id,text\n1,\"{}\"\n", text.replace('"', "\"\""));
+    cluster.load(csv(), &file).await.unwrap();
+    assert_eq!(cluster.read("1").await.unwrap().value, value.to_string());
+
+    let json = || {
+        let reading = ReadOptions { format: Some(Format::Json), ..ReadOptions::default() };
+        LoadOptions { reading, ..LoadOptions::default() }
+    };
+    cluster.load(json(), &format!("[{value:#}, {value:#}]")).await.unwrap();
+    assert_eq!(cluster.read("2").await.unwrap().value, value.to_string());
+    assert_fails(cluster.load(json(), &format!("[{value:#},\n{value:#} 7]")).await, "line 8:");
+}
+
+#[tokio::test]
 async fn an_export_has_the_same_deadlines_whether_its_output_stalls_or_not() {
     const OBJECTS: usize = 1_000;
     const HOUR: Duration = Duration::from_secs(3_600);

@@ -153,6 +153,12 @@ impl JsonValues {
         while written.len() <= MAX_LINE
             && let Some(byte) = self.peek()?
         {
+            if in_string && !escaped && !ends_plain_text(byte) {
+                let start = written.len();
+                self.take_plain_text(&mut written)?;
+                compact.extend_from_slice(&written[start..]);
+                continue;
+            }
             let is_space = !in_string && is_space(byte);
             let is_outside = !in_string && depth == 0;
             // A number or a string has no closing bracket, so it ends at what follows it.
@@ -174,6 +180,18 @@ impl JsonValues {
             }
         }
         Ok((written, compact))
+    }
+
+    /// Moves the buffered bytes of a string to `out`, up to the first that needs attention. Most of a
+    /// large value is such text, and taking it byte by byte would be ten times slower.
+    fn take_plain_text(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
+        let bytes =
+            self.input.fill_buf().map_err(|error| format!("line {}: {error}", self.line))?;
+        let len = bytes.iter().position(|byte| ends_plain_text(*byte)).unwrap_or(bytes.len());
+        out.extend_from_slice(&bytes[..len]);
+        self.input.consume(len);
+        self.after_return = false;
+        Ok(())
     }
 
     /// Skips white space, and peeks at the next byte.
@@ -215,6 +233,11 @@ pub(super) fn jq_advice(filter: &str) -> String {
 
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
+}
+
+/// Whether a byte in a string ends it, begins an escape, or counts as a line break.
+fn ends_plain_text(byte: u8) -> bool {
+    matches!(byte, b'"' | b'\\' | b'\n' | b'\r')
 }
 
 /// Parses a value that begins on `line`.

@@ -110,7 +110,9 @@ impl Dialect {
         let is_terminated = loop {
             let line = lines.peek(before + taken)?;
             let line = line.ok_or_else(|| bad_quote(opened, "never closes"))?;
-            for ch in line.text()?.chars() {
+            let mut rest = line.text()?;
+            while let Some(ch) = rest.chars().next() {
+                let mut len = ch.len_utf8();
                 match (state, ch) {
                     (Plain, '"') if quotes && field.text.is_empty() => {
                         state = Quoted;
@@ -123,7 +125,11 @@ impl Dialect {
                         state = Plain;
                     }
                     (Plain, ' ') if trims && field.text.is_empty() => {}
-                    (Plain | Quoted, _) => field.text.push(ch),
+                    (Plain | Quoted, _) => {
+                        let end = if state == Quoted { '"' } else { self.delimiter };
+                        len = rest.find(end).unwrap_or(rest.len());
+                        field.text.push_str(&rest[..len]);
+                    }
                     (AfterQuote, '"') => {
                         field.text.push(ch);
                         state = Quoted;
@@ -134,6 +140,7 @@ impl Dialect {
                         return Err(bad_quote(opened, &how));
                     }
                 }
+                rest = &rest[len..];
             }
             taken += 1;
             bytes += line.bytes.len() + line.end.len();
