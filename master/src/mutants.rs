@@ -3,6 +3,8 @@
 planted::mutants! {
     /// Standby: indexes later segments while it lacks one.
     FOLLOW_PAST_GAP = "follow-past-gap",
+    /// Standby: an overwrite replaces the first entry with its tag in the segment that it names.
+    FOLLOW_FIRST_CANDIDATE = "follow-first-candidate",
     /// Standby: drops a freed segment before it has indexed a late survivor.
     DROP_BEFORE_SURVIVORS = "drop-before-survivors",
     /// Master: lets its standby index a segment that is not synced.

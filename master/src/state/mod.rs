@@ -47,7 +47,7 @@ pub use work::{ExpiryStep, WorkBudget};
 
 pub(crate) use adoption::{
     AdoptedObject, AdoptedVictim, Adoption, Adoptions, CopyBuffer, DAMAGED, DamagedSegment,
-    IndexedReplica, KeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
+    IndexedReplica, NewKeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
 };
 pub(crate) use answer::RefusedOp;
 pub(crate) use changes::{ChangeObserver, KeyChange, OldObject, WrittenObject};

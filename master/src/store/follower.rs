@@ -31,18 +31,19 @@ use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_TABLETS;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::DataSize;
-use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, SegmentKind, ServerId};
 
 use crate::index::Reference;
 use crate::state::{
-    Completions, CopyBuffer, DamagedLoan, IndexedReplica, KeyEntry, LentReplica, Remainder,
-    Removals, ReplicaIndex, Tablets,
+    Completions, DamagedLoan, IndexedReplica, LentReplica, NewKeyEntry, Remainder, Removals,
+    ReplicaIndex, Tablets,
 };
 use crate::store::engine::Store;
 
-/// Maximum entries and bytes per step.
+/// Bytes per step, unless one entry is longer.
+const STEP_BYTES: usize = 16 << 10;
+/// The usual number of small objects among them.
 const STEP_ENTRIES: usize = 128;
-const STEP_BYTES: usize = 64 << 10;
 /// Prefetch distance, in entries, for a key's currently indexed entry.
 const PREFETCH_DISTANCE: usize = 8;
 /// Maximum freed segments whose frames a follower pins while it waits for a missing segment.
@@ -66,6 +67,9 @@ struct Walk {
     slot: Slot,
     at: usize,
     is_drop: bool,
+    /// Whether the replica is a head, and the index has exactly the segments that were listed before it. Each of its
+    /// overwrites and removals then names the segment in which the index has their key (SAFETY 142).
+    is_next_head: bool,
 }
 
 /// The state that a follower hands to a failover.
@@ -99,7 +103,8 @@ pub struct Follower {
     /// The highest segment whose indexing has begun.
     highest: SegmentId,
     walk: Option<Walk>,
-    buffer: CopyBuffer,
+    /// The copy of the entries of one step.
+    buffer: Vec<u8>,
     /// Whether the follower is idle until the next update.
     is_caught_up: bool,
     /// Results of calls that clients may still retry.
@@ -129,7 +134,7 @@ impl Follower {
             pending: BTreeSet::new(),
             highest: SegmentId(0),
             walk: None,
-            buffer: CopyBuffer::default(),
+            buffer: Vec::new(),
             is_caught_up: false,
             calls,
             removals: Removals::default(),
@@ -269,7 +274,7 @@ impl Follower {
         let may_drop = next.is_none_or(|(id, _)| *id > self.highest);
         planted::hook!(DROP_BEFORE_SURVIVORS => let may_drop = true);
         if may_drop && let Some(id) = self.unlisted.first() {
-            return Some(Walk { slot: self.slots[id], at: 0, is_drop: true });
+            return Some(Walk { slot: self.slots[id], at: 0, is_drop: true, is_next_head: false });
         }
         let (&id, replica) = next?;
         let slot = match (self.slots.get(&id), replica) {
@@ -284,40 +289,50 @@ impl Follower {
         };
         self.slots.insert(id, slot);
         self.unfinished.insert(id);
+        let is_newest = id > self.highest;
         self.highest = self.highest.max(id);
-        Some(Walk { slot, at: 0, is_drop: false })
+        // Its header tells whether it is a head.
+        Some(Walk { slot, at: 0, is_drop: false, is_next_head: is_newest })
     }
 
-    fn index_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
+    fn index_some(&mut self, mut walk: Walk) -> Result<(), DamagedLoan> {
         let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
         let id = indexed.id;
         let replica = indexed.replica.clone();
+        let mut buffer = std::mem::take(&mut self.buffer);
         let mut batch = Vec::with_capacity(STEP_ENTRIES);
-        let mut at = walk.at;
-        while at < replica.len().min(walk.at + STEP_BYTES) && batch.len() < STEP_ENTRIES {
-            let copy = replica.entry_at(at, &mut self.buffer).ok_or(DamagedLoan(id))?;
-            let entry = copy.entry();
-            let len = copy.bytes().len();
-            let is_own_header = matches!(&entry, Entry::SegmentHeader(header)
-                if header.master == self.master && header.segment == id);
+        let mut is_foreign = false;
+        let end = replica.visit_entries(walk.at, STEP_BYTES, &mut buffer, |at, entry| {
+            let own_header = match &entry {
+                Entry::SegmentHeader(header) => Some(header),
+                _ => None,
+            };
+            let own_header = own_header.filter(|it| it.master == self.master && it.segment == id);
             // Checksums show that entries are intact. Only the header shows that the frame holds
             // the right segment.
-            if is_own_header != (at == 0) {
-                return Err(DamagedLoan(id));
-            }
-            if let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32)) {
+            is_foreign |= own_header.is_some() != (at == 0);
+            walk.is_next_head &= own_header.is_none_or(|header| header.kind == SegmentKind::Head);
+            if !is_foreign
+                && let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32))
+            {
                 self.replicas.index().prefetch(hash);
-                let keyed = KeyEntry::of(copy, Reference::new(walk.slot, at));
-                batch.extend(keyed.map(|keyed| (keyed, hash)));
+                let victim = victim_segment(&entry).filter(|_| walk.is_next_head);
+                let last_in = victim.and_then(|victim| self.slots.get(&victim).copied());
+                let reference = Reference::new(walk.slot, at);
+                batch.push(NewKeyEntry { entry, hash, reference, last_in });
             }
-            at += len;
-        }
-        for (turn, (entry, hash)) in batch.iter().enumerate() {
-            if let Some((_, later)) = batch.get(turn + PREFETCH_DISTANCE) {
-                self.replicas.prefetch_likely(*later);
+        });
+        let at = end.filter(|_| !is_foreign).ok_or(DamagedLoan(id))?;
+        batch.iter().for_each(|new| self.replicas.index().prefetch_overflow(new.hash));
+        for (turn, new) in batch.iter().enumerate() {
+            if let Some(later) = batch.get(turn + PREFETCH_DISTANCE)
+                && later.last_in.is_none()
+            {
+                self.replicas.prefetch_likely(later.hash);
             }
-            self.is_invalidated |= !self.replicas.record(entry, *hash)?;
+            self.is_invalidated |= !self.replicas.record(new)?;
         }
+        self.buffer = buffer;
         if at < replica.len() {
             self.walk = Some(Walk { at, ..walk });
         } else {
@@ -370,24 +385,21 @@ impl Follower {
             self.unfinished.remove(&id);
             return Ok(());
         }
-        let replica = &indexed.replica;
         let mut batch = Vec::with_capacity(STEP_ENTRIES);
-        let mut at = walk.at;
-        let end = replica.len().min(walk.at + STEP_BYTES);
         // If references remain after the last entry, the replica is not what was indexed, and the read
         // at its end fails.
-        while batch.len() < STEP_ENTRIES && (at == walk.at || at < end) {
-            let copy = replica.entry_at(at, &mut self.buffer).ok_or(DamagedLoan(id))?;
-            let entry = copy.entry();
-            if matches!(entry, Entry::Object(_) | Entry::Tombstone(_))
-                && let Some((_, hash)) =
-                    entry.table_and_hash(self.tablets.hasher()).filter(|_| at > 0)
-            {
-                self.replicas.index().prefetch(hash);
-                batch.push((hash, Reference::new(walk.slot, at)));
-            }
-            at += copy.bytes().len();
-        }
+        let end =
+            indexed.replica.visit_entries(walk.at, STEP_BYTES, &mut self.buffer, |at, entry| {
+                if matches!(entry, Entry::Object(_) | Entry::Tombstone(_))
+                    && let Some((_, hash)) =
+                        entry.table_and_hash(self.tablets.hasher()).filter(|_| at > 0)
+                {
+                    self.replicas.index().prefetch(hash);
+                    batch.push((hash, Reference::new(walk.slot, at)));
+                }
+            });
+        let at = end.ok_or(DamagedLoan(id))?;
+        batch.iter().for_each(|(hash, _)| self.replicas.index().prefetch_overflow(*hash));
         batch.into_iter().for_each(|(hash, reference)| self.replicas.forget(hash, reference));
         self.walk = Some(Walk { at, ..walk });
         Ok(())
@@ -424,5 +436,14 @@ impl Follower {
     /// Flips a bit of an indexed replica. Returns false if there is no such byte.
     pub fn flip(&mut self, segment: SegmentId, offset: usize) -> bool {
         self.replicas.slots.flip(segment, offset).is_some()
+    }
+}
+
+/// The segment of the object that an entry overwrites or removes, if it names one.
+fn victim_segment(entry: &Entry<'_>) -> Option<SegmentId> {
+    match entry {
+        Entry::Object(object) => object.replaces,
+        Entry::Tombstone(dead) => Some(dead.segment),
+        _ => None,
     }
 }

@@ -10,15 +10,14 @@
 //! ```
 //!
 //! # Invariants
-//! 1. The bytes of a frame leave this file only as a [`VerifiedEntry`], which no other code can make
-//!    (SAFETY 101).
+//! 1. The bytes of a frame leave this file only as copies that it has verified (SAFETY 101).
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use ramkeep_memory::LentBytes;
 use ramkeep_wire::Certificate;
-use ramkeep_wire::entry::{self, Entry, HEADER_LEN, Object, object_in_memory};
+use ramkeep_wire::entry::{self, Entry, EntryError, HEADER_LEN, Object, object_in_memory};
 
 /// Bytes of a [`CopyBuffer`], unless an entry needs more.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -55,12 +54,51 @@ impl LentReplica {
         self.contents.size()
     }
 
-    /// The entry at the offset `at`. `None` if it is damaged, or if the replica ends there.
-    pub(crate) fn entry_at(&self, at: usize, buffer: &mut CopyBuffer) -> Option<VerifiedEntry> {
+    /// The header of the entry at the offset `at`, and the length that it claims, if that fits the replica.
+    fn header_at(&self, at: usize) -> Option<([u8; HEADER_LEN], usize)> {
         let left = self.len().checked_sub(at).filter(|left| *left >= HEADER_LEN)?;
         let mut header = [0; HEADER_LEN];
         self.contents.copy_to(at, &mut header);
-        let len = entry::entry_len(&header).ok().filter(|len| *len <= left)?;
+        Some((header, entry::entry_len(&header).ok().filter(|len| *len <= left)?))
+    }
+
+    /// Copies about `bytes` bytes from the offset `first` into `buffer`, and calls `visit` with each whole entry and its
+    /// offset. There is at least one. Returns the offset behind the last; `None` if an entry is damaged, or if the replica
+    /// ends at `first`.
+    #[inline]
+    pub(crate) fn visit_entries<'b>(
+        &self,
+        first: usize,
+        bytes: usize,
+        buffer: &'b mut Vec<u8>,
+        mut visit: impl FnMut(usize, Entry<'b>),
+    ) -> Option<usize> {
+        let (_, first_len) = self.header_at(first)?;
+        let len = bytes.min(self.len() - first).max(first_len);
+        if buffer.len() < len {
+            buffer.resize(len, 0);
+        }
+        self.contents.copy_to(first, &mut buffer[..len]);
+        let copy = &buffer[..len];
+        let mut at = 0;
+        loop {
+            let mut read = entry::read(&copy[at..]);
+            planted::hook!(ADOPTED_UNVERIFIED => read = entry::read_unchecked(&copy[at..]));
+            match read {
+                Ok((entry, entry_len)) => {
+                    visit(first + at, entry);
+                    at += entry_len;
+                }
+                // The copy ends within this entry. If its length is damaged, the next call finds that.
+                Err(EntryError::Short) if at > 0 => return Some(first + at),
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// The entry at the offset `at`. `None` if it is damaged, or if the replica ends there.
+    pub(crate) fn entry_at(&self, at: usize, buffer: &mut CopyBuffer) -> Option<VerifiedEntry> {
+        let (header, len) = self.header_at(at)?;
         // The header is not read again, so the checksum covers the length that was used.
         buffer.0.extend_from_slice(&header);
         buffer.0.resize(len, 0);

@@ -51,7 +51,7 @@ pub use lent::LentReplica;
 pub(crate) use lookup::{AdoptedObject, AdoptedVictim, DAMAGED};
 pub(crate) use remainder::Remainder;
 pub use replicas::DamagedLoan;
-pub(crate) use replicas::{IndexedReplica, KeyEntry, ReplicaIndex};
+pub(crate) use replicas::{IndexedReplica, NewKeyEntry, ReplicaIndex};
 pub(crate) use sort_keys::{adopted_set, forget_adopted_sort_key};
 
 #[derive(Debug, Default)]

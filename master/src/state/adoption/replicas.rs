@@ -7,6 +7,7 @@
 //! 3. The sorted indexes follow the objects that the index names.
 
 use std::cell::RefCell;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::io;
 
@@ -69,6 +70,26 @@ impl KeyEntry {
     fn object(&self) -> Option<Object<'_>> {
         self.copy.object()
     }
+}
+
+/// An object or tombstone that is about to be indexed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewKeyEntry<'a> {
+    pub(crate) entry: Entry<'a>,
+    pub(crate) hash: KeyHash,
+    pub(crate) reference: Reference,
+    /// The slot in which the index has its key's last entry, if the caller knows that.
+    pub(crate) last_in: Option<Slot>,
+}
+
+/// The fields of an object or tombstone by which the newest entry of a key is found (invariant 1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryRank {
+    version: Version,
+    is_tombstone: bool,
+    /// At equal versions a survivor's copy wins, so its source loses its references and can be dropped.
+    segment: SegmentId,
+    offset: usize,
 }
 
 /// The table, key and version of an object or tombstone.
@@ -138,6 +159,15 @@ impl ReplicaSlots {
         }
     }
 
+    fn rank(&self, entry: &Entry<'_>, reference: Reference) -> Option<EntryRank> {
+        Some(EntryRank {
+            version: keyed(entry)?.2,
+            is_tombstone: matches!(entry, Entry::Tombstone(_)),
+            segment: self.segment_of(reference),
+            offset: reference.offset(),
+        })
+    }
+
     fn segment_of(&self, reference: Reference) -> SegmentId {
         self.at(reference.slot()).map(|indexed| indexed.id).unwrap_or_default()
     }
@@ -172,6 +202,8 @@ pub(crate) struct ReplicaIndex {
     pub(crate) sorted: SortedIndexes,
     /// The tables that have ever had an entry in the index.
     tables: BTreeSet<TableId>,
+    /// Holds the copy of the entry that a new one is compared with.
+    compared: Vec<u8>,
 }
 
 impl ReplicaIndex {
@@ -189,6 +221,7 @@ impl ReplicaIndex {
             records: BTreeSet::new(),
             sorted: SortedIndexes::default(),
             tables: BTreeSet::new(),
+            compared: Vec::new(),
         })
     }
 
@@ -233,42 +266,97 @@ impl ReplicaIndex {
     }
 
     /// Indexes `new`, unless its key has a newer entry. Returns false if the index is full.
-    pub(crate) fn record(&mut self, new: &KeyEntry, hash: KeyHash) -> Result<bool, DamagedLoan> {
-        // At equal versions a survivor's copy wins, so its source loses its references and can be
-        // dropped.
-        let rank = |entry: &KeyEntry| {
-            let segment = self.slots.segment_of(entry.reference);
-            (entry.version, entry.is_tombstone, segment, entry.reference.offset())
+    pub(crate) fn record(&mut self, new: &NewKeyEntry<'_>) -> Result<bool, DamagedLoan> {
+        let (table, key, _) = keyed(&new.entry).expect("it is an object or a tombstone");
+        let is_sorted = self.sorted.covers(table);
+        // Sort keys are derived from the old object, so that must be read.
+        let old = match self.only_candidate(new).filter(|_| !is_sorted) {
+            Some(old) => Some(old),
+            None => match self.compare(new, table, key)? {
+                Some((_, Ordering::Greater | Ordering::Equal)) => return Ok(true),
+                found => found.map(|(old, _)| old),
+            },
         };
-        let old = self.find(new.table, new.key(), hash)?;
-        if old.as_ref().is_some_and(|old| rank(old) >= rank(new)) {
-            return Ok(true);
+        if is_sorted {
+            let old = old.map(|old| self.slots.entry(old)).transpose()?.flatten();
+            let new = if let Entry::Object(object) = &new.entry { Some(object) } else { None };
+            self.sorted.changed(table, old.as_ref().and_then(KeyEntry::object).as_ref(), new);
         }
-        match old.as_ref().map(|old| old.reference) {
+        match old {
             Some(old) => {
-                let replaced = self.index.replace(hash, old, new.reference);
+                let replaced = self.index.replace(new.hash, old, new.reference);
                 assert!(replaced, "the index lost the entry that was found in it");
                 self.drop_reference(old);
             }
-            None if self.index.insert(hash, new.reference, &self.slots).is_err() => {
+            None if self.index.insert(new.hash, new.reference, &self.slots).is_err() => {
                 return Ok(false);
             }
             None => {
-                self.tables.insert(new.table);
+                self.tables.insert(table);
                 self.check_moved_entries()?;
             }
-        }
-        if self.sorted.covers(new.table) {
-            let old = old.as_ref().and_then(KeyEntry::object);
-            self.sorted.changed(new.table, old.as_ref(), new.object().as_ref());
         }
         if let Some(indexed) = self.slots.at_mut(new.reference.slot()) {
             indexed.references += 1;
         }
-        if new.table.is_shadow() && !new.is_tombstone {
+        if table.is_shadow() && matches!(new.entry, Entry::Object(_)) {
             self.records.insert(new.reference);
         }
         Ok(true)
+    }
+
+    /// The last entry of `new`'s key, if the index alone shows it: no other entry in its slot has the same tag. That
+    /// entry lies anywhere in the frames, so reading it would take most of a standby's time (SAFETY 142).
+    fn only_candidate(&self, new: &NewKeyEntry<'_>) -> Option<Reference> {
+        let slot = new.last_in?;
+        let mut first = None;
+        let second = self.index().lookup(new.hash, |reference| {
+            reference.slot() == slot && *first.get_or_insert(reference) != reference
+        });
+        planted::hook!(FOLLOW_FIRST_CANDIDATE => return first);
+        let only = first.filter(|_| second.is_none())?;
+        debug_assert!(self.precedes(only, new), "{only:?} is not what {new:?} replaces");
+        Some(only)
+    }
+
+    /// Whether `old` has the key of `new` and a lower rank, as far as it can be read.
+    fn precedes(&self, old: Reference, new: &NewKeyEntry<'_>) -> bool {
+        let Ok(Some(found)) = self.slots.entry(old) else {
+            return true;
+        };
+        let name = keyed(&new.entry).map(|(table, key, _)| (table, key));
+        name == Some((found.table, found.key()))
+            && self.slots.rank(&found.copy.entry(), old)
+                < self.slots.rank(&new.entry, new.reference)
+    }
+
+    /// The newest entry of a key, and how its rank compares with that of `new`. Unlike [`Self::find`], it keeps no copy.
+    fn compare(
+        &mut self,
+        new: &NewKeyEntry<'_>,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<(Reference, Ordering)>, DamagedLoan> {
+        let Self { index, slots, compared, .. } = self;
+        let mut rank = None;
+        let mut damaged = None;
+        let found = index.index().lookup(new.hash, |reference| {
+            let Some(indexed) = slots.at(reference.slot()) else {
+                return false;
+            };
+            let read = indexed.replica.visit_entries(reference.offset(), 0, compared, |_, old| {
+                if keyed(&old).is_some_and(|found| (found.0, found.1) == (table, key)) {
+                    rank = slots.rank(&old, reference);
+                }
+            });
+            damaged = damaged.or(read.is_none().then_some(DamagedLoan(indexed.id)));
+            rank.is_some()
+        });
+        match (found, damaged) {
+            (Some(old), _) => Ok(Some((old, rank.cmp(&slots.rank(&new.entry, new.reference))))),
+            (None, Some(damaged)) => Err(damaged),
+            (None, None) => Ok(None),
+        }
     }
 
     /// Takes an entry out of the index, if it is there.

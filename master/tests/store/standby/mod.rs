@@ -6,6 +6,7 @@ mod model;
 mod pages;
 mod sorted;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use ramkeep_master::mutants;
@@ -30,6 +31,7 @@ planted::caught! {
     mutants::ADOPT_FORGETS_RECORDS => an_adopted_lock_holds_its_key_until_the_decision,
     mutants::ADOPT_FORGETS_QUOTA => a_quota_counts_adopted_objects_once,
     mutants::SCAN_SKIPS_ADOPTED => a_scan_shows_each_adopted_object_once,
+    mutants::FOLLOW_FIRST_CANDIDATE => an_overwrite_replaces_no_other_key_with_the_same_tag,
     mutants::ADOPTED_UNVERIFIED => a_damaged_object_waits_for_a_replica_that_is_proved,
 }
 
@@ -81,6 +83,30 @@ fn a_read_of_an_adopted_object_appends_nothing() {
     let read = Connection::default().read(&standby, b"k");
     assert_eq!(read, Some(Reply::new(Status::Ok, written.version.0, b"v")));
     assert_eq!(standby.writer().log().appended_position(), end);
+}
+
+/// Two keys that share their bucket and their tag in any small index.
+fn twins(store: &Store) -> [[u8; 4]; 2] {
+    let mut seen = HashMap::new();
+    let mut keys = (0u32..).map(u32::to_le_bytes);
+    let twin = |key: [u8; 4]| {
+        let spot = store.tablets().owned(TABLE, &key).unwrap().hash().spot();
+        Some([seen.insert(spot.0 >> 34, key)?, key])
+    };
+    keys.find_map(twin).unwrap()
+}
+
+#[test]
+fn an_overwrite_replaces_no_other_key_with_the_same_tag() {
+    let twins = twins(&master());
+    for [kept, changed] in [twins, [twins[1], twins[0]]] {
+        let master = master();
+        twins.iter().for_each(|key| _ = plain(&master, Op::Write, key, b"old"));
+        plain(&master, Op::Write, &changed, b"new");
+        let standby = take_over(&master, empty(45)).standby;
+        let read = |key: [u8; 4]| Connection::default().read(&standby, &key).unwrap().value;
+        assert_eq!([read(kept), read(changed)], [b"old", b"new"]);
+    }
 }
 
 /// A replay that waits for the cleaner calls `finish` repeatedly.
@@ -283,12 +309,15 @@ fn a_damaged_object_waits_for_a_replica_that_is_proved() {
 #[test]
 fn a_follower_names_a_damaged_replica_and_adopts_nothing() {
     let master = master();
-    plain(&master, Op::Write, b"k", b"old");
-    let (segment, offset) = place_of(&master, b"k");
+    // Without a twin, the follower would never read the old version again.
+    let [twin, key] = twins(&master);
+    plain(&master, Op::Write, &twin, b"old");
+    plain(&master, Op::Write, &key, b"old");
+    let (segment, offset) = place_of(&master, &key);
     let standby = empty(45);
     let mut follower = follow(&master, &standby);
     assert!(follower.flip(segment, offset));
-    plain(&master, Op::Write, b"k", b"new");
+    plain(&master, Op::Write, &key, b"new");
     follow(&master, &standby);
     follower.follow(listing(&master, |id| id != segment));
     let stepped = (0..100).map(|_| follower.step()).find(|stepped| *stepped != Ok(true));
