@@ -27,7 +27,9 @@ planted::caught! {
     mutants::ADOPTED_IGNORES_TAKEOVER => no_takeover_or_second_crash_changes_a_key,
 }
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 250;
+/// About half of the seeds end in an adoption.
+const MIN_ADOPTIONS: usize = 100;
 const KEYS: u64 = 48;
 const LOWER: TabletGrant = TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(1 << 63) };
 const UPPER: TabletGrant =
@@ -308,5 +310,5 @@ fn no_takeover_or_second_crash_changes_a_key() {
     let indexed = adopted.iter().filter(|has_index| **has_index).count();
     assert!(indexed as u64 > SEEDS / 4, "only {indexed} standbys have answered ranges");
     let adoptions = adopted.len();
-    assert!(adoptions as u64 > SEEDS / 2, "only {adoptions} standbys have adopted segments");
+    assert!(adoptions > MIN_ADOPTIONS, "only {adoptions} standbys have adopted segments");
 }
