@@ -13,6 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use ramkeep_backup::layout::Geometry;
+use ramkeep_client::Error;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
 use ramkeep_cluster::Binary;
 use ramkeep_wire::envelope::Kind;
@@ -31,6 +32,8 @@ use crate::support::StopOnDrop;
 
 const MIB: u64 = 1 << 20;
 const SERVERS: usize = 4;
+/// Keys that one call writes.
+const BATCH: u64 = 64;
 /// The flags of `ramkeep bench` for bursts of large values.
 const LARGE: &str = "--table large --keys 8 --value-size 500000 --seconds 2";
 /// The clients of a burst. An unoptimised server cannot answer more of them within their deadline.
@@ -210,9 +213,23 @@ fn value_of(key: u64) -> Vec<u8> {
 }
 
 fn fill(table: &BlockingTable, keys: u64) {
-    for batch in Vec::from_iter(0..keys).chunks(64) {
+    for batch in Vec::from_iter(0..keys).chunks(BATCH as usize) {
         let items = Vec::from_iter(batch.iter().map(|key| (key.to_string(), value_of(*key))));
         assert!(table.multi_write(&items).iter().all(Result::is_ok));
+    }
+}
+
+/// Writes the keys from 0 on until the master is full. Returns how many keys were tried.
+fn fill_up(table: &BlockingTable, value_of: impl Fn(u64) -> Vec<u8>) -> u64 {
+    let mut keys = 0;
+    loop {
+        let items =
+            Vec::from_iter((keys..keys + BATCH).map(|key| (key.to_string(), value_of(key))));
+        keys += BATCH;
+        if let Some(error) = table.multi_write(&items).into_iter().find_map(Result::err) {
+            assert_eq!(error, Error::OutOfMemory);
+            return keys;
+        }
     }
 }
 
@@ -297,6 +314,43 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
     let first_ids = up.filter(|it| it["id"].as_u64() <= Some(SERVERS as u64));
     assert_eq!((gone, first_ids.count()), (1, SERVERS - 1), "{status}");
     for key in 0..keys {
+        assert!(kept.read(key.to_string()).unwrap().unwrap().value[..] == value_of(key));
+    }
+}
+
+#[test]
+#[ignore = "needs root, for cgroups that limit memory"]
+fn no_overwrites_take_a_full_server_beyond_its_bound_of_ram() {
+    let mut cluster = LimitedCluster::start(&[]);
+    (0..SERVERS).for_each(|_| cluster.add_server());
+    cluster.json(&format!("status --wait-whole --servers {SERVERS}"));
+    cluster.json("balance off");
+    cluster.bench("--table large --keys 8 --value-size 500000 --seconds 1 --spread");
+    let keys = memory() * SERVERS as u64 / 2 / 8_000;
+    let overwrites =
+        format!("--spread --keys {keys} --value-size 8000 --workload write --depth 64");
+    cluster.bench(&format!("{overwrites} --seconds 1"));
+    let client = BlockingClient::connect([&cluster.coordinator.member.address]).unwrap();
+    let kept = client.with_deadline(Duration::from_secs(60)).create_spread_table("kept").unwrap();
+    let kept_keys = fill_up(&kept, value_of) - BATCH;
+    let status = cluster.json("status");
+    let percent = |server: &Value| {
+        let figure = |name: &str| server["memory"][name].as_u64().unwrap();
+        (figure("live") + figure("index")) * 100 / figure("limit")
+    };
+    let full = Vec::from_iter(status["servers"].as_array().unwrap().iter().map(percent));
+    println!("the masters are {full:?} % full");
+    assert!(full.iter().all(|percent| *percent >= 70), "{full:?}");
+
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.bench(&format!("{overwrites} --no-fill --seconds 5")));
+        cluster
+            .json(&format!("snapshot create {}", cluster.data.path().join("snapshot").display()));
+    });
+    cluster.bench(&format!("{} {LARGE_WRITES} --transport tcp", cluster.burst()));
+
+    assert_eq!(Vec::from_iter(cluster.cgroups.iter().map(Cgroup::kills)), [0; SERVERS]);
+    for key in 0..kept_keys {
         assert!(kept.read(key.to_string()).unwrap().unwrap().value[..] == value_of(key));
     }
 }

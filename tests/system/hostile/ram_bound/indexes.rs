@@ -2,36 +2,20 @@
 
 use std::time::Duration;
 
-use ramkeep_client::Error;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
 use ramkeep_server::shell::memory_of;
 use ramkeep_wire::limits::MAX_INDEXES_PER_TABLE;
 
-use super::{LimitedCluster, MIB, memory, value_of};
+use super::{BATCH, LimitedCluster, MIB, fill_up, memory, value_of};
 use crate::harness::await_that;
 
 /// The anonymous memory that a server with one client has beside `--memory`. The bound has much more, for
 /// crowds of clients. Within that, a small server could keep all its indexes unnoticed.
 const BESIDE_MEMORY: u64 = 24 * MIB;
-const BATCH: u64 = 64;
 /// Long fields fill a master with few writes.
 const FIELD_LEN: usize = 900;
 /// One in this many rows stays.
 const KEPT_DIVISOR: u64 = 8;
-
-/// Writes the keys from 0 on until the master is full. Returns how many keys were tried.
-fn fill_up(table: &BlockingTable, value_of: impl Fn(u64) -> Vec<u8>) -> u64 {
-    let mut keys = 0;
-    loop {
-        let items =
-            Vec::from_iter((keys..keys + BATCH).map(|key| (key.to_string(), value_of(key))));
-        keys += BATCH;
-        if let Some(error) = table.multi_write(&items).into_iter().find_map(Result::err) {
-            assert_eq!(error, Error::OutOfMemory);
-            return keys;
-        }
-    }
-}
 
 fn row_of(key: u64) -> Vec<u8> {
     let scattered = key.wrapping_mul(0x9e37_79b9_7f4a_7c15);
