@@ -208,6 +208,10 @@ planted::mutants! {
     RELOCATE_UNVERIFIED = "relocate-unverified",
     /// Master: clients may fill the cleaner's reserve.
     FILL_THE_RESERVE = "fill-the-reserve",
+    /// Master: clients may fill the head although no segment may be left for the next digest.
+    LEND_THE_DIGESTS_ROOM = "lend-the-digests-room",
+    /// Cleaner: its survivors take all free segments while it waits for the disks.
+    CLEANER_TAKES_THE_MARGIN = "cleaner-takes-the-margin",
     /// Master: a backup is not told to keep survivors that are on their way to it.
     KEEP_NO_NEW_SURVIVORS = "keep-no-new-survivors",
     /// Master: a reconnected backup is not sent the list of segments.

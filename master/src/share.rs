@@ -17,7 +17,7 @@
 //! - Only a server's own clients make it pause. The writes that it stores for other masters do not.
 //! - A long batch of one client, or a page of a range, runs until its budget of work is spent.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
@@ -48,8 +48,10 @@ pub enum Stake {
     Planned,
     /// Somebody waits, but others come first: scans, and planned moves during a repair.
     Deferrable,
-    /// Nobody waits: cleaning, packing, expiry, and a standby's indexing.
+    /// Nobody waits: expiry, and a standby's indexing.
     Routine,
+    /// Nobody waits yet: the cleaner, whose share grows as its log nears a limit (`state/cleaner_pace/`).
+    Cleaning,
 }
 
 /// A part of a thread's time, as the number of pauses for each slice of the same length.
@@ -65,6 +67,19 @@ impl Share {
     pub const SIXTH: Self = Self(5);
     /// A slice also makes work for backups and a standby, which its own time does not show.
     pub const TWENTIETH: Self = Self(19);
+    pub const NONE: Self = Self(u32::MAX);
+
+    /// The smallest share that is at least `part / whole`.
+    pub(crate) fn at_least(part: u64, whole: u64) -> Self {
+        let slices = whole.checked_div(part).and_then(|slices| u32::try_from(slices).ok());
+        slices.map_or(Self::NONE, |slices| Self(slices.saturating_sub(1)))
+    }
+
+    /// The larger of two shares.
+    #[must_use]
+    pub fn or_more(self, other: Self) -> Self {
+        Self(self.0.min(other.0))
+    }
 }
 
 /// The state from which workers and background threads derive their shares.
@@ -78,6 +93,8 @@ pub struct ClientPriority {
     /// Whether memory or frames are short, or would soon be.
     is_maintenance_urgent: AtomicBool,
     is_load_light: AtomicBool,
+    /// The [`Share`] that the cleaner needs.
+    cleaner: AtomicU32,
 }
 
 impl ClientPriority {
@@ -88,15 +105,29 @@ impl ClientPriority {
         let (share, period) = match stake {
             Stake::Blocking => return Share::ALL,
             Stake::Deferrable => (Share::SIXTH, GIVES_WAY_FOR),
+            Stake::Cleaning => {
+                let (least, period) = self.routine();
+                (least.or_more(Share(self.cleaner.load(Relaxed))), period)
+            }
             _ if self.is_maintenance_urgent.load(Relaxed) => return Share::ALL,
             Stake::Repair => (Share::HALF, GIVES_WAY_FOR),
             Stake::Planned => (Share::THIRD, GIVES_WAY_FOR),
-            Stake::Routine if self.is_load_light.load(Relaxed) => {
-                (Share::TWENTIETH, GIVES_WAY_IN_LIGHT_LOAD_FOR)
-            }
-            Stake::Routine => (Share::SIXTH, GIVES_WAY_FOR),
+            Stake::Routine => self.routine(),
         };
         if self.has_had_requests(now, period) { share } else { Share::ALL }
+    }
+
+    /// The share of routine work, and for how long after a request it holds.
+    fn routine(&self) -> (Share, Duration) {
+        if self.is_load_light.load(Relaxed) {
+            (Share::TWENTIETH, GIVES_WAY_IN_LIGHT_LOAD_FOR)
+        } else {
+            (Share::SIXTH, GIVES_WAY_FOR)
+        }
+    }
+
+    pub(crate) fn set_share_of_cleaner(&self, share: Share) {
+        self.cleaner.store(share.0, Relaxed);
     }
 
     /// Records that a worker has run reads or mutations from `began` until `now`.

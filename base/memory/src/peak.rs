@@ -15,18 +15,20 @@ pub fn slack_under_writes(needed: usize) -> usize {
     (needed / SLACK_DIVISOR).clamp(MIN_SLACK, MAX_SLACK)
 }
 
-/// The maximum of the amounts recorded in this period and in the previous one. A period has `SECONDS`.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The maximum of the amounts recorded in this period and in the previous one.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RecentPeak<const SECONDS: u64 = 1> {
+pub struct RecentPeak {
     since: Duration,
     present: usize,
     previous: usize,
 }
 
-impl<const SECONDS: u64> RecentPeak<SECONDS> {
+impl RecentPeak {
     /// Records the `amount` that is needed at the time `now`, and returns the peak.
     pub fn record(&mut self, now: Duration, amount: usize) -> usize {
-        if now.saturating_sub(self.since) >= Duration::from_secs(SECONDS) {
+        if now.saturating_sub(self.since) >= PERIOD {
             *self = Self { since: now, present: 0, previous: self.present };
         }
         self.present = self.present.max(amount);
@@ -37,7 +39,7 @@ impl<const SECONDS: u64> RecentPeak<SECONDS> {
 #[cfg(test)]
 #[test]
 fn a_peak_lasts_for_one_to_two_periods() {
-    let mut peak = RecentPeak::<1>::default();
+    let mut peak = RecentPeak::default();
     let notes = [(0, 2), (900, 9), (1_000, 3), (1_900, 4), (2_000, 1), (3_000, 1)];
     let peaks = notes.map(|(ms, amount)| peak.record(Duration::from_millis(ms), amount));
     assert_eq!(peaks, [2, 9, 9, 9, 4, 1]);

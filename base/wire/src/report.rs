@@ -149,7 +149,7 @@ pub enum StallCause {
     Requests,
     /// A request that slept until another thread released a lock.
     Lock,
-    /// A write that helped the cleaner.
+    /// A write that evicted keys to make room.
     Cleaning,
     /// The pages of scans.
     Scan,

@@ -49,7 +49,7 @@ use crate::replication::{
     MIN_HEAD_WINDOW, RENEWALS_PER_LEASE, Replication, ReplicationConfig, ReplicationOutput,
     SUSPECT_EIGHTHS,
 };
-use crate::share::{ClientPriority, Stake};
+use crate::share::{ClientPriority, Share, Stake};
 use crate::standby::{Appointer, FollowedMasters, Repair};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
@@ -139,8 +139,8 @@ struct CleanerWaits {
 }
 
 impl CleanerWaits {
-    fn record(&mut self, now: Micros, waits: u64) {
-        if waits > self.waits {
+    fn record(&mut self, now: Micros, waits: u64, is_pausing: bool) {
+        if waits > self.waits || is_pausing {
             self.us += now.0.saturating_sub(self.sampled_at.0);
         }
         self.sampled_at = now;
@@ -357,15 +357,15 @@ impl Master {
         }
     }
 
-    /// What depends on [`Self::clean`]. A move ends only when its source has swept the objects away.
+    /// The share of [`Self::clean`]. A move ends only when its source has swept the objects away.
     #[must_use]
-    pub fn stake_of_cleaning(&self) -> Stake {
-        if self.sweeps.load(Ordering::Relaxed) { Stake::Planned } else { Stake::Routine }
-    }
-
-    /// As [`Store::help`].
-    pub fn help(&self, owes: u64) -> Cleaned {
-        if self.is_fenced() { Cleaned::Idle } else { self.store.help(owes) }
+    pub fn share_of_cleaning(&self, now: Micros) -> Share {
+        let share = self.priority.share(now, Stake::Cleaning);
+        if self.sweeps.load(Ordering::Relaxed) {
+            share.or_more(self.priority.share(now, Stake::Planned))
+        } else {
+            share
+        }
     }
 
     /// Runs periodic tasks. Call it every few milliseconds, followed by [`Master::certify_and_send`].
@@ -388,19 +388,23 @@ impl Master {
         if control.replication.wants_new_head(writer.log().head()) {
             writer.close_head();
         }
-        control.waited.record(now, writer.waits());
+        control.waited.record(now, writer.waits(), writer.pace().throttle.is_pausing(now));
         writer.update_write_rate(now);
         writer.moves_mut().handle_tick(now, heartbeat * SHED_HEARTBEATS);
-        let is_urgent = writer.is_maintenance_urgent()
-            || writer.moves_mut().holds_up_inserts(now)
-            || control.waited.us > waited;
+        let do_writers_wait =
+            writer.moves_mut().holds_up_inserts(now) || control.waited.us > waited;
+        let is_urgent = writer.is_maintenance_urgent();
+        let share = writer.share_of_cleaner();
         self.priority.review_load(now, writer.are_writes_light());
         drop(writer);
         // A recovery may wait for memory or frames. A standby that has taken over knows that it does not.
         let is_in_outage =
             control.replication.map.is_recovering() && !self.store.tablets().is_adopting();
-        self.priority.set_maintenance_urgent(is_urgent || is_in_outage);
-        control.replication.pace.share = self.priority.share(now, Stake::Routine);
+        let is_blocking = do_writers_wait || is_in_outage;
+        self.priority.set_maintenance_urgent(is_urgent || is_blocking);
+        self.priority.set_share_of_cleaner(if is_blocking { Share::ALL } else { share });
+        control.replication.pace.healing = self.priority.share(now, Stake::Routine);
+        control.replication.pace.survivors = self.priority.share(now, Stake::Cleaning);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.sweeps.store(sweeps, Ordering::Relaxed);
         self.watch_move(now);

@@ -32,8 +32,8 @@ use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{NewEntry, SegmentHeader};
 use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
 
-use super::Log;
 use super::segment::{ClosedSegment, OpenSegment};
+use super::{CLEANER_RESERVE, Log};
 
 /// Number of ids reserved for survivors between two heads.
 pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
@@ -68,6 +68,8 @@ pub struct CleanerSteps {
 pub(super) struct CleaningState {
     /// The survivor that is being filled.
     filling: Option<SegmentId>,
+    /// The bytes that it has.
+    filled: u32,
     /// The next survivor gets the id after this one: the newest survivor or the previous head.
     last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
@@ -213,6 +215,7 @@ impl Log {
         debug_assert_eq!(self.leaving.filling, Some(id), "only the open survivor is sealed");
         debug_assert!(!self.closed.contains_key(&id), "no two segments share an id");
         self.leaving.filling = None;
+        self.leaving.filled = 0;
         self.closed.insert(id, closed);
         if self.is_replicated() {
             self.leaving.unreplicated.insert(id);
@@ -385,10 +388,11 @@ impl Log {
 
     /// Records that a survivor received an entry of the current source.
     #[inline]
-    pub(crate) fn record_relocation(&mut self, survivor: SegmentId) {
+    pub(crate) fn record_relocation(&mut self, survivor: &OpenSegment) {
+        self.leaving.filled = survivor.length();
         let source = self.current_source();
-        debug_assert!(source.id < survivor, "a survivor's id is above those of its sources");
-        source.within = Some(survivor);
+        debug_assert!(source.id < survivor.id, "a survivor's id is above those of its sources");
+        source.within = Some(survivor.id);
     }
 
     /// Records that all live entries of the current source are in survivors.
@@ -411,6 +415,52 @@ impl Log {
     /// The number of sources that wait to leave.
     pub(crate) fn waiting_sources(&self) -> usize {
         self.leaving.sources.len()
+    }
+
+    /// Counts the sources that will leave without more work of the cleaner. They wait only for backups or a snapshot.
+    pub(crate) fn leaving_sources(&self) -> usize {
+        self.sealed_sources().count()
+    }
+
+    fn sealed_sources(&self) -> impl Iterator<Item = &SourceSegment> {
+        let CleaningState { sources, filling, .. } = &self.leaving;
+        let is_held = |source: &SourceSegment| filling.is_some() && source.within == *filling;
+        sources.iter().take_while(move |source| source.is_empty && !is_held(source))
+    }
+
+    /// The bytes by which the sources behind the first `leaving` exceed their live entries.
+    pub(crate) fn gain_of_open_survivor(&self, leaving: usize) -> u64 {
+        let CleaningState { sources, filled, .. } = &self.leaving;
+        let current = sources.back().filter(|source| !source.is_empty);
+        let uncopied = current.and_then(|source| self.live_bytes(source.id)).unwrap_or(0);
+        let whole = (sources.len() - leaving) * self.segment_size();
+        (whole as u64).saturating_sub(uncopied + u64::from(*filled))
+    }
+
+    /// The segments of the cleaner's reserve by which the log may exceed the limit for clients.
+    ///
+    /// One is the open survivor. Another stands in for each source that is leaving, because the reserve is whole again
+    /// once that has left. The last segment of the reserve is kept for the digest that frees those sources. A growing index
+    /// can take that one, so a further one is kept unless the `digest_fits` the head (SAFETY 143).
+    #[inline]
+    pub(crate) fn lent_segments(&self, digest_fits: bool) -> usize {
+        let filling = usize::from(self.leaving.is_filling());
+        // A leaving source keeps its frames.
+        if self.frames.are_scarce() {
+            return filling;
+        }
+        planted::hook!(LEND_THE_DIGESTS_ROOM => let digest_fits = true);
+        let most = CLEANER_RESERVE - 1 - usize::from(!digest_fits);
+        filling + self.sealed_sources().take(most - filling).count()
+    }
+
+    /// Whether the head, or a new one, has room for a digest behind a group of `len` bytes.
+    #[inline]
+    pub(crate) fn digest_fits_behind(&self, len: usize) -> bool {
+        let segments = self.segment_count() + 1;
+        let left = self.left_in_head().checked_sub(len);
+        let left = left.unwrap_or_else(|| self.new_head_capacity(segments).saturating_sub(len));
+        left >= self.digest_len(segments)
     }
 
     /// Counts the sources that wait for the open survivor.

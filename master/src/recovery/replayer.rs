@@ -181,8 +181,7 @@ impl Replayer {
         store: &Store,
         recoveries: impl FnOnce() -> R,
     ) -> ReplayerStatus {
-        let appended = || store.writer().log().appended_position();
-        if self.lead.must_wait(now, store.durability().position(), appended) {
+        if self.lead.must_wait(now, store) {
             return ReplayerStatus::WaitsForBackups;
         }
         match self.step(store) {

@@ -61,11 +61,14 @@ struct HealingQueue {
     cursor: SegmentId,
 }
 
-/// The share of routine work, within which new survivors are sent. Unless it is all of the time, the
-/// master has clients, and the pieces of healing are slices too.
+/// How copies give way to clients.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPace {
-    pub(crate) share: Share,
+    /// The cleaner's share, within which new survivors are sent.
+    pub(crate) survivors: Share,
+    /// The share of routine work. Unless it is all of the time, the master has clients, and the pieces of healing
+    /// are slices too.
+    pub(crate) healing: Share,
     slices: SlicePace,
 }
 
@@ -137,12 +140,12 @@ impl CopyPace {
         segment: &ReplicatedSegment,
         length: u32,
     ) -> Option<bool> {
-        if self.share == Share::ALL || !segment.is_new_survivor || length <= COPY_SLICE {
+        if self.survivors == Share::ALL || !segment.is_new_survivor || length <= COPY_SLICE {
             return None;
         }
         let is_due = !self.slices.is_paused(now);
         if is_due {
-            self.slices.charge(now, COPY_SLICE_TIME, self.share);
+            self.slices.charge(now, COPY_SLICE_TIME, self.survivors);
         }
         Some(is_due)
     }

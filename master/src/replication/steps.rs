@@ -92,7 +92,7 @@ impl Replication {
         let paced = self.map.segments.get(&id).is_some_and(ReplicatedSegment::is_paced);
         // Heads are never paced, because clients wait for them.
         let pieces = if paced { pieces_allowed(now, &self.map) } else { 0 };
-        let gives_way = self.pace.share != Share::ALL || self.map.is_recovering();
+        let gives_way = self.pace.healing != Share::ALL || self.map.is_recovering();
         let renew_us = self.leases.renew_us(&self.map);
         let other_copies = concurrent_copies(&self.map, id);
         let Some(segment) = self.map.segments.get_mut(&id) else {

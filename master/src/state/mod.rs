@@ -51,9 +51,7 @@ pub(crate) use adoption::{
 };
 pub(crate) use answer::RefusedOp;
 pub(crate) use changes::{ChangeObserver, KeyChange, OldObject, WrittenObject};
-pub(crate) use cleaner_pace::{
-    ASSIST_PER_BYTE, CleanerPace, MAX_ASSIST_BYTES, free_target, surplus_in_pause,
-};
+pub(crate) use cleaner_pace::{CleanerPace, FreeSpace, surplus_in_pause};
 pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
 pub(crate) use counts::{BatchCounts, OperationCounts};
 pub(crate) use deadlines::{Deadlines, DueRange, due_time, due_time_of_entry, without_expiry};

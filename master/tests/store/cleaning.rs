@@ -60,29 +60,6 @@ fn a_head_closes_for_a_drain_while_a_survivor_is_open() {
 }
 
 #[test]
-#[ignore = "long"]
-fn writers_that_help_the_cleaner_need_not_wait() {
-    let store = store(true, SEGMENT, 60);
-    let mut random = SplitMix64(1);
-    let mut waits = 0;
-    let mut helped = 0;
-    let keys = 2_000;
-    for number in 0..20 * keys {
-        let key = if number < keys { number } else { random.below(keys) };
-        let status = put(&store, TABLE, &key.to_le_bytes(), &[7; 100]);
-        let debt = store.writer().assist_bytes();
-        waits += u32::from(status == Status::RetryLater);
-        all_is_durable(&store);
-        if debt > 0 {
-            helped += 1;
-            store.help(debt);
-        }
-        assert!(number > keys / 2 || helped == 0, "half of it is free");
-    }
-    assert!(helped > 0 && waits < 20, "{waits} waits, {helped} helped");
-}
-
-#[test]
 fn what_was_removed_or_dropped_makes_room_for_as_much() {
     let store = store(true, 16 << 10, 20);
     let mut connection = Connection::default();

@@ -1,5 +1,9 @@
 //! A master's RAM follows its live data, and its budget is only the limit.
 
+use std::cell::RefCell;
+use std::time::Duration;
+
+use ramkeep_master::share::Share;
 use ramkeep_master::store::{Cleaned, Store};
 use ramkeep_wire::data::Status;
 use ramkeep_wire::{Micros, SplitMix64};
@@ -30,18 +34,18 @@ fn live_segments(store: &Store) -> usize {
     store.stats().live.div_ceil(u64::from(SEGMENT)) as usize
 }
 
-/// Makes `count` overwrites, none of which may wait. Calls `after` with the help that each owes.
+/// Makes `count` overwrites, none of which is refused. Calls `after` with the time that each must take.
 /// Returns the greatest length of the log.
-fn overwrite(store: &Store, count: u32, after: impl Fn(u64)) -> usize {
+fn overwrite(store: &Store, count: u32, after: impl Fn(Duration)) -> usize {
     let mut random = SplitMix64(1);
     let mut longest = 0;
     for _ in 0..count {
         let key = (random.below(KEYS.into()) as u32).to_le_bytes();
         assert_eq!(put(store, TABLE, &key, VALUE), Status::Ok);
         store.writer().update_write_rate(Micros(0));
-        let debt = store.writer().assist_bytes();
+        let cost = store.writer().review_pace(VALUE.len() as u64);
         all_is_durable(store);
-        after(debt);
+        after(cost);
         longest = longest.max(segments(store));
     }
     longest
@@ -69,8 +73,8 @@ fn pack(store: &Store) {
 #[ignore = "long"]
 fn under_overwrites_a_log_stays_a_third_above_its_live_data() {
     let store = filled(true);
-    let longest = overwrite(&store, 4 * KEYS, |debt| {
-        assert_eq!(debt, 0, "the cleaner keeps up");
+    let longest = overwrite(&store, 4 * KEYS, |cost| {
+        assert_eq!(cost, Duration::ZERO, "the cleaner keeps up");
         shrink(&store);
     });
     assert!(longest <= live_segments(&store) * 4 / 3 + IN_TRANSIT, "{longest}");
@@ -110,7 +114,7 @@ fn heavy_overwrites_let_a_log_grow_and_copy_little_until_they_end() {
     for key in 0..700 {
         change(&store, TABLE, key, Some(VALUE));
         store.writer().update_write_rate(Micros(u64::from(key) * 100_000));
-        assert_eq!(store.writer().assist_bytes(), 0, "light writers do not pay for the heavy ones");
+        assert!(!store.is_throttled(), "light writers do not pay for the heavy ones");
     }
     shrink(&store);
     assert!(segments(&store) <= live * 4 / 3 + IN_TRANSIT, "{:?}", store.stats());
@@ -136,18 +140,24 @@ fn a_log_that_does_not_follow_its_data_is_not_copied_while_it_has_room() {
 }
 
 #[test]
-fn writers_keep_the_log_short_if_the_cleaners_thread_never_runs() {
+fn writers_that_outrun_the_cleaner_slow_down_until_it_has_caught_up() {
     let store = filled(true);
-    let longest = overwrite(&store, 4 * KEYS, |debt| {
-        if debt > 0 {
-            store.help(debt);
-        }
-    });
-    assert!(longest <= 2 * live_segments(&store), "{longest}");
+    store.writer().update_write_rate(Micros(0));
+    let costs = RefCell::new(Vec::new());
+    overwrite(&store, KEYS, |cost| costs.borrow_mut().push(cost));
+    let costs = costs.take();
+    let free = costs.iter().take_while(|cost| cost.is_zero()).count();
+    assert!((KEYS as usize / 3..KEYS as usize * 2 / 3).contains(&free), "{free}");
+    let samples = Vec::from_iter(costs[free..].iter().step_by(100));
+    assert!(samples.is_sorted() && *samples[samples.len() - 1] > 100 * *samples[0], "{samples:?}");
+    assert_eq!(store.writer().share_of_cleaner(), Share::ALL);
+    shrink(&store);
+    store.writer().update_write_rate(Micros(0));
+    assert!(!store.is_throttled());
 }
 
 #[test]
-fn no_write_waits_for_the_limit() {
+fn no_write_is_refused_for_the_limit() {
     let store = filled(true);
     assert!(overwrite(&store, 3 * KEYS, |_| ()) > 3 * live_segments(&store));
     assert_eq!(store.stats().cleaning.waits, 0);

@@ -20,6 +20,7 @@ mod memory;
 mod model;
 mod one_phase;
 mod overdraft;
+mod pace;
 mod parking;
 mod quotas;
 mod ranges;

@@ -201,10 +201,10 @@ fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     let mut out = Vec::new();
     let (payload, _) = Connection::default().request(&[ask(Op::Write, b"k", b"v")]);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
-    assert!(batch.assist_bytes().is_none());
+    assert!(!batch.has_mutated());
     batch.run_envelope(&header(), &payload).unwrap();
     batch.run_envelope(&header(), &payload).unwrap();
-    assert!(batch.assist_bytes().is_some());
+    assert!(batch.has_mutated());
     assert_eq!(store.stats().objects, 1, "the lock is free again");
     batch.end(|| MasterLease::Held);
     let (envelope, len) = envelope::parse(&out).unwrap().unwrap();

@@ -49,7 +49,7 @@ pub struct CleaningStats {
     pub relocated: u64,
     /// Bytes of the segments that were emptied.
     pub emptied: u64,
-    /// Times that a mutation was told to wait for the cleaner.
+    /// Times that a mutation was refused for the cleaner, or that its connection was paused.
     pub waits: u64,
     /// The total time of these waits, microseconds.
     pub waited_us: u64,

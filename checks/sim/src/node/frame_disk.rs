@@ -14,6 +14,9 @@ use crate::context::Context;
 /// How often the loader looks for a replica to evict, while too many are in RAM.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The delay of a healthy disk that flushes its journal, or serves a neighbour.
+const SLOW_SYNC: Duration = Duration::from_millis(200);
+
 /// The disk of a machine, and how its server is told to use it.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameDisk {
@@ -23,6 +26,8 @@ pub struct FrameDisk {
     pub latency: (u64, u64),
     /// Bytes a second.
     pub rate: u64,
+    /// How many of a thousand syncs take 200 ms longer.
+    pub slow_per_mille: u64,
     /// What is wrong with it.
     pub trouble: Option<DiskTrouble>,
 }
@@ -89,7 +94,10 @@ impl DiskWork {
         if core.sync_due().is_some_and(|due| due <= now) {
             core.begin_sync(now, context.wall());
             let bytes = core.store_mut().begin_sync();
-            self.syncing = Some(now + self.takes(context, bytes as u64));
+            let odds = self.disk.slow_per_mille;
+            let is_slow = odds > 0 && context.rng.below(0..1_000) < odds;
+            let delay = if is_slow { SLOW_SYNC } else { Duration::ZERO };
+            self.syncing = Some(now + self.takes(context, bytes as u64) + delay);
         }
         if let Some((_, frame)) = self.loading.take_if(|(end, _)| loads && *end <= now) {
             core.handle_loaded(now, frame, true);

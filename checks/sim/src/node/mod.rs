@@ -1,6 +1,7 @@
 //! Simulated processes: each drives one role's core as its shell would.
 
 pub mod admin;
+mod cleaning;
 pub mod client;
 pub mod coordinator;
 mod frame_disk;

@@ -14,7 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 use ramkeep_backup::{Backup, BackupConnection, MemoryStore};
 use ramkeep_master::core::Master;
 use ramkeep_master::recovery::{RecoveryId, Replayer, ReplayerStatus};
-use ramkeep_master::store::{Cleaned, WallClock};
+use ramkeep_master::share::SlicePace;
+use ramkeep_master::store::WallClock;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{Batch, Identity, PeerPrincipal, Wake};
 use ramkeep_server::core::{
@@ -27,6 +28,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::stop::StopForecast;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
+use super::cleaning::Cleaning;
 use super::frame_disk::DiskWork;
 use super::standing_by::StandingBy;
 use super::stopping::Stopping;
@@ -76,17 +78,6 @@ struct ReplayThreads {
     next: Micros,
 }
 
-/// How the log is cleaned.
-#[derive(Debug)]
-struct Cleaning {
-    /// How many segments to keep free; `None` for the default.
-    free: Option<usize>,
-    steps: usize,
-    pace: Duration,
-    /// The time of the next turn; `None` while the cleaner is idle.
-    next: Option<Micros>,
-}
-
 /// A server process.
 #[derive(Debug)]
 pub struct ServerNode {
@@ -96,6 +87,8 @@ pub struct ServerNode {
     connections: Connections,
     /// The connections of clients, each with its wake.
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
+    /// For each connection that pauses for the cleaner: when it asks again, and the requests that wait.
+    paused: BTreeMap<ConnectionId, (Micros, Vec<Vec<u8>>)>,
     /// When each connection was accepted.
     accepted: BTreeMap<ConnectionId, Micros>,
     copies: BTreeMap<ConnectionId, BackupConnection>,
@@ -169,6 +162,7 @@ impl ServerNode {
             steps: *rng_of_cleaner.choose(&STEPS),
             pace: Duration::from_micros(*rng_of_cleaner.choose(&STEP_DELAYS)),
             next: None,
+            slices: None,
         };
         match paces {
             ServerPaces::Drawn => config.scrub_every = Duration::from_millis(*rng.choose(&SCRUBS)),
@@ -193,6 +187,7 @@ impl ServerNode {
             core,
             connections: Connections::new(identity, &serves),
             clients: BTreeMap::new(),
+            paused: BTreeMap::new(),
             accepted: BTreeMap::new(),
             copies: BTreeMap::new(),
             disk: None,
@@ -354,7 +349,8 @@ impl ServerNode {
         let deferred =
             self.clients.values().filter_map(|(client, _)| client.session().deferred_until());
         let stop = self.stopping.next_timeout();
-        let all = [self.core.next_timeout(), connections, self.sends_at, deferred.min(), stop];
+        let clients = deferred.chain(self.paused.values().map(|(resumes, _)| *resumes)).min();
+        let all = [self.core.next_timeout(), connections, self.sends_at, clients, stop];
         let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
         next.into_iter().chain(disk).min()
@@ -397,6 +393,7 @@ impl ServerNode {
 
     fn gone(&mut self, inbound: ConnectionId) {
         self.clients.remove(&inbound);
+        self.paused.remove(&inbound);
         self.accepted.remove(&inbound);
         self.copies.remove(&inbound);
         self.watch.gone(inbound);
@@ -430,6 +427,9 @@ impl ServerNode {
         let mut out = Vec::new();
         let kind = envelope.header.kind;
         let answered = if DATA_KINDS.contains(&kind) {
+            if self.pause_client(now, inbound, bytes) {
+                return;
+            }
             self.watch.asked(inbound, &envelope);
             let answered = self.data(context, inbound, bytes, &mut out);
             self.watch.replied(inbound, &out);
@@ -536,9 +536,12 @@ impl ServerNode {
             let lag = if next > context.now { EXPIRY_LAG } else { 1 };
             self.expires_at = next + self.cleaning.pace * lag;
         }
-        self.clean(context.now);
         if let Some(plane) = self.core.plane().filter(|_| !self.stopped) {
+            self.cleaning.act(context.now, plane);
             self.standing_by.act(context.now, plane);
+            self.resume_clients(context);
+        } else {
+            self.cleaning.next = None;
         }
         self.send_writes(context.now);
         self.stopping.advance(context, &mut self.core);
@@ -691,21 +694,33 @@ impl ServerNode {
         self.cleaning.free = Some(1);
     }
 
-    /// A few steps of the cleaner.
-    fn clean(&mut self, now: Micros) {
-        let (Some(plane), false) = (self.core.plane(), self.stopped) else {
-            return self.cleaning.next = None;
-        };
-        let master = plane.master();
-        self.cleaning.next = Some(now + self.cleaning.pace);
-        for _ in 0..self.cleaning.steps {
-            match master.clean(self.cleaning.free) {
-                Cleaned::Worked => {}
-                Cleaned::Sealed => drop(plane.pump(now)),
-                Cleaned::Waits => return,
-                Cleaned::Idle => return self.cleaning.next = None,
+    /// From now on the cleaner keeps to its share of time, as in the shell.
+    pub fn clean_within_share(&mut self) {
+        self.cleaning.slices = Some(SlicePace::default());
+    }
+
+    /// Runs the data requests that have waited, as far as their connections no longer pause for the cleaner.
+    fn resume_clients(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        let due = Vec::from_iter(self.paused.extract_if(.., |_, (resumes, _)| *resumes <= now));
+        for (inbound, (_, requests)) in due {
+            for bytes in requests {
+                // A refusal ends the connection.
+                if self.clients.contains_key(&inbound) {
+                    self.request(context, inbound, &bytes);
+                }
             }
         }
+    }
+
+    /// Queues a data request if its connection pauses for the cleaner. Returns whether it does.
+    fn pause_client(&mut self, now: Micros, inbound: ConnectionId, bytes: &[u8]) -> bool {
+        let known = self.paused.get(&inbound).map(|(resumes, _)| *resumes);
+        let resumes = known.or_else(|| self.clients.get_mut(&inbound)?.0.awaits_cleaner(now));
+        if let Some(resumes) = resumes {
+            self.paused.entry(inbound).or_insert((resumes, Vec::new())).1.push(bytes.to_vec());
+        }
+        resumes.is_some()
     }
 
     /// Releases held replies on the connections that were woken.

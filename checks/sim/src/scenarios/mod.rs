@@ -2,6 +2,7 @@
 
 mod attempts;
 mod balance;
+mod cleaning;
 mod commits;
 mod cuts;
 mod detection;
@@ -63,6 +64,8 @@ macro_rules! scenarios {
 #[macro_export]
 macro_rules! with_scenarios {
     ($then:ident) => { $then! {
+        cleaning::safety_143_no_writer_waits_for_a_slow_sync_at_a_quarter_of_the_full_rate,
+        cleaning::safety_143_a_disk_that_is_too_slow_slows_the_writers_evenly,
         leases::safety_01_a_zombie_that_wakes_up_answers_nothing,
         leases::safety_01_a_master_cut_off_from_all_but_a_client_stops_answering,
         leases::safety_01_a_grant_that_comes_late_counts_from_when_it_was_asked_for,

@@ -75,8 +75,13 @@ impl World {
     /// Puts the frames of later servers on disks, and lets a new cluster write with a single backup.
     pub fn use_disks_and_degrade(&mut self, sync_every: Duration) {
         let options = DiskOptions { sync_every, ..DiskOptions::default() };
-        self.frame_disks =
-            vec![FrameDisk { options, latency: (300, 2_000), rate: 100 << 20, trouble: None }];
+        self.frame_disks = vec![FrameDisk {
+            options,
+            latency: (300, 2_000),
+            rate: 100 << 20,
+            slow_per_mille: 0,
+            trouble: None,
+        }];
         self.may_degrade = true;
     }
 

@@ -85,7 +85,7 @@ fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
             world.pump();
         }
     };
-    world.replication.pace.share = Share::SIXTH;
+    world.replication.pace.survivors = Share::SIXTH;
     exchange(&mut world);
     for slices in 1..4 {
         let replicas = &world.replication.map.segments[&survivor].replicas;
@@ -95,7 +95,7 @@ fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
         later(&mut world, 1_000);
         exchange(&mut world);
     }
-    world.replication.pace.share = Share::ALL;
+    world.replication.pace.survivors = Share::ALL;
     exchange(&mut world);
     assert_eq!(world.log.safe, [survivor]);
 }

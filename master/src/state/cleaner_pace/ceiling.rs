@@ -1,40 +1,35 @@
-//! The length beyond which a log makes its writers wait for the cleaner.
+//! The length that a log stays below, however much memory is free.
 //!
-//! Writers assist the cleaner, but only a little at a time, and not while another thread cleans. So hundreds
-//! of writers of large values outrun it. Their connections then pause, before they read the next request.
+//! The cleaner begins at the limit of garbage. The *ceiling* lies above that by the margin that the cleaner aims
+//! at. So the pace of `margin.rs` holds between the two.
 //!
 //! # Invariants
 //! 1. The ceiling stops growth. It never asks a log to shrink, so writers do not pay for a mass expiry.
 //! 2. There is no ceiling while the cleaner frees nothing, whatever holds it up.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-/// The segments by which a log may exceed the limit at which writers assist. They cover the heads, and the
-/// cleaned segments that wait for a digest.
-const SPARE_SEGMENTS: usize = 16;
+/// The segments between the limit of garbage and the ceiling. They cover the heads, and the cleaned segments that wait
+/// for a digest. A long log gets `1 / SPARE_DIVISOR` of its limit instead.
+const SPARE_SEGMENTS: usize = 24;
+const SPARE_DIVISOR: usize = 12;
 /// A cleaner that has freed nothing for this long is held up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(crate) struct LogCeiling {
-    /// The most segments, once they are known.
-    segments: Option<usize>,
-    /// The bytes that the cleaner had emptied when the log went above the ceiling or it last made progress.
+pub(super) struct LogCeiling {
+    /// The most segments, while there is a ceiling.
+    pub(super) segments: Option<usize>,
+    /// The segments below the ceiling that the cleaner tries to keep unused.
+    pub(super) spare: usize,
+    /// The bytes that the cleaner had emptied when writers began to wait, or when it last made progress.
     progress: (u64, Micros),
-    /// Whether the log is above the ceiling. Connections read it without the writer's lock.
-    is_exceeded: Arc<AtomicBool>,
 }
 
 impl LogCeiling {
-    pub(crate) fn new(is_exceeded: Arc<AtomicBool>) -> Self {
-        Self { is_exceeded, ..Self::default() }
-    }
-
-    /// Sets the ceiling of a log with `length` segments. Writers assist beyond `limit`, if there is one. The
+    /// Sets the ceiling of a log with `length` segments. `limit` is its limit of garbage, if it has one. The
     /// cleaner has `emptied` so many bytes in all.
     pub(super) fn update(
         &mut self,
@@ -43,24 +38,14 @@ impl LogCeiling {
         limit: Option<usize>,
         emptied: u64,
     ) {
-        let is_above = limit.is_some_and(|limit| length > limit + SPARE_SEGMENTS);
+        self.spare = SPARE_SEGMENTS.max(limit.unwrap_or(0) / SPARE_DIVISOR);
+        let is_above = limit.is_some_and(|limit| length > limit + self.spare / 2);
         if !is_above || emptied != self.progress.0 {
             self.progress = (emptied, now);
         }
-        let longest = self.segments.unwrap_or(usize::MAX).min(length + SPARE_SEGMENTS);
+        let longest = self.segments.unwrap_or(usize::MAX).min(length + self.spare);
         let limit = limit.filter(|_| now.since(self.progress.1) < STALL_TIMEOUT);
-        self.segments = limit.map(|limit| longest.max(limit + SPARE_SEGMENTS));
-        self.review(length);
-    }
-
-    /// Takes the log's new length.
-    #[inline]
-    pub(crate) fn review(&self, length: usize) {
-        let is_exceeded = self.segments.is_some_and(|segments| length > segments);
-        // A store would take the cache line from all workers.
-        if self.is_exceeded.load(Ordering::Relaxed) != is_exceeded {
-            self.is_exceeded.store(is_exceeded, Ordering::Relaxed);
-        }
+        self.segments = limit.map(|limit| longest.max(limit + self.spare));
     }
 }
 
@@ -68,38 +53,37 @@ impl LogCeiling {
 mod tests {
     use super::*;
 
-    /// Whether writers wait after each of these seconds: the log's length, the limit and the emptied bytes.
-    fn waits<const N: usize>(seconds: [(usize, Option<usize>, u64); N]) -> [bool; N] {
+    /// The ceiling after each of these seconds: the log's length, the limit and the emptied bytes.
+    fn ceilings<const N: usize>(seconds: [(usize, Option<usize>, u64); N]) -> [Option<usize>; N] {
         let mut ceiling = LogCeiling::default();
         let mut now = Micros(0);
         seconds.map(|(length, limit, emptied)| {
             now = now + Duration::from_secs(1);
             ceiling.update(now, length, limit, emptied);
-            ceiling.is_exceeded.load(Ordering::Relaxed)
+            ceiling.segments
         })
     }
 
     #[test]
-    fn writers_wait_while_the_log_grows_beyond_its_limit() {
+    fn the_ceiling_does_not_follow_a_log_that_grows() {
         let limit = Some(50);
-        let seconds =
-            [(10, limit, 0), (66, limit, 1), (67, limit, 2), (90, limit, 3), (60, limit, 4)];
-        assert_eq!(waits(seconds), [false, false, true, true, false]);
+        let seconds = [(10, limit, 0), (66, limit, 1), (90, limit, 2), (60, limit, 3)];
+        assert_eq!(ceilings(seconds), [Some(74); 4]);
     }
 
     #[test]
-    fn writers_do_not_wait_for_a_log_whose_data_has_died() {
+    fn the_ceiling_follows_a_log_down_whose_data_has_died() {
         let seconds =
-            [(900, Some(1_000), 0), (900, Some(50), 1), (500, Some(50), 2), (520, Some(50), 3)];
-        assert_eq!(waits(seconds), [false, false, false, true]);
+            [(900, Some(1_200), 0), (900, Some(50), 1), (500, Some(50), 2), (520, Some(50), 3)];
+        assert_eq!(ceilings(seconds), [1_300, 924, 524, 524].map(Some));
     }
 
     #[test]
-    fn writers_do_not_wait_for_a_cleaner_that_is_held_up_or_has_no_limit() {
+    fn there_is_no_ceiling_while_the_cleaner_is_held_up_or_has_no_limit() {
         let limit = Some(50);
         let seconds =
             [(10, limit, 0), (70, limit, 0), (70, limit, 0), (300, limit, 0), (300, limit, 1)];
-        assert_eq!(waits(seconds), [false, true, false, false, false]);
-        assert_eq!(waits([(10, limit, 0), (70, limit, 1), (70, None, 2)]), [false, true, false]);
+        assert_eq!(ceilings(seconds), [Some(74), Some(74), None, None, Some(324)]);
+        assert_eq!(ceilings([(70, limit, 1), (70, None, 2)]), [Some(94), None]);
     }
 }

@@ -7,23 +7,21 @@
 //!  dead entries above   what happens
 //!    300 MiB            the cleaner works while writes pause
 //!    800 MiB            it works under writes too
-//!  1,200 MiB            writers assist it
 //! ```
 //!
 //! # Invariants
 //! 1. The limit only starts cleaning. No write is refused because of it. Writers that outrun the cleaner
-//!    wait at the ceiling of `ceiling.rs`.
+//!    slow down below the ceiling of `ceiling.rs`.
 //! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.
 //!
 //! # The limits
-//! The three limits are an eighth of the live bytes, a third of them, and half of their peak in the
-//! last minute. They are at least one segment, 32 MiB and 48 MiB. With segments below 2 MiB, the
-//! last two minimums are 16 and 24 segments. The limits do not apply during replays and snapshots,
+//! The two limits are an eighth of the live bytes, and a third of them. They are at least one segment and 32 MiB. With
+//! segments below 2 MiB, the second minimum is 16 segments. The limits do not apply during replays and snapshots,
 //! or with `--prefault`.
 //!
-//! Under heavy writes, copying costs more than RAM. The last two limits then rise to 11/8 and 3/2 of
-//! the live bytes, as far as the backups have room. Half of their minimums would save a sixth of the RAM, and
-//! cost about a twentieth of the throughput.
+//! Under heavy writes, copying costs more than RAM. The second limit then rises to 11/8 of the live bytes, as far as
+//! the backups have room. Half of its minimum would save a sixth of the RAM, and cost about a twentieth of the
+//! throughput.
 //!
 //! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
 //! load falls. Writes count as paused after a second without any, or after a minute below 1/64 of a
@@ -40,17 +38,12 @@ use crate::log::Log;
 const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, bytes: u64::MAX };
 /// The limit under writes. Uniform overwrites then copy about one byte per written byte.
 const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
-/// The limit beyond which writers assist, because the cleaner's thread is falling behind.
-const ASSIST_THRESHOLD: GarbageLimit = GarbageLimit { part: (1, 2), segments: 24, bytes: 48 << 20 };
-/// These two under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
+/// The same under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
 const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (11, 8), segments: 48, bytes: 96 << 20 };
-const HEAVY_ASSIST: GarbageLimit = GarbageLimit { part: (3, 2), segments: 56, bytes: 112 << 20 };
 
 /// The time in which the cleaner's limit falls back after heavy writes. In one step, the cleaning would
 /// slow clients down so much that their writes could not become heavy again.
 const HEAVY_LIMIT_FADES: Duration = Duration::from_secs(60);
-/// How long writers keep their high limit. The cleaner's thread shortens the log meanwhile, without their help.
-const HEAVY_ASSIST_LASTS: Duration = Duration::from_secs(120);
 
 /// The dead bytes that a log may hold: the fraction `part` of its live bytes, but at least `segments`
 /// segments or `bytes` bytes, whichever is smaller.
@@ -90,35 +83,30 @@ impl GarbageLimits {
 
     /// The segments that the cleaner should free while clients write.
     pub(crate) fn surplus_under_writes(&self, log: &Log, live: u64) -> u64 {
-        // The cleaner must begin before the writers do, also where the room limits both.
+        surplus_segments(log, self.segments_under_writes(log, live))
+    }
+
+    /// The segments that the log may have while clients write.
+    pub(super) fn segments_under_writes(&self, log: &Log, live: u64) -> usize {
+        // The ceiling lies above this limit, and should fit the room too.
         let room = self.log_room / 8 * 7;
         let heavy = HEAVY_WRITING.log_bytes(log, live).min(room);
         let usual = WHILE_WRITING.log_bytes(log, live);
-        let left = HEAVY_LIMIT_FADES.saturating_sub(self.since_heavy_writes());
+        let since_heavy = self.heavy_at.map_or(Duration::MAX, |at| self.now.since(at));
+        let left = HEAVY_LIMIT_FADES.saturating_sub(since_heavy);
         let extra = heavy.saturating_sub(usual) * left.as_secs() / HEAVY_LIMIT_FADES.as_secs();
-        surplus_segments(log, usual + extra)
-    }
-
-    /// The bytes of log beyond which writers help the cleaner.
-    pub(super) fn limit_for_writers(&self, log: &Log, live: u64) -> u64 {
-        let room = if self.since_heavy_writes() < HEAVY_ASSIST_LASTS { self.log_room } else { 0 };
-        let heavy = HEAVY_ASSIST.log_bytes(log, live).min(room);
-        ASSIST_THRESHOLD.log_bytes(log, live).max(heavy)
-    }
-
-    fn since_heavy_writes(&self) -> Duration {
-        self.heavy_at.map_or(Duration::MAX, |at| self.now.since(at))
+        (usual + extra) as usize / log.segment_size()
     }
 }
 
 /// The segments that the cleaner should free while writes pause.
 pub(crate) fn surplus_in_pause(log: &Log, live: u64) -> u64 {
-    surplus_segments(log, WHILE_PAUSED.log_bytes(log, live))
+    surplus_segments(log, WHILE_PAUSED.log_bytes(log, live) as usize / log.segment_size())
 }
 
-/// The segments beyond `max_bytes`. The head does not count, and neither do the segments that are
+/// The segments beyond `limit`. The head does not count, and neither do the segments that are
 /// about to leave.
-pub(super) fn surplus_segments(log: &Log, max_bytes: u64) -> u64 {
+fn surplus_segments(log: &Log, limit: usize) -> u64 {
     let staying = log.segment_count().saturating_sub(1 + log.waiting_sources());
-    (staying as u64).saturating_sub(max_bytes / log.segment_size() as u64)
+    staying.saturating_sub(limit) as u64
 }

@@ -6,17 +6,13 @@ use ramkeep_wire::SegmentId;
 use crate::store::engine::Store;
 
 /// Bytes that one step copies.
-pub(super) const STEP: usize = 64 << 10;
+const STEP: usize = 64 << 10;
 
 /// The copy in progress: the segment's id and the bytes copied so far.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotCopy(Option<(SegmentId, Vec<u8>)>);
 
 impl SnapshotCopy {
-    pub(super) fn is_in_progress(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Copies some bytes. Returns false if there is nothing to copy.
     pub(super) fn step(&mut self, store: &Store) -> bool {
         let begun = self.0.take();

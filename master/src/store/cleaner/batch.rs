@@ -53,8 +53,7 @@ pub(super) struct RelocationBatch {
     candidates: Vec<LiveEntry>,
     /// How many candidates are done.
     done: usize,
-    /// The batch covers the offsets `first..next`.
-    first: usize,
+    /// The offset behind its last entry.
     next: usize,
 }
 
@@ -62,11 +61,6 @@ impl RelocationBatch {
     /// Offset of the first entry after this batch.
     pub(super) fn next(&self) -> usize {
         self.next
-    }
-
-    /// Bytes of the source that the batch covers.
-    pub(super) fn bytes(&self) -> u64 {
-        (self.next - self.first) as u64
     }
 
     /// Collects candidates, starting at offset `first`.
@@ -89,7 +83,6 @@ impl RelocationBatch {
         let hashes = self.candidates.iter().map(|candidate| candidate.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
         self.done = 0;
-        self.first = first;
         self.next = at;
     }
 
@@ -107,7 +100,7 @@ impl RelocationBatch {
             if let Some(entry) = candidate.entry_to_relocate(writer, tablets, source, entry) {
                 // A survivor opens only for a live entry, so none is ever empty.
                 if survivor.is_none() {
-                    let segments = writer.cleaner_segment_limit();
+                    let segments = writer.segments_for_survivor();
                     *survivor = writer.log_mut().open_survivor(segments);
                 }
                 let Some(survivor) = survivor else {

@@ -15,8 +15,8 @@
 //! Copying 6 MiB has gained 18. At three quarters live, the same gain would take 54 MiB of copies, which all
 //! go to the backups too. So waiting saves copies, but dead entries take RAM here and on each backup.
 //!
-//! The cleaner works when free segments run short, or the log has too much garbage (`shrinking.rs`). If it falls
-//! behind, writers help (`state/cleaner_pace/`). `log/leaving.rs` tells how the sources are then freed.
+//! The cleaner works when free segments run short, or the log has too much garbage (`shrinking.rs`). Its pace
+//! is set in `state/cleaner_pace/`. `log/leaving.rs` tells how the sources are then freed.
 //!
 //! # Invariants
 //! 1. The cleaner verifies a whole segment before it relocates any entry, so corrupt memory never
@@ -50,7 +50,6 @@ mod shrinking;
 use ramkeep_wire::{SegmentId, entry};
 
 use crate::log::{CleanableSegment, FrameBudget, OpenSegment};
-use crate::state::{ASSIST_PER_BYTE, free_target};
 use crate::store::engine::{Store, Writer};
 use aside::SnapshotCopy;
 use batch::{RelocationBatch, RelocationProgress};
@@ -110,8 +109,6 @@ pub(crate) struct Cleaner {
     /// The next entries to relocate.
     batch: RelocationBatch,
     aside: SnapshotCopy,
-    /// The help that writers have offered since the last step. `None` unless the cleaner is idle.
-    deferred_assist_bytes: Option<u64>,
     /// The log's state when a search last found nothing to shrink.
     searched: Option<LogFingerprint>,
     /// Whether one more segment may be packed.
@@ -121,33 +118,8 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Cleans about `assist_bytes` on behalf of a writer.
-    fn assist(&mut self, store: &Store, assist_bytes: u64) -> Cleaned {
-        // Check for work only rarely, because the check takes the writer's lock.
-        if let Some(deferred_assist_bytes) = &mut self.deferred_assist_bytes {
-            *deferred_assist_bytes += assist_bytes;
-            if *deferred_assist_bytes < store.memory().slot_size() as u64 {
-                return Cleaned::Idle;
-            }
-        }
-        let mut done = 0;
-        loop {
-            let verified = self.verifying;
-            let batch = self.batch.bytes();
-            let cleaned = self.step(store, CleanerGoal::default());
-            // Verifying frees nothing, so it counts only enough to bound the delay.
-            done += verified
-                .zip(self.verifying)
-                .map_or(batch, |(from, to)| (to - from) as u64 / ASSIST_PER_BYTE);
-            done += u64::from(self.aside.is_in_progress()) * aside::STEP as u64;
-            if cleaned != Cleaned::Worked || done >= assist_bytes {
-                return cleaned;
-            }
-        }
-    }
-
     fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
-        let cleaned = match self.source {
+        match self.source {
             // A source that a snapshot needs keeps all later ones in the log, so its copy comes
             // first.
             _ if self.aside.step(store) => Cleaned::Worked,
@@ -157,10 +129,7 @@ impl Cleaner {
                 Some(at) => self.verify(store, source, at),
                 None => self.relocate_batch(store, &source),
             },
-        };
-        let is_idle = matches!(cleaned, Cleaned::Waits | Cleaned::Idle);
-        self.deferred_assist_bytes = is_idle.then_some(0);
-        cleaned
+        }
     }
 
     /// Chooses the next source, if the goal requires cleaning.
@@ -169,9 +138,13 @@ impl Cleaner {
         let mut writer = store.writer();
         writer.drop_cleaned();
         let clients = writer.client_segment_limit();
-        let wanted =
-            goal.free.unwrap_or_else(|| free_target(writer.log(), writer.account(), clients));
-        let is_enough = writer.log().client_segment_count() + wanted <= clients;
+        // If backups have few frames, half of the dead space is freed for other masters.
+        let live = writer.account().live as usize / writer.log().segment_size();
+        let for_frames = (clients.saturating_sub(live) / 2).max(1);
+        let is_enough = match goal.free.or(writer.log().frames.are_scarce().then_some(for_frames)) {
+            Some(free) => writer.log().client_segment_count() + free <= clients,
+            None => writer.free_space().is_enough(),
+        };
         // `Full` is the result of an earlier search. Only another search can find that there is
         // garbage again.
         let is_needed = !is_enough || matches!(writer.log().frames, FrameBudget::Full { .. });
@@ -367,15 +340,6 @@ impl Store {
     /// clean.
     pub fn clean_and_shrink(&self) -> Cleaned {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
-    }
-
-    /// Lets a writer clean `assist_bytes` (see [`Writer::assist_bytes`]). Returns at once if another
-    /// thread is cleaning: that thread may be descheduled, and waiting for it would delay reads,
-    /// too.
-    pub fn help(&self, assist_bytes: u64) -> Cleaned {
-        self.cleaner
-            .try_lock()
-            .map_or(Cleaned::Worked, |mut cleaner| cleaner.assist(self, assist_bytes))
     }
 
     /// Lets the cleaner pack one more segment. So the caller sets the pace of packing. Returns whether

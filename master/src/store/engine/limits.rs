@@ -10,7 +10,7 @@ use ramkeep_wire::order::TabletGrant;
 
 use super::Writer;
 use crate::log::CLEANER_RESERVE;
-use crate::state::{RefusedOp, whole};
+use crate::state::{FreeSpace, RefusedOp, whole};
 
 impl Writer {
     pub fn stats(&self) -> MasterStats {
@@ -154,6 +154,29 @@ impl Writer {
         let segments = account.segments(&self.log, off_log);
         planted::hook!(FILL_THE_RESERVE => return self.log.frames.limit(segments));
         self.log.frames.limit(segments.saturating_sub(CLEANER_RESERVE))
+    }
+
+    /// The most segments with which the log takes `len` bytes of clients. It includes those that the cleaner lends.
+    #[inline]
+    pub(super) fn segments_for_append(&self, len: usize) -> usize {
+        self.client_segment_limit() + self.log.lent_segments(self.log.digest_fits_behind(len))
+    }
+
+    /// The most segments with which the cleaner opens a survivor. While sources are leaving, it waits for their
+    /// memory instead of taking that of the writers.
+    pub(crate) fn segments_for_survivor(&self) -> usize {
+        let is_shared = self.log.leaving_sources() > 0 && !self.log.frames.are_scarce();
+        planted::hook!(CLEANER_TAKES_THE_MARGIN => let is_shared = false);
+        if is_shared && !self.free_space().has_spare_segment() {
+            0
+        } else {
+            self.cleaner_segment_limit()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn free_space(&self) -> FreeSpace {
+        FreeSpace::of(&self.log, self.live_log_bytes(), self.client_segment_limit())
     }
 
     /// Records whether backups are short of frames, which stops the log's growth. `recovers` means

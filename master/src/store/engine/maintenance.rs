@@ -15,6 +15,7 @@ use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId};
 use super::{Store, Writer};
 use crate::index::Reference;
 use crate::log::{CleanableSegment, OpenSegment};
+use crate::share::Share;
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;
@@ -130,18 +131,28 @@ impl Store {
         self.writer().moves_mut().inflow_mut()?.charge(now, bytes)
     }
 
-    /// Whether connections that write should pause, because they have outrun the cleaner.
+    /// Charges a connection for the [cost](crate::store::TurnReport::throttled) of its turn. Returns until when it
+    /// should pause for the cleaner.
+    pub fn charge_throttle(&self, now: Micros, cost: Duration) -> Option<Micros> {
+        let mut writer = self.writer();
+        let until = writer.pace.throttle.charge(now, cost)?;
+        writer.account.cleaning.waits += 1;
+        Some(until)
+    }
+
+    /// Whether writers have outrun the cleaner. If not, their pauses are over.
     #[inline]
-    pub fn is_log_too_long(&self) -> bool {
-        self.is_log_too_long.load(std::sync::atomic::Ordering::Relaxed)
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled.load(Ordering::Relaxed)
     }
 }
 
 impl Writer {
-    /// Samples the write rate, which decides whether the master is quiet. Updates the assist rate.
+    /// Samples the write rate, which decides whether the master is quiet. Updates the ceiling and the throttle.
     pub fn update_write_rate(&mut self, now: Micros) {
         let may_shrink = !self.replays.are_running() && self.log.next_exported().is_none();
         self.pace.update(now, &self.log, &self.account.cleaning, self.live_log_bytes(), may_shrink);
+        self.review_pace(0);
     }
 
     /// Sets the bytes of this log for which backups have room, and up to which heavy writes may grow it.
@@ -149,10 +160,18 @@ impl Writer {
         self.pace.garbage.log_room = bytes;
     }
 
-    /// Whether writers would soon wait if background work paused between its slices.
-    pub fn is_maintenance_urgent(&self) -> bool {
-        self.deadlines.is_urgent
-            || self.pace.is_urgent(&self.log, &self.account, self.client_segment_limit())
+    /// The least share of its thread that the cleaner needs. That thread also removes the overdue objects.
+    pub fn share_of_cleaner(&self) -> Share {
+        if self.deadlines.is_urgent {
+            Share::ALL
+        } else {
+            self.pace.share(&self.log, self.free_space())
+        }
+    }
+
+    /// Whether other background work would fall behind the writers if it paused between its slices.
+    pub(crate) fn is_maintenance_urgent(&self) -> bool {
+        self.deadlines.is_urgent || self.pace.are_writers_ahead(&self.log)
     }
 
     /// Whether background work keeps up with the writers even if its pauses are long.
@@ -160,12 +179,11 @@ impl Writer {
         self.pace.write_rate.is_light()
     }
 
-    /// Bytes that the caller should clean for the writes since the last call. They grow from
-    /// zero as free segments fall below half of the target. So writers slow down before they stall,
-    /// but not while the cleaner's thread keeps up. A writer that stalled cleans the maximum. With
-    /// elastic memory, writers also help while the log is far longer than its live data.
-    pub fn assist_bytes(&mut self) -> u64 {
-        self.pace.take_assist_bytes(&self.log, &self.account, self.client_segment_limit())
+    /// Switches the throttle on or off. Returns the time that writers must take for their last `written` bytes, which
+    /// is zero while the cleaner keeps up.
+    #[inline]
+    pub fn review_pace(&mut self, written: u64) -> Duration {
+        self.pace.review(&self.log, self.free_space(), written)
     }
 
     /// Records that all live entries of the current source are relocated.
@@ -182,7 +200,6 @@ impl Writer {
         self.log.free_omitted();
         self.log.omit_cleaned(segments);
         self.log.free_omitted();
-        self.pace.ceiling.review(self.log.segment_count());
     }
 
     /// Appends an entry of `len` bytes to a survivor. Returns its location.
@@ -195,7 +212,7 @@ impl Writer {
     ) -> Reference {
         self.account.cleaning.relocated += len as u64;
         let offset = survivor.append(&[entry], len);
-        self.log.record_relocation(survivor.id);
+        self.log.record_relocation(survivor);
         Reference::new(survivor.slot(), offset as usize)
     }
 

@@ -133,7 +133,7 @@ pub struct Store {
     pub(super) builds: AtomicBool,
     /// Whether a quota may need a survey.
     is_survey_due: Arc<AtomicBool>,
-    is_log_too_long: Arc<AtomicBool>,
+    is_throttled: Arc<AtomicBool>,
     pub(super) counts: CachePadded<OperationCounts>,
     pub(crate) samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
@@ -170,7 +170,7 @@ pub struct Writer {
     pub(crate) adoptions: Adoptions,
     completions: Completions,
     moves: OutgoingMoves,
-    pace: CleanerPace,
+    pub(crate) pace: CleanerPace,
     pub(super) transactions: Transactions,
     pub(super) indexes: SortedIndexes,
 }
@@ -219,7 +219,7 @@ impl Store {
         let locks = Arc::<LockFilter>::default();
         let uses = Arc::new(AccessTimes::new(config.memory)?);
         let is_survey_due = Arc::<AtomicBool>::default();
-        let is_log_too_long = Arc::<AtomicBool>::default();
+        let is_throttled = Arc::<AtomicBool>::default();
         Ok(Self {
             memory,
             index,
@@ -235,7 +235,7 @@ impl Store {
             uses: Arc::clone(&uses),
             builds: AtomicBool::new(false),
             is_survey_due: Arc::clone(&is_survey_due),
-            is_log_too_long: Arc::clone(&is_log_too_long),
+            is_throttled: Arc::clone(&is_throttled),
             counts: CachePadded::default(),
             samples: CachePadded::default(),
             cleaner: Mutex::default(),
@@ -260,7 +260,7 @@ impl Store {
                 quotas: Quotas::new(is_survey_due),
                 completions: Completions::with_limit(account.results()),
                 moves: OutgoingMoves::new(limits.move_backlog),
-                pace: CleanerPace::new(is_log_too_long),
+                pace: CleanerPace::new(is_throttled),
                 transactions: Transactions::new(locks),
                 indexes: SortedIndexes::default(),
                 account,
@@ -480,7 +480,7 @@ impl Writer {
         &self.replays
     }
 
-    pub(super) fn pace(&self) -> &CleanerPace {
+    pub(crate) fn pace(&self) -> &CleanerPace {
         &self.pace
     }
 

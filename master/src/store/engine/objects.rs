@@ -381,16 +381,13 @@ impl Writer {
         if takes > gives && takes - gives > self.room(takes) {
             return Err(self.no_memory());
         }
-        let segments = self.client_segment_limit();
-        let clients = self.log.client_segment_count();
-        // The open survivor comes from the cleaner's reserve, so it does not count against clients.
-        let filling = self.log.segment_count() - clients;
+        let segments = self.segments_for_append(group.iter().map(NewEntry::encoded_len).sum());
         // The limit falls when the index grows. Writers then wait for the cleaner even if the head
         // has space.
-        let appended = if clients > segments && !self.is_head_reserved {
+        let appended = if self.log.segment_count() > segments && !self.is_head_reserved {
             Err(AppendError::Full)
         } else {
-            self.log.append(group, segments + filling)
+            self.log.append(group, segments)
         };
         let work = &mut self.account.cleaning;
         match &appended {
@@ -404,13 +401,12 @@ impl Writer {
     /// Makes sure that `len` bytes of a commit fit the head. Only a roll over is worth waiting for: with
     /// two phases, a commit also fits a log that has no further segment.
     pub(crate) fn reserve_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
-        let segments = self.client_segment_limit();
-        let clients = self.log.client_segment_count();
-        let filling = self.log.segment_count() - clients;
-        let made = if clients > segments || len > self.log.segment_size() / COMMIT_DIVISOR {
+        let segments = self.segments_for_append(len);
+        let is_full = self.log.segment_count() > segments;
+        let made = if is_full || len > self.log.segment_size() / COMMIT_DIVISOR {
             Err(AppendError::Full)
         } else if len > self.log.left_in_head() {
-            self.log.roll(len, segments + filling)
+            self.log.roll(len, segments)
         } else {
             Ok(())
         };
@@ -431,10 +427,9 @@ impl Writer {
 
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.
     pub fn close_head(&mut self) {
-        // As for an append, the survivor that is being filled is the cleaner's.
-        let mut filling = self.log.segment_count() - self.log.client_segment_count();
-        planted::hook!(HEAD_WAITS_FOR_SURVIVOR => filling = 0);
-        let _ = self.log.roll(0, self.client_segment_limit() + filling);
+        let mut segments = self.segments_for_append(0);
+        planted::hook!(HEAD_WAITS_FOR_SURVIVOR => segments = self.client_segment_limit());
+        let _ = self.log.roll(0, segments);
     }
 
     /// When a mutation that ends at `end` may be acknowledged.

@@ -35,9 +35,7 @@ use super::replies::{DirectReplies, HeldReplies, ReplySink};
 use super::scan::Scans;
 use super::{DataSession, TurnReport};
 use crate::lease::MasterLease;
-use crate::state::{
-    BatchCounts, CallingClient, MAX_ASSIST_BYTES, Sample, Sampler, Tablets, WaitInbox, WallClock,
-};
+use crate::state::{BatchCounts, CallingClient, Sample, Sampler, Tablets, WaitInbox, WallClock};
 use crate::store::engine::{Store, Writer};
 use crate::store::eviction;
 
@@ -55,8 +53,9 @@ pub struct OperationBatch<'s> {
     pub(super) guard: Guard,
     pub(super) tablets: arc_swap::Guard<Arc<Tablets>>,
     pub(super) writer: Option<MutexGuard<'s, Writer>>,
-    /// Bytes that the batch should clean. `None` if it has not held the writer's lock.
-    assist_bytes: Option<u64>,
+    has_locked: bool,
+    /// The bytes that had been written to the log when the current hold began.
+    written_at_lock: u64,
     /// The work of its finished holds of the writer's lock.
     work: u64,
     /// [`OperationBatch::work_meter`] when the current hold began.
@@ -184,10 +183,9 @@ impl<'s> OperationBatch<'s> {
         self.output.is_full() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
     }
 
-    /// The bytes that this batch should clean (see [`Writer::assist_bytes`]). `None` unless it had a
-    /// mutation or read an overdue object.
-    pub fn assist_bytes(&self) -> Option<u64> {
-        self.assist_bytes
+    /// Whether the batch has had a mutation, or has read an overdue object.
+    pub fn has_mutated(&self) -> bool {
+        self.has_locked
     }
 
     /// The reads and the mutations so far, and the table of the last operation.
@@ -287,6 +285,7 @@ impl<'s> OperationBatch<'s> {
             let writer = self.store.writer();
             self.locked_at = self.work_meter(&writer);
             self.bytes_at_lock = writer.entries_and_sort_keys();
+            self.written_at_lock = writer.account().cleaning.written;
             self.writer = Some(writer);
             // Tablets and rights may have changed since the batch began (invariant 2).
             self.tablets = self.store.tablets();
@@ -299,15 +298,18 @@ impl<'s> OperationBatch<'s> {
         if let Some(mut writer) = self.writer.take() {
             if writer.evictor.is_due() {
                 let budget = writer.budget();
-                eviction::evict(&mut writer, self.store, &self.guard, budget, self.wall.now());
+                let now = self.wall.now();
+                let step = eviction::evict(&mut writer, self.store, &self.guard, budget, now);
+                self.turn.has_evicted |= step.removed > 0;
             }
             if writer.moves_mut().inflow_mut().is_some() {
                 self.turn.inflow +=
                     writer.entries_and_sort_keys() as i64 - self.bytes_at_lock as i64;
             }
             self.work = self.work_with_hold(&writer);
-            self.assist_bytes =
-                Some(MAX_ASSIST_BYTES.min(self.assist_bytes.unwrap_or(0) + writer.assist_bytes()));
+            self.has_locked = true;
+            let written = writer.account().cleaning.written - self.written_at_lock;
+            self.turn.throttled += writer.review_pace(written);
             // After a long hold, the lock goes straight to a waiting thread.
             if self.is_spent() {
                 MutexGuard::unlock_fair(writer);
@@ -362,7 +364,8 @@ impl DataSession {
             guard: store.pin(),
             tablets: store.tablets(),
             writer: None,
-            assist_bytes: None,
+            has_locked: false,
+            written_at_lock: 0,
             work: 0,
             locked_at: 0,
             bytes_at_lock: 0,

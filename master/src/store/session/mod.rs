@@ -16,6 +16,7 @@ mod usage;
 mod waits;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClientLease, Micros};
@@ -42,10 +43,10 @@ pub struct TurnReport {
     pub has_scanned: bool,
     /// Whether scans have appended tombstones or copies that are not passed to replication yet.
     pub needs_replication: bool,
-    /// Whether the connection has taken the writer's lock for a mutation.
-    pub has_mutated: bool,
-    /// Whether the connection has helped the cleaner.
-    pub has_cleaned: bool,
+    /// The time that its writes must take, because writers have outrun the cleaner.
+    pub throttled: Duration,
+    /// Whether the connection has evicted keys to make room.
+    pub has_evicted: bool,
     /// Whether the worker has slept for a lock.
     pub has_parked: bool,
     /// By how much it has changed the bytes of entries and sort keys while a table spreads from this master.

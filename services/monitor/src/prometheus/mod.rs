@@ -67,7 +67,7 @@ const MASTER_COUNTS: [MetricSpec<MasterStats>; 5] = [
     ("segments", "Segments of the log", |m| m.segments.into()),
     ("segments_under_replicated", "Segments that lack a replica, or one in another failure domain", |m| m.under_replicated.into()),
     ("segments_corrupt", "Segments whose memory is not what was written", |m| m.rotten.into()),
-    ("cleaner_waits", "Times that a mutation had to wait for the cleaner", |m| m.cleaning.waits),
+    ("cleaner_waits", "Times that a writer was paused or refused for the cleaner", |m| m.cleaning.waits),
 ];
 #[rustfmt::skip]
 const BACKUP_COUNTS: [MetricSpec<BackupStats>; 5] = [
@@ -214,7 +214,7 @@ impl Metrics {
         for (name, help, extract) in MASTER_COUNTS {
             self.count(name, help).set(each(extract));
         }
-        let help = "Time that mutations waited for the cleaner";
+        let help = "Time in which writers were paused or refused for the cleaner";
         self.seconds("cleaner_waited", help).set(each(|stats| stats.cleaning.waited_us));
     }
 

@@ -17,10 +17,11 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ramkeep_master::core::take_has_parked;
 use ramkeep_master::store::{
-    Cleaned, DataSession, DirectReplies, MasterLease, OperationBatch, TurnReport, WallClock,
+    DataSession, DirectReplies, MasterLease, OperationBatch, TurnReport, WallClock,
 };
 use ramkeep_rpc::{Batch, PeerPrincipal, PrefetchStep, Wake};
 use ramkeep_wire::data::DataError;
@@ -33,6 +34,9 @@ use super::clients::TimedBatch;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::traffic::BatchTimer;
+
+/// How often a paused connection checks whether the cleaner has caught up.
+const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A client's connection to this server. Its [`DataSession`] runs the operations on the store. The
 /// connection adds what the store does not know: replication, the master lease and wakes.
@@ -54,6 +58,8 @@ pub struct DataConnection<C> {
     done: usize,
     /// Whether each write is synced before it is durable. Then no read waits for one.
     writes_await_disks: bool,
+    /// Set after its writes have outrun the cleaner.
+    paused_until: Option<Micros>,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -95,6 +101,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             batches,
             done: 0,
             writes_await_disks,
+            paused_until: None,
         }
     }
 
@@ -115,11 +122,12 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
     }
 
-    /// Whether writes should wait for the cleaner.
+    /// While the connection is paused for the cleaner: when to ask again. The caller offers no request until then.
     #[inline]
-    #[must_use]
-    pub fn is_log_too_long(&self) -> bool {
-        self.plane.master().store().is_log_too_long()
+    pub fn awaits_cleaner(&mut self, now: Micros) -> Option<Micros> {
+        self.paused_until
+            .take_if(|until| *until <= now || !self.plane.master().store().is_throttled());
+        self.paused_until.map(|until| until.min(now + THROTTLE_POLL_INTERVAL))
     }
 
     /// Pauses or resumes the scans. The caller wakes the connection after a pause.
@@ -183,8 +191,6 @@ impl<C: LinkCarrier> DataConnection<C> {
         let max_output_bytes = batch.max_output_bytes();
         let mut mutated = false;
         let mut ended = Micros(0);
-        let mut assist_bytes = 0;
-        let mut has_mutated = false;
         session.set_max_output_bytes(max_output_bytes);
         master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= max_output_bytes && is_data(batch) {
@@ -199,11 +205,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 operations.send_directly(DirectReplies { lease, send });
             }
             let outcome = run_envelopes(&mut operations, batch, &mut self.done);
-            if let Some(help) = operations.assist_bytes() {
-                mutated = master.has_backups();
-                assist_bytes += help;
-                has_mutated = true;
-            }
+            mutated |= operations.has_mutated() && master.has_backups();
             let (reads, mutations, table) = operations.counts();
             let may_defer =
                 !self.writes_await_disks && was_empty && !operations.has_sent_directly();
@@ -230,11 +232,9 @@ impl<C: LinkCarrier> DataConnection<C> {
         if std::mem::take(&mut session.turn.needs_replication) || mutated {
             self.plane.send_writes(ended);
         }
-        session.turn.has_mutated |= has_mutated;
-        // Help the cleaner while the backups store the writes.
-        session.turn.has_cleaned |= assist_bytes > 0;
-        if assist_bytes > 0 && master.help(assist_bytes) == Cleaned::Sealed {
-            self.plane.pump(clock());
+        let cost = std::mem::take(&mut session.turn.throttled);
+        if !cost.is_zero() {
+            self.paused_until = master.store().charge_throttle(ended, cost);
         }
         Ok(())
     }

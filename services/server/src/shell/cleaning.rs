@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ramkeep_master::share::Share;
+use ramkeep_master::share::{Share, Stake};
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
 
@@ -53,7 +53,7 @@ pub(super) fn clean(
                 let has_clients = master.priority().has_had_requests(now, PACK_INTERVAL);
                 packs_at = now + if has_clients { SLOW_PACK_INTERVAL } else { PACK_INTERVAL };
             }
-            let share = master.priority().share(now, master.stake_of_cleaning());
+            let share = master.share_of_cleaning(now);
             let cleaned = master.clean(None);
             steps = if share != Share::ALL && cleaned == Cleaned::Worked {
                 (steps + 1) % STEPS_PER_EXPIRY
@@ -64,7 +64,7 @@ pub(super) fn clean(
                 Cleaned::Worked => pace.end_step(now, share),
                 Cleaned::Sealed => plane.unsent().wake(),
                 Cleaned::Idle | Cleaned::Waits if now >= expires_at => {
-                    pace.end_step(now, share);
+                    pace.end_step(now, master.priority().share(now, Stake::Routine));
                 }
                 Cleaned::Waits => {
                     // Register first, so that a quick answer of the backups is not missed.

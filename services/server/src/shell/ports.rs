@@ -15,11 +15,6 @@ use ramkeep_wire::report::StallCause;
 use super::server::ServerShell;
 use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
 
-/// How often a connection that waits for the cleaner tries again.
-const CLEANER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// After this time it has one turn anyway, so that others cannot starve it.
-const MAX_CLEANER_WAIT: Duration = Duration::from_secs(1);
-
 /// Bytes of a reply that cost a microsecond to send, which happens after the turn is measured.
 const SENT_PER_MICRO: u64 = 1 << 10;
 
@@ -35,7 +30,6 @@ impl ServerShell {
                     bulk: BulkTurns::new(&shell, wake),
                     work: 0,
                     resumes_at: None,
-                    wrote_at: None,
                 }),
                 Err(refusal) => Box::new(RefusingPort(refusal)),
             }
@@ -101,8 +95,6 @@ struct DataPort {
     /// Set while its requests wait, because they add data faster than a move takes it away, or
     /// than the cleaner frees segments.
     resumes_at: Option<Micros>,
-    /// When it has last written, unless it has only read since then.
-    wrote_at: Option<Micros>,
 }
 
 impl DataPort {
@@ -117,9 +109,6 @@ impl DataPort {
         self.connection.pause_scans(self.bulk.pace.is_paused(began));
         let (result, turn) = self.connection.turn(|connection| act(connection, out));
         self.work += turn.work;
-        if turn.has_mutated {
-            self.wrote_at = Some(began);
-        }
         if turn.inflow != 0
             && let Some(plane) = self.bulk.shell.plane()
         {
@@ -131,7 +120,7 @@ impl DataPort {
         } else {
             let cause = match turn {
                 TurnReport { has_parked: true, .. } => StallCause::Lock,
-                TurnReport { has_cleaned: true, .. } => StallCause::Cleaning,
+                TurnReport { has_evicted: true, .. } => StallCause::Cleaning,
                 _ => StallCause::Requests,
             };
             self.bulk.shell.stalls.record(cause, clock::now().since(began));
@@ -147,16 +136,10 @@ impl Session for DataPort {
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
+        self.resumes_at = self.resumes_at.or_else(|| self.connection.awaits_cleaner(now));
         if self.resumes_at.is_some() {
             return Ok(());
         }
-        if self.connection.is_log_too_long()
-            && self.wrote_at.is_some_and(|at| now.since(at) < MAX_CLEANER_WAIT)
-        {
-            self.resumes_at = Some(now + CLEANER_POLL_INTERVAL);
-            return Ok(());
-        }
-        self.wrote_at = None;
         self.measure(out, |data, out| {
             data.handle(now, batch, out, &clock::now, WallClock(&clock::wall))
         })

@@ -128,6 +128,7 @@ impl PowerPlan {
             options: self.options,
             latency: *self.rng.choose(&LATENCIES[..kinds]),
             rate: *self.rng.choose(&RATES[..kinds]),
+            slow_per_mille: 0,
             trouble: None,
         };
         world.frame_disks = (0..7).map(draw).collect();

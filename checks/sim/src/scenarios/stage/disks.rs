@@ -19,6 +19,7 @@ pub(in crate::scenarios) fn disk(sync_every: u64) -> FrameDisk {
         },
         latency: (500, 600),
         rate: 100 << 20,
+        slow_per_mille: 0,
         trouble: None,
     }
 }
@@ -35,6 +36,22 @@ impl ScenarioStage {
         world.frame_disks = vec![disk];
         world.ledger = Some(Ledger::default());
         Self::within(world, 1, backups, FRAMES)
+    }
+
+    /// A master with memory for `segments` segments of `size` bytes, whose cleaner keeps to its share of time. Its two
+    /// backups have such disks.
+    pub fn with_large_master(
+        disk: FrameDisk,
+        size: u32,
+        segments: u64,
+        lines: Lines,
+    ) -> Result<Self, String> {
+        let mut world = Self::world(2, 1, lines);
+        world.config.settings.segment_size = size;
+        world.frame_disks = vec![disk];
+        let mut stage = Self::with_memory(world, 1, 2, FRAMES, segments * u64::from(size))?;
+        stage.world.with_server(stage.master, |node, _| node.clean_within_share());
+        Ok(stage)
     }
 
     /// From now on, no sync ends on these machines. All other disks work.

@@ -143,11 +143,20 @@ impl ScenarioStage {
         })
     }
 
-    fn within(mut world: World, group: u32, backups: usize, frames: u32) -> Result<Self, String> {
+    fn within(world: World, group: u32, backups: usize, frames: u32) -> Result<Self, String> {
+        Self::with_memory(world, group, backups, frames, 60 * u64::from(SEGMENT))
+    }
+
+    fn with_memory(
+        mut world: World,
+        group: u32,
+        backups: usize,
+        frames: u32,
+        memory: u64,
+    ) -> Result<Self, String> {
         let coordinators = world.add_coordinators(group);
         let coordinator = coordinators[0];
         let roles = |master| Roles { master, backup: !master };
-        let memory = 60 * u64::from(SEGMENT);
         let master = world.add_server(roles(true), 1, memory);
         let backups =
             (0..backups).map(|_| world.add_server(roles(false), frames, memory)).collect();
