@@ -82,6 +82,7 @@ step_simulators() {
     target/simulators/sim --mixed --transactions --seeds 1001..1005 --jobs "$(nproc)"
     target/simulators/sim --power --seeds 0..20 --jobs "$(nproc)"
     target/simulators/sim --power --snapshots --moves --seeds 60..66 --jobs "$(nproc)"
+    target/simulators/sim --full --standbys --snapshots --seeds 0..6 --jobs "$(nproc)"
     target/simulators/sim --fronts --transactions --moves --snapshots --power --seeds 0..4 --jobs "$(nproc)"
     target/simulators/sim --fronts --drawn --seeds 10..16 --jobs "$(nproc)"
     target/simulators/sim --waits --standbys --drawn --seeds 0..4 --jobs "$(nproc)"

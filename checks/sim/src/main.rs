@@ -64,6 +64,9 @@ struct Arguments {
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
+    /// As --power, and a client fills the masters and overwrites their data, and some syncs take 200 ms.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "network", "sick", "chain", "stops", "rescue"])]
+    full: bool,
     /// In each seed links have bandwidth and delay, and the cluster must work around a partial cut.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power"])]
     network: bool,
@@ -240,7 +243,8 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         moves: arguments.moves || arguments.uneven,
         fronts: arguments.fronts,
         waits: arguments.waits,
-        power: arguments.power,
+        power: arguments.power || arguments.full,
+        full: arguments.full,
         network: arguments.network || arguments.sick || arguments.chain || arguments.stops,
         sick: arguments.sick || arguments.chain || arguments.stops,
         sickness: None,

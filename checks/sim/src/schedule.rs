@@ -60,6 +60,8 @@ pub enum DriverStep {
     Health,
     /// Replaces some short-lived clients.
     ReplaceClients,
+    /// Fills the masters, or overwrites their data.
+    Ballast,
     /// Injects a rare fault of the environment.
     RareFault,
     /// Makes a backup lie.

@@ -1,5 +1,6 @@
 //! One seed: a cluster, a workload and faults, then quiet, then the checks.
 
+mod ballast;
 mod clients;
 mod durability;
 mod fronts;
@@ -18,6 +19,7 @@ mod snapshots;
 mod standbys;
 mod transactions;
 
+use self::ballast::Ballast;
 use self::clients::RunClients;
 use self::fronts::RunFronts;
 pub use self::layout::LayoutEnd;
@@ -82,6 +84,8 @@ pub struct Options {
     pub waits: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
+    /// With `power`: a client fills the masters and overwrites their data, and some syncs take 200 ms.
+    pub full: bool,
     /// Links have bandwidth and delay, and a partial cut holds, instead of any other fault.
     pub network: bool,
     /// With `network`: one of three or four hosts falls sick instead, and one is lost when all is whole.
@@ -120,6 +124,7 @@ impl Options {
             fronts: false,
             waits: false,
             power: false,
+            full: false,
             network: false,
             sick: false,
             sickness: None,
@@ -202,8 +207,8 @@ pub struct RunReport {
     pub cut: Option<CutOutcome>,
     /// How it came through the sickness of a machine.
     pub sick: Option<SickOutcome>,
-    /// Whether a full master refused last writes of a run with standbys. Cold objects may leave it nothing
-    /// to clean.
+    /// Whether a full master refused last writes. Cold objects, ballast or the objects of fronts may leave it
+    /// nothing to clean.
     pub is_filled: bool,
     /// What standbys did.
     pub standbys: StandbyCounts,
@@ -255,6 +260,7 @@ struct Run {
     fronts: Option<RunFronts>,
     standbys: Option<RunStandbys>,
     rescue: Option<RunRescue>,
+    ballast: Option<Ballast>,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -362,6 +368,7 @@ impl Run {
             DriverStep::FailOver if !self.quiet => self.fail_over(),
             DriverStep::Adoption(machine) if !self.quiet => self.disturb_adoption(machine),
             DriverStep::LoseHost if !self.quiet => self.lose_host(),
+            DriverStep::Ballast if !self.quiet => self.step_ballast(),
             DriverStep::Move => self.step_moves(),
             DriverStep::Cut => self.step_trial(),
             DriverStep::Power => self.step_power(),

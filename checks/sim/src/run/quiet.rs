@@ -152,7 +152,7 @@ impl Run {
     /// Lists the reasons why the cluster is not healthy yet.
     pub(super) fn lacking(&mut self) -> Vec<String> {
         let mut lacking = Vec::new();
-        for machine in &self.clients {
+        for machine in self.clients.iter().chain(&self.ballast_client()) {
             if let Some(client) = self.world.client(*machine)
                 && !client.is_idle()
             {
@@ -178,6 +178,9 @@ impl Run {
         for (machine, server) in &masters {
             let stats =
                 self.world.master(*machine).map(|master| master.stats()).unwrap_or_default();
+            if self.world.master(*machine).is_some_and(|master| master.store().is_throttled()) {
+                lacking.push(format!("the log of {server:?} stays full: {stats:?}"));
+            }
             if stats.under_replicated > 0 {
                 lacking.push(format!(
                     "{server:?} has {} segments that lack a replica of {:?}",
@@ -241,8 +244,9 @@ impl Run {
                 && matches!(operation.outcome, Observed::Failed | Observed::Unknown)
         };
         // Any failure that no full master explains is a finding below.
-        self.report.is_filled = self.standbys.is_some()
-            && self.world.history.keys().flat_map(|(_, operations)| operations).any(has_failed);
+        self.report.is_filled =
+            (self.standbys.is_some() || self.fronts.is_some() || self.ballast.is_some())
+                && self.world.history.keys().flat_map(|(_, operations)| operations).any(has_failed);
         let hasher = inspect::hasher(&state);
         let failed = |place: &TableKey, operation: &&RecordedOp| {
             // A remove frees memory, so it must always succeed.

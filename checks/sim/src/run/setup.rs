@@ -10,6 +10,7 @@ use ramkeep_coordinator::limits::IMAGE_AFTER;
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Roles, Settings};
 
+use super::ballast::Ballast;
 use super::clients::RunClients;
 use super::layout::LayoutWatch;
 use super::moves::RunMoves;
@@ -137,6 +138,7 @@ impl Run {
             moves,
             standbys,
             rescue: RunRescue::draw(options),
+            ballast: Ballast::start(options, &mut world),
             group_only,
             beyond,
             clients,
@@ -161,6 +163,7 @@ impl Run {
             fronts: None,
             standbys: None,
             rescue: None,
+            ballast: None,
             group_only: false,
             beyond: false,
             quiet_since: Micros(0),

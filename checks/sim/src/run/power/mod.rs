@@ -28,6 +28,9 @@ const LATENCIES: [(u64, u64); 4] = [(100, 500), (500, 3_000), (2_000, 8_000), (1
 /// Their rates, bytes a second. With `--sync-every 0` only the first two count.
 const RATES: [u64; 4] = [200 << 20, 20 << 20, 8 << 20, 1 << 20];
 
+/// How many of a thousand syncs are slow in a seed with full masters.
+const SLOW_PER_MILLE: u64 = 20;
+
 /// What a seed does to the power, and so what it is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PowerKind {
@@ -45,6 +48,8 @@ pub(super) struct PowerPlan {
     rng: Rng,
     pub(super) kind: PowerKind,
     options: DiskOptions,
+    /// How many of a thousand syncs are slow.
+    slow_per_mille: u64,
     /// The coordinators accept power losses by themselves.
     is_unattended: bool,
     /// The operator accepts them also while machines are still off.
@@ -78,8 +83,8 @@ impl PowerPlan {
             replica_memory: *rng.choose(&[None, Some(2 * segment), Some(8 * segment)]),
         };
         let kind = match rng.below(0..100) {
-            // Three servers have no spare for a bad disk.
-            0..8 if !run.machines => PowerKind::BadDisk,
+            // Three servers have no spare for a bad disk, and a full master may refuse operations.
+            0..8 if !run.machines && !run.full => PowerKind::BadDisk,
             0..30 => PowerKind::Lossless,
             _ if options.sync_every.is_zero() => PowerKind::Lossless,
             _ => PowerKind::Sudden,
@@ -96,6 +101,12 @@ impl PowerPlan {
         Self {
             kind,
             options,
+            // A slow sync would outlast a lease if each write waited for it.
+            slow_per_mille: if run.full && !options.sync_every.is_zero() {
+                SLOW_PER_MILLE
+            } else {
+                0
+            },
             // The leader would wait a minute for scrapped machines.
             is_unattended: rng.percent(40) && scrapped == 0,
             is_hasty: rng.percent(30),
@@ -128,7 +139,7 @@ impl PowerPlan {
             options: self.options,
             latency: *self.rng.choose(&LATENCIES[..kinds]),
             rate: *self.rng.choose(&RATES[..kinds]),
-            slow_per_mille: 0,
+            slow_per_mille: self.slow_per_mille,
             trouble: None,
         };
         world.frame_disks = (0..7).map(draw).collect();
