@@ -68,7 +68,7 @@ struct Walk {
     at: usize,
     is_drop: bool,
     /// Whether the replica is a head, and the index has exactly the segments that were listed before it. Each of its
-    /// overwrites and removals then names the segment in which the index has their key (SAFETY 142).
+    /// overwrites then names the segment in which the index has their key (SAFETY 142).
     is_next_head: bool,
 }
 
@@ -316,7 +316,7 @@ impl Follower {
                 && let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32))
             {
                 self.replicas.index().prefetch(hash);
-                let victim = victim_segment(&entry).filter(|_| walk.is_next_head);
+                let victim = overwritten_segment(&entry).filter(|_| walk.is_next_head);
                 let last_in = victim.and_then(|victim| self.slots.get(&victim).copied());
                 let reference = Reference::new(walk.slot, at);
                 batch.push(NewKeyEntry { entry, hash, reference, last_in });
@@ -439,11 +439,11 @@ impl Follower {
     }
 }
 
-/// The segment of the object that an entry overwrites or removes, if it names one.
-fn victim_segment(entry: &Entry<'_>) -> Option<SegmentId> {
+/// The segment of the version that an entry overwrites. Only the writes of clients name one, and that version then was
+/// the key's highest in the log. A tombstone names a segment too, but a replay logs tombstones in any order.
+fn overwritten_segment(entry: &Entry<'_>) -> Option<SegmentId> {
     match entry {
         Entry::Object(object) => object.replaces,
-        Entry::Tombstone(dead) => Some(dead.segment),
         _ => None,
     }
 }

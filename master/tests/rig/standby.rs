@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The id of a store that [`empty`] makes.
-const STANDBY: ServerId = ServerId(8);
+pub(crate) const STANDBY: ServerId = ServerId(8);
 /// More steps than the copying of any adoption here takes.
 const MAX_STEPS: usize = 2_000;
 

@@ -22,7 +22,7 @@ use super::calls::ONE;
 use super::scan::{EVERYTHING, cursor, read_page};
 use super::transactions::{decide, locks};
 use crate::rig::{
-    Connection, CrashedLog, MASTER, Reply, SEGMENT, TABLE, absorb_all, ask, call, call_of,
+    Connection, CrashedLog, MASTER, Reply, SEGMENT, STANDBY, TABLE, absorb_all, ask, call, call_of,
     each_entry, empty, limit, listing, make_durable, plain, store,
 };
 
@@ -107,6 +107,26 @@ fn an_overwrite_replaces_no_other_key_with_the_same_tag() {
         let read = |key: [u8; 4]| Connection::default().read(&standby, &key).unwrap().value;
         assert_eq!([read(kept), read(changed)], [b"old", b"new"]);
     }
+}
+
+/// The takeover logs the tombstone of the last version first. The tombstone of an earlier one must not replace it in the
+/// index of the next standby, which asserts that.
+#[test]
+fn a_standby_follows_the_tombstones_of_a_takeover_in_any_order() {
+    let master = master();
+    let standby = empty(45);
+    plain(&master, Op::Write, b"other", b"v");
+    let follower = follow(&master, &standby);
+    for op in [Op::Write, Op::Remove, Op::Write, Op::Remove] {
+        plain(&master, op, b"k", b"");
+    }
+    CrashedLog::of_master(&master).take_over(&standby, follower).unwrap().unwrap();
+    standby.writer().close_head();
+    make_durable(&standby);
+    let mut next = Follower::new(&empty(45), STANDBY).unwrap();
+    next.follow(listing(&standby, |_| true));
+    while next.step().unwrap() {}
+    assert!(matches!(next.progress(), (1.., 0)) && !next.is_invalidated());
 }
 
 /// A replay that waits for the cleaner calls `finish` repeatedly.
