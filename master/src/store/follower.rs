@@ -303,11 +303,9 @@ impl Follower {
         let mut batch = Vec::with_capacity(STEP_ENTRIES);
         let mut is_foreign = false;
         let end = replica.visit_entries(walk.at, STEP_BYTES, &mut buffer, |at, entry| {
-            let own_header = match &entry {
-                Entry::SegmentHeader(header) => Some(header),
-                _ => None,
-            };
-            let own_header = own_header.filter(|it| it.master == self.master && it.segment == id);
+            let header =
+                if let Entry::SegmentHeader(header) = &entry { Some(header) } else { None };
+            let own_header = header.filter(|it| it.master == self.master && it.segment == id);
             // Checksums show that entries are intact. Only the header shows that the frame holds
             // the right segment.
             is_foreign |= own_header.is_some() != (at == 0);
@@ -442,8 +440,5 @@ impl Follower {
 /// The segment of the version that an entry overwrites. Only the writes of clients name one, and that version then was
 /// the key's highest in the log. A tombstone names a segment too, but a replay logs tombstones in any order.
 fn overwritten_segment(entry: &Entry<'_>) -> Option<SegmentId> {
-    match entry {
-        Entry::Object(object) => object.replaces,
-        _ => None,
-    }
+    if let Entry::Object(object) = entry { object.replaces } else { None }
 }
