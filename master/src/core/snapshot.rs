@@ -89,7 +89,6 @@ impl SnapshotAttempt {
         &mut self,
         now: Micros,
         waits: u64,
-        is_pausing: bool,
         head: SegmentId,
         is_cause: bool,
     ) -> Option<Duration> {
@@ -98,7 +97,7 @@ impl SnapshotAttempt {
         let is_over =
             |wait: &mut WriteStall| wait.head != head || now >= wait.last + WRITE_STALL_GAP;
         self.waiting.take_if(is_over);
-        if !were_refused && !is_pausing {
+        if !were_refused {
             return None;
         }
         let begun = is_cause.then_some(WriteStall { since: now, last: now, head });
@@ -260,14 +259,7 @@ impl Master {
         self.store.end_overdue_pause(|| now);
         let writer = self.store.writer();
         let log = writer.log();
-        let is_pausing = writer.pace().throttle.is_pausing(now);
-        let waited = running.record_waits(
-            now,
-            writer.waits(),
-            is_pausing,
-            log.head(),
-            log.waits_for_export(),
-        );
+        let waited = running.record_waits(now, writer.waits(), log.head(), log.waits_for_export());
         drop(writer);
         planted::hook!(SNAPSHOT_HOLDS_FOR_EVER => return true);
         if now.since(running.last_request) >= SNAPSHOT_IDLE_TIMEOUT {

@@ -217,6 +217,10 @@ impl Target {
         if now < self.resume_at || (matches!(self.step, TargetStep::Waiting) && !may_begin) {
             return false;
         }
+        // After the walk, the source's writers may wait for the rest.
+        if self.walked.is_none() && store.are_replays_paused(now) {
+            return false;
+        }
         let start = store.writer().log().appended_position();
         let before = self.bytes;
         match self.advance(now, store, before + allowance as u64) {

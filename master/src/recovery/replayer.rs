@@ -181,7 +181,10 @@ impl Replayer {
         store: &Store,
         recoveries: impl FnOnce() -> R,
     ) -> ReplayerStatus {
-        if self.lead.must_wait(now, store) {
+        let appended = || store.writer().log().appended_position();
+        if self.lead.must_wait(now, store.durability().position(), appended)
+            || store.are_replays_paused(now)
+        {
             return ReplayerStatus::WaitsForBackups;
         }
         match self.step(store) {

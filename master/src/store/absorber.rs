@@ -94,9 +94,12 @@ impl Absorber {
 
     /// Copies a batch. Returns false if it must wait.
     fn step(&mut self, now: Micros, store: &Store) -> bool {
+        let appended = || store.writer().log().appended_position();
         // The copies share the head with the writes of clients, which wait behind them for the
         // backups.
-        if self.lead.must_wait(now, store) {
+        if self.lead.must_wait(now, store.durability().position(), appended)
+            || store.are_replays_paused(now)
+        {
             return false;
         }
         match self.reservation.grow_index(store) {

@@ -95,8 +95,10 @@ impl CleanerPace {
     /// Switches the throttle on or off. Returns the time that writers must take for their last `written` bytes.
     #[inline]
     pub(crate) fn review(&mut self, log: &Log, free: FreeSpace, written: u64) -> Duration {
-        // Scarce frames end a log with its present head, which writers must fill before the cleaner can go on.
-        let to_memory = if log.frames.are_scarce() { Margin::UNLIMITED } else { free.margin() };
+        // Scarce frames end a log with its present head, which writers must fill before the cleaner can go on. A snapshot
+        // that holds up the cleaner has a limit on the wait of each write, which pauses would exceed (SAFETY 53).
+        let is_exempt = log.frames.are_scarce() || log.waits_for_export();
+        let to_memory = if is_exempt { Margin::UNLIMITED } else { free.margin() };
         let to_ceiling = self.margin_to_ceiling(log);
         self.throttle.switch(to_memory.is_short() || to_ceiling.is_short());
         to_memory.time_for(written).max(to_ceiling.time_for(written))

@@ -1,7 +1,8 @@
 //! Spaces out the writes of all connections while the log's margin is short.
 //!
 //! Each turn of a connection costs the time that `margin.rs` gives for its bytes. The costs queue up, and a connection
-//! pauses until its own is paid. So connections take turns in the order in which they wrote.
+//! pauses until its own is paid. So connections take turns in the order in which they wrote. A turn that costs less than the
+//! average waits only for that part of the queue, so a client with a few small writes does not wait for a bulk load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +15,24 @@ const BURST: Duration = Duration::from_millis(5);
 /// The longest pause. A connection carries reads too, and its client has a deadline.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// The mean cost covers about this many turns.
+const MEAN_TURNS: u32 = 16;
+
 #[derive(Debug, Default)]
 pub(crate) struct WriteThrottle {
     /// When the writes so far are paid for.
     paid_at: Micros,
+    mean_cost: Duration,
+    /// The appended bytes that are paid for, or were free.
+    pub(crate) paid_bytes: u64,
+    replays_resume_at: Micros,
     /// Whether the margin is short. Paused connections read it without the writer's lock.
     is_on: Arc<AtomicBool>,
 }
 
 impl WriteThrottle {
     pub(super) fn new(is_on: Arc<AtomicBool>) -> Self {
-        Self { is_on, paid_at: Micros(0) }
+        Self { is_on, ..Self::default() }
     }
 
     pub(super) fn is_on(&self) -> bool {
@@ -38,19 +46,51 @@ impl WriteThrottle {
         if self.is_on() != is_on {
             self.is_on.store(is_on, Ordering::Relaxed);
             self.paid_at = Micros(0);
+            self.replays_resume_at = Micros(0);
         }
     }
 
     /// Charges the `cost` of one turn. Returns the end of the connection's pause, if it gets one.
     pub(crate) fn charge(&mut self, now: Micros, cost: Duration) -> Option<Micros> {
         self.paid_at = now + (self.paid_at.since(now) + cost).min(BURST + MAX_PAUSE);
-        self.is_pausing(now).then(|| now + (self.paid_at.since(now) - BURST))
+        self.mean_cost = (self.mean_cost * (MEAN_TURNS - 1) + cost) / MEAN_TURNS;
+        let part = if cost < self.mean_cost { cost.div_duration_f64(self.mean_cost) } else { 1.0 };
+        let pause = self.paid_at.since(now).mul_f64(part).saturating_sub(BURST);
+        (self.is_on() && !pause.is_zero()).then(|| now + pause)
     }
 
-    /// Whether any connection is paused.
+    /// Charges the replays, which share one pause. Returns whether that pause holds.
+    pub(crate) fn pause_replays(&mut self, now: Micros, cost: Duration) -> bool {
+        if !cost.is_zero() {
+            self.replays_resume_at = self.charge(now, cost).unwrap_or(now);
+        }
+        now < self.replays_resume_at
+    }
+
+    /// Records that `bytes` are about to be paid for, out of the `total` that the log has got.
+    #[inline]
+    pub(crate) fn record_paid(&mut self, bytes: u64, total: u64) {
+        self.paid_bytes = if self.is_on() { self.paid_bytes + bytes } else { total };
+    }
+
+    /// Whether the queue is long enough for pauses.
     pub(crate) fn is_pausing(&self, now: Micros) -> bool {
         self.is_on() && self.paid_at > now + BURST
     }
+}
+
+#[cfg(test)]
+#[test]
+fn a_small_write_does_not_wait_behind_a_bulk_load() {
+    let mut throttle = WriteThrottle::default();
+    throttle.switch(true);
+    let now = Micros(1_000);
+    for _ in 0..100 {
+        assert!(throttle.charge(now, 10 * BURST).is_some());
+        assert_eq!(throttle.charge(now, Duration::from_micros(15)), None);
+    }
+    let pauses = Vec::from_iter((0..300).map(|_| throttle.charge(now, Duration::from_micros(15))));
+    assert!(pauses[299].is_some(), "small writes wait if they are all of the load");
 }
 
 #[cfg(test)]

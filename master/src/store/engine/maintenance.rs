@@ -140,6 +140,19 @@ impl Store {
         Some(until)
     }
 
+    /// Whether recoveries, takeovers and moves must pause for the cleaner. They pay for all appended bytes that no
+    /// connection has paid for. Otherwise they would use up the margin, and the clients would all but stop.
+    pub(crate) fn are_replays_paused(&self, now: Micros) -> bool {
+        if !self.is_throttled() {
+            return false;
+        }
+        let mut writer = self.writer();
+        let unpaid =
+            writer.account.cleaning.written.saturating_sub(writer.pace.throttle.paid_bytes);
+        let cost = writer.review_pace(unpaid);
+        writer.pace.throttle.pause_replays(now, cost)
+    }
+
     /// Whether writers have outrun the cleaner. If not, their pauses are over.
     #[inline]
     pub fn is_throttled(&self) -> bool {
@@ -183,6 +196,7 @@ impl Writer {
     /// is zero while the cleaner keeps up.
     #[inline]
     pub fn review_pace(&mut self, written: u64) -> Duration {
+        self.pace.throttle.record_paid(written, self.account.cleaning.written);
         self.pace.review(&self.log, self.free_space(), written)
     }
 

@@ -1,11 +1,9 @@
 //! Backpressure for a replay. The writes of clients reach the backups behind the replayed bytes, so a
-//! replay that ran far ahead would delay them all. So would one that outran the cleaner.
+//! replay that ran far ahead would delay them all.
 
 use std::time::Duration;
 
 use ramkeep_wire::{LogPosition, Micros, TransferWindow};
-
-use crate::store::engine::Store;
 
 /// Lower bound for RTT samples, so that shorter delays do not shrink the window.
 const RTT_FLOOR: Duration = Duration::from_millis(20);
@@ -27,9 +25,6 @@ pub(crate) struct ReplayLead {
     end: LogPosition,
     ended_at: Micros,
     has_waited: bool,
-    /// Bytes replayed since the cleaner's throttle was last asked, and the end of the pause that it has given.
-    unpaid: usize,
-    paused_until: Option<Micros>,
 }
 
 impl ReplayLead {
@@ -40,38 +35,15 @@ impl ReplayLead {
             end: LogPosition::ZERO,
             ended_at: Micros(0),
             has_waited: false,
-            unpaid: 0,
-            paused_until: None,
         }
     }
 
     pub(crate) fn replayed(&mut self, bytes: usize) {
         self.bytes += bytes;
-        self.unpaid += bytes;
     }
 
-    /// Whether the replay must wait for the backups or the cleaner.
-    pub(crate) fn must_wait(&mut self, now: Micros, store: &Store) -> bool {
-        let appended = || store.writer().log().appended_position();
-        self.awaits_cleaner(now, store)
-            || self.awaits_backups(now, store.durability().position(), appended)
-    }
-
-    /// A replay takes turns with the clients. Otherwise it would use up their margin, and they would all but stop.
-    fn awaits_cleaner(&mut self, now: Micros, store: &Store) -> bool {
-        let unpaid = std::mem::take(&mut self.unpaid);
-        if !store.is_throttled() {
-            self.paused_until = None;
-        } else if unpaid > 0 {
-            let mut writer = store.writer();
-            let cost = writer.review_pace(unpaid as u64);
-            self.paused_until = writer.pace.throttle.charge(now, cost);
-        }
-        self.paused_until.is_some_and(|until| now < until)
-    }
-
-    /// `appended` gives the end of the log.
-    fn awaits_backups(
+    /// Whether the replay must wait for the backups. `appended` gives the end of the log.
+    pub(crate) fn must_wait(
         &mut self,
         now: Micros,
         durable: LogPosition,
@@ -111,9 +83,9 @@ mod tests {
                 let end = || LogPosition::new(SegmentId(1), half);
                 let limit = lead.window.limit();
                 lead.replayed(limit / 2);
-                assert_eq!(lead.awaits_backups(now, LogPosition::ZERO, end), half > 1);
+                assert_eq!(lead.must_wait(now, LogPosition::ZERO, end), half > 1);
                 now = lead.ended_at + Duration::from_micros(2_000 + limit as u64 / rate);
-                assert!(!lead.awaits_backups(now, lead.end, end));
+                assert!(!lead.must_wait(now, lead.end, end));
             }
             lead.window.limit()
         };
