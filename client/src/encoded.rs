@@ -1,7 +1,7 @@
 //! The operations that transactions and ranges encode for themselves.
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, RejectRules};
+use ramkeep_wire::data::{Addition, Attributes, Item, KeyWait, Op, RejectRules};
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, WallTime};
 
@@ -23,6 +23,12 @@ impl EncodedOperation {
     #[must_use]
     pub fn wait(table: TableId, key: Bytes, wait: KeyWait) -> Self {
         Self { op: Op::Wait, table, key, value: wait.to_bytes() }
+    }
+
+    /// An increment with bounds. Its outcome is an increment's.
+    #[must_use]
+    pub fn increment(table: TableId, key: Bytes, addition: Addition) -> Self {
+        Self { op: Op::Increment, table, key, value: addition.to_bytes() }
     }
 
     /// Asks the master of a key for its wall clock. [`Self::time_of`] reads the outcome.

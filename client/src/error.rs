@@ -1,10 +1,12 @@
 //! The errors of the client.
 
-use ramkeep_wire::Version;
+use bytes::Bytes;
+use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
     MAX_VALUE,
 };
+use ramkeep_wire::{TableId, Version};
 
 /// Why an operation has no result.
 ///
@@ -183,6 +185,15 @@ pub enum Error {
     /// `Client::open_table` has found no table of this name.
     #[error("there is no table \"{0}\"; `create_table` or `ramkeep table create` makes it")]
     UnknownTable(String),
+    /// The sum of an add or an increment would leave its bounds; nothing was changed.
+    #[error("the counter {} would leave its bounds; nothing was changed", quoted(.key))]
+    #[non_exhaustive]
+    OutOfBounds {
+        /// The [id](crate::Table::id) of the counter's table.
+        table: TableId,
+        /// The counter's key.
+        key: Bytes,
+    },
 }
 
 /// Whether this item ends a watch, a scan or a range. A permanent error would otherwise repeat without a
@@ -202,6 +213,13 @@ fn with_short_key(text: &str) -> String {
         Some(format!("{start}{BEFORE_KEY}{}...\")", &key[..end]))
     });
     shortened.unwrap_or_else(|| text.to_owned())
+}
+
+/// The start of a key, with its special characters escaped.
+fn quoted(key: &[u8]) -> String {
+    const SHOWN_BYTES: usize = 100;
+    let shown = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES)]);
+    format!("{shown:?}{}", if key.len() > SHOWN_BYTES { "..." } else { "" })
 }
 
 fn describe_timeout(maybe_applied: bool) -> &'static str {
@@ -225,6 +243,15 @@ impl Error {
     #[cold]
     pub(crate) fn unexpected(expected: &str) -> Self {
         Self::Protocol(format!("expected {expected}, but got another kind of answer"))
+    }
+
+    /// The error of an addition to a key that has failed with `status`.
+    pub(crate) fn of_addition(status: Status, table: TableId, key: &[u8]) -> Self {
+        match status {
+            Status::NotACounter => Self::NotACounter,
+            Status::Overflow => Self::Overflow,
+            _ => Self::OutOfBounds { table, key: Bytes::copy_from_slice(key) },
+        }
     }
 
     /// Whether repeating the same call can't apply it twice and may succeed.

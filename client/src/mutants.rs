@@ -23,4 +23,6 @@ planted::mutants! {
     DECIDE_UNCONFIRMED = "decide-unconfirmed",
     /// Client: an attempt without changes does not validate an object that it has only assumed.
     ASSUMPTION_UNCHECKED = "assumption-unchecked",
+    /// Client: a transaction fails because of an add, although what it has read has changed.
+    FAILED_ADD_TRUSTS_READS = "failed-add-trusts-reads",
 }

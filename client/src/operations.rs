@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Attributes, Item, Op, ReadDates, ResponseItem, Status};
+use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::commit::Commit;
+use ramkeep_wire::data::{Addition, Attributes, Item, Op, ReadDates, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::transaction::{UNSYNCED_VOTE, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{Prepare, UNSYNCED_VOTE, Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, Version};
 
 use crate::encoded::{EncodedOperation, bare_item};
@@ -262,11 +264,12 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
     Item { op, id: 0, table, rpc: RpcId(0), rules: reject.0, key, value, attributes }
 }
 
-/// Converts the response to an item of `op` into the caller's result. The session handles the retry
+/// Converts the response to `request`, an encoded item of `op`, into the caller's result. The session handles the retry
 /// statuses. The outer error describes a protocol violation by the server.
 #[inline]
 pub(crate) fn result_of(
     op: Op,
+    request: &[u8],
     item: &ResponseItem<'_>,
     read_page: impl FnOnce() -> Result<Page, &'static str>,
 ) -> Result<Result<Outcome, Error>, &'static str> {
@@ -289,6 +292,7 @@ pub(crate) fn result_of(
         Status::TooLarge => Ok(Err(Error::TooLarge)),
         Status::NotACounter => Ok(Err(Error::NotACounter)),
         Status::Overflow => Ok(Err(Error::Overflow)),
+        Status::OutOfBounds => out_of_bounds(request, item).map(Err).ok_or("bounds of no counter"),
         Status::Crowded => Ok(Err(Error::Crowded)),
         Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
         Status::BelowRemoval => Ok(Err(Error::BelowRemoval { removed: item.version })),
@@ -302,6 +306,29 @@ pub(crate) fn result_of(
         Status::RetryLater | Status::WrongServer | Status::LeaseOver => {
             Err("a retry status instead of a result")
         }
+    }
+}
+
+/// The error that names the counter whose bounds have failed `request`.
+#[cold]
+fn out_of_bounds(request: &[u8], answer: &ResponseItem<'_>) -> Option<Error> {
+    let mut item = Item::read(&mut Reader(request)).ok()?;
+    if item.op == Op::Commit {
+        item = Commit::read(item.value)?.parts.get(answer.version.0 as usize)?.item;
+    }
+    Some(Error::of_addition(answer.status, item.table, item.key))
+}
+
+/// The feature that `request`, an encoded item, needs and that a cluster below
+/// [`ProtocolVersion::V19`](ramkeep_wire::ProtocolVersion::V19) lacks.
+pub(crate) fn feature_of_version_19(op: Op, request: &[u8]) -> Option<&'static str> {
+    let value = || Some(Item::read(&mut Reader(request)).ok()?.value);
+    let has_add = |commit: Commit<'_>| commit.parts.iter().any(|part| part.addition().is_some());
+    match op {
+        Op::Increment if value()?.len() == Addition::LEN => Some("an increment with bounds"),
+        Op::Prepare if Prepare::read(value()?)?.is_add => Some("an add in a transaction"),
+        Op::Commit if has_add(Commit::read(value()?)?) => Some("an add in a transaction"),
+        _ => None,
     }
 }
 

@@ -392,4 +392,8 @@ planted::mutants! {
     ABORT_DROPS_DEPARTURES = "abort-drops-departures",
     /// Reads: a master without its lease redirects the front for which it has taken expired keys.
     DEPARTURES_NEED_LEASE = "departures-need-lease",
+    /// Commits: an add in one phase is computed although another transaction has its key locked.
+    ADD_IGNORES_LOCK = "add-ignores-lock",
+    /// Commits: an add fails because of a counter that is not durable yet.
+    BOUNDS_BEFORE_DURABLE = "bounds-before-durable",
 }

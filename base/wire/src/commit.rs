@@ -4,12 +4,13 @@
 //! ```text
 //!  commit  priority | fast u8 | parts
 //!  part    change u8 | an item of the operation Write, with the key's conditions
+//!          or, for an add: WriteKeepingTtl | an item of the operation Increment
 //!  answer  each key's version u64 after the commit, 0 if it is absent
 //! ```
 //! The answer to a resent commit has no versions.
 
 use crate::bytes::Reader;
-use crate::data::{Item, Op};
+use crate::data::{Addition, Attributes, Item, Op};
 use crate::limits::MAX_ONE_PHASE_KEYS;
 use crate::transaction::{Change, Priority};
 
@@ -20,6 +21,24 @@ pub struct CommitPart<'a> {
     pub change: Change,
     /// The key, its conditions, and its new value and attributes.
     pub item: Item<'a>,
+}
+
+impl CommitPart<'_> {
+    /// What the master adds to the key, if this part is an add.
+    #[must_use]
+    pub fn addition(&self) -> Option<Addition> {
+        (self.item.op == Op::Increment).then(|| Addition::read(self.item.value))?
+    }
+
+    fn is_valid(&self) -> bool {
+        let Self { change, item } = *self;
+        if self.addition().is_some() {
+            return change == Change::WriteKeepingTtl && item.attributes == Attributes::NONE;
+        }
+        item.op == Op::Write
+            && item.attributes.fit(item.value)
+            && (change.writes() || item.value.is_empty())
+    }
 }
 
 /// The value of a commit item.
@@ -51,10 +70,7 @@ impl<'a> Commit<'a> {
         while !reader.is_empty() && parts.len() < MAX_ONE_PHASE_KEYS {
             let change = Change::from_code(reader.u8().ok()?)?;
             let item = Item::read(&mut reader).ok()?;
-            let is_valid = item.op == Op::Write
-                && item.attributes.fit(item.value)
-                && (change.writes() || item.value.is_empty());
-            parts.push(is_valid.then_some(CommitPart { change, item })?);
+            parts.push(Some(CommitPart { change, item }).filter(CommitPart::is_valid)?);
         }
         // Bytes are left only if the commit has too many keys.
         (reader.is_empty() && !parts.is_empty()).then_some(Self { priority, is_fast, parts })

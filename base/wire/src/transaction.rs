@@ -326,6 +326,7 @@ const SHRINKS_TABLE: u8 = 2;
 const COMMITS: u8 = 4;
 const HAS_GRACE_PERIOD: u8 = 8;
 const FAST: u8 = 16;
+const ADDS: u8 = 32;
 
 /// The value in the answer to a prepare that votes yes before its lock is synced. A
 /// [`Decision::Confirm`] must follow.
@@ -342,6 +343,9 @@ pub struct Prepare<'a> {
     pub commits: bool,
     /// Whether the master may answer with an [`UNSYNCED_VOTE`].
     pub is_fast: bool,
+    /// Whether the intent's value is an [`Addition`](crate::data::Addition). The master computes the sum,
+    /// and treats the prepare as one that writes this counter.
+    pub is_add: bool,
     /// How much longer than usual the master waits before it ends the transaction by itself.
     pub grace_period: Duration,
     pub intent: Intent<'a>,
@@ -366,7 +370,7 @@ impl<'a> Prepare<'a> {
         let priority = Priority::read(&mut reader)?;
         // A byte with an unknown flag is left unread, and then fails as the change of the intent.
         let bits = match reader.0.first()?
-            & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | HAS_GRACE_PERIOD | FAST)
+            & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | HAS_GRACE_PERIOD | FAST | ADDS)
         {
             HAS_FLAGS => reader.u8().ok()?,
             _ => 0,
@@ -378,11 +382,14 @@ impl<'a> Prepare<'a> {
         let grace_period = Duration::from_micros(grace_period.into());
         let intent = Intent::read(reader)?;
         let may_commit = intent.peers.is_empty() && intent.change != Change::Read;
-        (may_commit || !commits).then_some(Self {
+        let is_add = bits & ADDS != 0;
+        let may_add = intent.change == Change::WriteKeepingTtl;
+        ((may_commit || !commits) && (may_add || !is_add)).then_some(Self {
             priority,
             shrinks,
             commits,
             is_fast: bits & FAST != 0,
+            is_add,
             grace_period,
             intent,
         })
@@ -394,7 +401,8 @@ impl<'a> Prepare<'a> {
         let commits = u8::from(self.commits) * COMMITS;
         let grace_period = u8::from(!self.grace_period.is_zero()) * HAS_GRACE_PERIOD;
         let fast = u8::from(self.is_fast) * FAST;
-        memory | table | commits | grace_period | fast
+        let adds = u8::from(self.is_add) * ADDS;
+        memory | table | commits | grace_period | fast | adds
     }
 }
 

@@ -15,7 +15,8 @@ pub const LATEST_RELEASE: &str = "0.1.6";
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// Adds the masters' accounts of their memory.
+    /// Adds the masters' accounts of their memory, adds with bounds, watches of prefixes, counts of ranges,
+    /// and the record of replaced tables.
     pub const V19: Self = Self(19);
 
     /// The oldest version that this build speaks.

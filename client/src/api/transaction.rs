@@ -1,9 +1,11 @@
 //! Transactions over any keys.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_wire::TableId;
+use ramkeep_wire::data::Addition;
 
 use super::{Client, LockGuard, Table};
 use crate::error::Error;
@@ -196,7 +198,47 @@ impl Transaction {
         self.change(table, |attempt, id| attempt.put(id, key.as_ref(), None));
     }
 
+    /// Adds to a counter at the commit, without reading it. So transactions that add to the same counter do
+    /// not conflict on one master. Across masters, they take turns. The rules are those of [`Table::increment`],
+    /// and its errors are those of the commit.
+    ///
+    /// A read of the key sees the sum, and makes the transaction conflict with other changes of the counter.
+    /// So does a later write or removal of the key.
+    pub fn add(&mut self, table: &Table, key: impl AsRef<[u8]>, delta: i64) {
+        self.add_within(table, key, delta, ..);
+    }
+
+    /// Like [`Transaction::add`]. If the sum would be outside of `bounds`, the commit fails with
+    /// [`Error::OutOfBounds`], and changes nothing. Only what other transactions have committed counts for that.
+    ///
+    /// ```
+    /// # use ramkeep_client::{Client, Error};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Error> {
+    /// # let cluster = ramkeep_testkit::Cluster::start().await?;
+    /// # let client = Client::connect(cluster.coordinators()).await?;
+    /// let shop = client.create_table("shop").await?;
+    /// let sale = client.transact(async |tx| {
+    ///     tx.add_within(&shop, "tickets", -1, 0..);
+    ///     tx.write(&shop, "order/1", "Ada");
+    ///     Ok::<_, Error>(())
+    /// });
+    /// assert!(matches!(sale.await, Err(Error::OutOfBounds { key, .. }) if key == "tickets"));
+    /// # Ok(()) }
+    /// ```
+    pub fn add_within(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        bounds: impl RangeBounds<i64>,
+    ) {
+        self.change(table, |attempt, id| {
+            attempt.add(id, key.as_ref(), Addition::new(delta, bounds))
+        });
+    }
+
     /// Reads a counter, adds to it, and returns the sum. The rules are those of [`Table::increment`].
+    /// For a counter that many transactions change, use [`Transaction::add`].
     ///
     /// # Errors
     /// As [`Transaction::read`], and [`Error::NotACounter`] and [`Error::Overflow`].
@@ -272,7 +314,7 @@ impl Transaction {
     /// Likewise, a quota admits a transaction that adds no data to that table.
     ///
     /// # Errors
-    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::LockLost`],
+    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::LockLost`], those of its adds,
     /// and those of [`Table::write`]. After `Timeout { maybe_applied: true }` all changes are made, or none.
     /// After any other error none is.
     ///

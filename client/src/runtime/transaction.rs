@@ -85,10 +85,7 @@ impl TransactionRunner {
             if fetches.is_empty() {
                 return Ok(known);
             }
-            let results = self.run(&fetches, self.time_to_read()).await;
-            for (fetch, result) in fetches.iter().zip(results) {
-                self.attempt.fetched(fetch, result)?;
-            }
+            self.fetch_all(&fetches).await?;
         }
     }
 
@@ -119,15 +116,34 @@ impl TransactionRunner {
         self.shard.check_process()?;
         // The next attempt requires its locks anew.
         let locks = std::mem::take(&mut self.locks);
-        let ended = if locks.is_empty() {
-            self.finish(self.attempt.ending(clock::now())?).await
-        } else {
-            Box::pin(end_under(self, &locks)).await
-        };
+        let mut ended = self.commit_or_validate(&locks).await;
+        if self.attempt.needs_validation_after(&ended) {
+            ended = Box::pin(self.commit_or_validate(&locks)).await.and(ended);
+        }
         if ended == Err(Error::Conflict) {
             self.shard.lock_own()?.session.counters_mut().conflicts += 1;
         }
         ended
+    }
+
+    async fn commit_or_validate(&mut self, locks: &[Arc<LockView>]) -> Result<(), Error> {
+        let fetches = self.attempt.read_overwritten_adds(clock::now());
+        if !fetches.is_empty() {
+            self.fetch_all(&fetches).await?;
+        }
+        if locks.is_empty() {
+            self.finish(self.attempt.ending(clock::now())?).await
+        } else {
+            Box::pin(end_under(self, locks)).await
+        }
+    }
+
+    async fn fetch_all(&mut self, fetches: &[EncodedOperation]) -> Result<(), Error> {
+        let results = self.run(fetches, self.time_to_read()).await;
+        fetches
+            .iter()
+            .zip(results)
+            .try_for_each(|(fetch, result)| self.attempt.fetched(fetch, result))
     }
 
     pub(super) async fn finish(&self, ending: Ending) -> Result<(), Error> {

@@ -12,14 +12,16 @@ use ramkeep_coordinator_client::{Conversation, Sequencing, Unanswered, is_mutati
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, TabletMap};
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::{ClientLease, ClusterId, Micros, Party};
+use ramkeep_wire::{ClientLease, ClusterId, Micros, Party, ProtocolVersion};
 
 use super::calls::OpenCalls;
 use super::lease::Lease;
 use super::map::Routes;
+use super::slots::OperationSlot;
 use super::{DEADLINE_EXCEEDED, NotStarted, OpId};
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
+use crate::operations::feature_of_version_19;
 use crate::types::Outcome;
 
 /// The part of the client that made a request.
@@ -61,6 +63,8 @@ pub(super) struct KnownCluster {
     routes: Routes,
     refreshes: MapRefreshes,
     lease: Lease,
+    /// The cluster version that another session of the same client has learned.
+    shared_version: ProtocolVersion,
     /// The coordinators that refused this client permanently. Cleared when one accepts it.
     refused: BTreeSet<usize>,
     /// Why no coordinator will answer, however long the client waits.
@@ -75,6 +79,7 @@ impl KnownCluster {
             routes: Routes::default(),
             refreshes: MapRefreshes::default(),
             lease: Lease::new(nonce),
+            shared_version: ProtocolVersion::default(),
             refused: BTreeSet::new(),
             fatal_error: None,
         }
@@ -120,9 +125,23 @@ impl KnownCluster {
         self.map_number() > 0 || !self.routes.tables().is_empty()
     }
 
-    /// Copies the map of `other` if it is newer. Returns whether it was.
+    /// The highest cluster version that the client has heard of.
+    #[inline]
+    pub(super) fn version(&self) -> ProtocolVersion {
+        self.shared_version.max(self.conversation.peers().cluster_version())
+    }
+
+    /// The feature that an operation needs, if the cluster is not known to have it.
+    #[inline]
+    pub(super) fn lacking_feature(&self, slot: &OperationSlot) -> Option<&'static str> {
+        (self.version() < ProtocolVersion::V19)
+            .then(|| feature_of_version_19(slot.op, &slot.item))?
+    }
+
+    /// Copies the cluster version of `other`, and its map if that is newer. Returns whether it was.
     #[cfg(feature = "shell")]
     pub(super) fn learn_from(&mut self, other: &Self) -> bool {
+        self.shared_version = self.version().max(other.version());
         let is_newer = other.routes.version() > self.routes.version();
         if is_newer {
             self.routes = other.routes.clone();

@@ -340,6 +340,7 @@ impl OpenCommit {
             shrinks: self.keys[index].shrinks,
             commits: !self.takes_locks,
             is_fast: self.is_fast,
+            is_add: planned.is_add,
             grace_period: self.extra_timeout,
             intent: Intent {
                 change: planned.change,

@@ -276,6 +276,11 @@ impl Dispatcher {
         let Some(slot) = self.slots.get(op) else {
             return;
         };
+        if cluster.lacking_feature(slot).is_some() {
+            // The upgrade may have been finished since the coordinators last answered.
+            let map = cluster.request_map();
+            return self.wait(op, Awaited::Map(map), Micros::NEVER);
+        }
         let routes = cluster.routes();
         match routes.route(slot.table, slot.hash) {
             Route::Server(server)
@@ -370,6 +375,9 @@ impl Dispatcher {
         let Some(slot) = self.slots.get_mut(op) else {
             return;
         };
+        if let Some(feature) = cluster.lacking_feature(slot) {
+            return self.complete(op, Err(Error::NeedsUpgrade { feature }), calls);
+        }
         match cluster.routes().route(slot.table, slot.hash) {
             Route::NoTable => self.complete(op, Err(Error::TableNotFound), calls),
             // The map still names this server, which may not know yet that it owns the tablet.
@@ -508,7 +516,7 @@ impl Dispatcher {
             Status::LeaseOver => self.handle_lease_expired(now, op, cluster, calls),
             _ => {
                 let read_page = || slot.read_page(cluster.routes().hasher(), item.value);
-                match result_of(slot.op, item, read_page) {
+                match result_of(slot.op, &slot.item, item, read_page) {
                     Ok(result) => self.complete(op, result, calls),
                     Err(what) => {
                         self.complete(op, Err(Error::Protocol(what.to_owned())), calls);

@@ -62,7 +62,8 @@ pub(super) fn begin(
 }
 
 fn part_of(planned: &PlannedKey) -> CommitPart<'_> {
-    let bare = bare_item(Op::Write, planned.table, &planned.key, &planned.value);
+    let op = if planned.is_add { Op::Increment } else { Op::Write };
+    let bare = bare_item(op, planned.table, &planned.key, &planned.value);
     CommitPart {
         change: planned.change,
         item: Item { rules: planned.rules, attributes: planned.attributes, ..bare },

@@ -18,19 +18,21 @@
 //!    or else a second read of each key finds it unchanged (SAFETY 69).
 //! 3. An attempt that breaks a limit sends no prepare.
 //! 4. Every key that may be reserved is tracked until that reservation ends or is released.
+//! 5. An add fails a transaction only if all its reads were valid at that moment (SAFETY 144).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Attributes, Op, RejectRules};
+use ramkeep_wire::data::{Addition, Attributes, Op};
 use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
 use ramkeep_wire::{Micros, TableId, Version, WallTime};
 
-use super::plan::{CommitKind, PlannedKey, Prepares, StoredSize, WrittenVersions};
+use super::key_use::{KeyUse, PendingChange};
+use super::plan::{CommitKind, Prepares, WrittenVersions};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::session::{ClientSession, DEADLINE_EXCEEDED};
@@ -56,31 +58,8 @@ const KEYS_PER_CONFLICT: usize = 256;
 
 type OpResult = Result<Outcome, Error>;
 
-/// A buffered change of one key.
-#[derive(Clone, Debug)]
-pub struct PendingChange {
-    /// A write or a removal.
-    pub change: Change,
-    /// The new value.
-    pub value: Bytes,
-    /// The attributes of the new object.
-    pub attributes: Attributes,
-}
-
 /// A key with its table.
 type TableKey = (TableId, Bytes);
-
-#[derive(Clone, Debug, Default)]
-struct KeyUse {
-    /// The master's answer. With version 0 the value is the token of a miss.
-    seen: Option<Object>,
-    /// Whether the caller has got that answer.
-    is_read: bool,
-    /// Whether only the key's version is required. Such a key is never reserved, because that would
-    /// delay a lock's renewal.
-    is_only_required: bool,
-    pending: Option<PendingChange>,
-}
 
 /// The operations that end an attempt.
 #[derive(Clone, Debug)]
@@ -149,37 +128,6 @@ fn answer(result: OpResult) -> Result<Object, Error> {
     match result? {
         Outcome::Read(Some(answer)) => Ok(answer),
         _ => Err(Error::unexpected("the result of a transaction's read")),
-    }
-}
-
-impl KeyUse {
-    fn is_used(&self) -> bool {
-        self.is_read || self.pending.is_some()
-    }
-
-    fn read(&self) -> Option<&Object> {
-        self.seen.as_ref().filter(|_| self.is_read)
-    }
-
-    /// The object as the attempt sees it. `None` if it must be fetched first.
-    fn view(&mut self) -> Option<Option<Object>> {
-        let change = self.pending.as_ref().map(|pending| pending.change);
-        let mut stored = None;
-        // Any other change hides the stored object completely, so the attempt does not depend on
-        // it.
-        if matches!(change, None | Some(Change::WriteKeepingTtl)) {
-            stored = Some(self.seen.as_ref()?).filter(|seen| seen.version != Version(0));
-            self.is_read = true;
-        }
-        Some(match &self.pending {
-            None => stored.cloned(),
-            Some(pending) => (pending.change != Change::Remove).then(|| Object {
-                value: pending.value.clone(),
-                version: Version(0),
-                ttl: pending.attributes.ttl.or(stored.and_then(|old| old.ttl)),
-                is_counter: pending.attributes.counter,
-            }),
-        })
     }
 }
 
@@ -257,7 +205,7 @@ impl Attempt {
     /// result goes to [`Attempt::fetched`], and then the key is known.
     ///
     /// # Errors
-    /// If the key is invalid.
+    /// If the key is invalid, or an add to it has no sum.
     pub fn read(
         &mut self,
         now: Micros,
@@ -266,6 +214,7 @@ impl Attempt {
     ) -> Result<Result<Option<Object>, EncodedOperation>, Error> {
         let table_key = checked(table, key)?;
         let known = self.keys.get_mut(&table_key).and_then(KeyUse::view);
+        let known = known.transpose().map_err(|status| Error::of_addition(status, table, key))?;
         Ok(known.ok_or_else(|| self.fetch(now, table_key)))
     }
 
@@ -334,7 +283,7 @@ impl Attempt {
             Some(seen) if seen.version == version => {}
             Some(_) => self.refuse(Error::Conflict),
             None => {
-                usage.is_only_required = usage.pending.is_none();
+                usage.is_only_required = !usage.is_changed();
                 usage.is_read = true;
                 usage.seen =
                     Some(Object { value: Bytes::new(), version, ttl: None, is_counter: false });
@@ -380,6 +329,45 @@ impl Attempt {
         }
     }
 
+    /// Adds to a key's counter, without reading it.
+    pub fn add(&mut self, table: TableId, key: &[u8], addition: Addition) {
+        let added = checked(table, key).and_then(|table_key| {
+            let usage = self.keys.entry(table_key).or_default();
+            usage.add(addition).map_err(|status| Error::of_addition(status, table, key))
+        });
+        if let Err(error) = added {
+            self.refuse(error);
+        }
+    }
+
+    /// Makes the attempt depend on the keys whose adds it has overwritten, and returns the operations that
+    /// fetch them. Their results go to [`Attempt::fetched`] before [`Attempt::ending`].
+    pub fn read_overwritten_adds(&mut self, now: Micros) -> Vec<EncodedOperation> {
+        let mut unseen = Vec::new();
+        for (table_key, usage) in &mut self.keys {
+            if usage.has_overwritten_add() {
+                usage.is_read = true;
+                unseen.extend(usage.seen.is_none().then(|| table_key.clone()));
+            }
+        }
+        unseen.into_iter().map(|table_key| self.fetch(now, table_key)).collect()
+    }
+
+    /// Whether the attempt has `ended` because of an add, and must end once more to validate its reads.
+    ///
+    /// Say that a request looks for its order, finds none, and takes the last ticket. Its duplicate does the
+    /// same a moment later. The duplicate must run again and find the order, and not report "sold out".
+    pub fn needs_validation_after(&mut self, ended: &Result<(), Error>) -> bool {
+        let is_of_add =
+            matches!(ended, Err(Error::OutOfBounds { .. } | Error::NotACounter | Error::Overflow));
+        planted::hook!(FAILED_ADD_TRUSTS_READS => let is_of_add = false);
+        if is_of_add {
+            self.discard_changes();
+            self.checks_every_read = true;
+        }
+        is_of_add
+    }
+
     /// Changes a key without copying any bytes. It replaces an earlier change of that key.
     pub fn put_shared(&mut self, table: TableId, key: Bytes, change: PendingChange) {
         match (key.len(), change.value.len()) {
@@ -419,13 +407,16 @@ impl Attempt {
     /// Discards all changes. The end then only validates the reads.
     pub fn discard_changes(&mut self) {
         self.refused = None;
-        self.keys.values_mut().for_each(|usage| usage.pending = None);
+        for usage in self.keys.values_mut() {
+            usage.pending = None;
+            usage.addition = None;
+        }
     }
 
     /// Plans the validation or commit that ends the attempt.
     ///
     /// # Errors
-    /// If the attempt has broken a limit.
+    /// If the attempt has broken a limit, or an add does not apply to what it has read.
     pub fn ending(&self, now: Micros) -> Result<Ending, Error> {
         self.refused.clone().map_or(Ok(()), Err)?;
         let used = self.keys.iter().filter(|(_, usage)| usage.is_used());
@@ -441,12 +432,15 @@ impl Attempt {
         let locks_misses = self.conflicts >= LOCK_MISSES_AFTER.saturating_sub(sooner).max(1);
         let needs_lock = |usage: &KeyUse| {
             let is_miss = usage.read().is_some_and(|seen| seen.version == Version(0));
-            usage.pending.is_some() || (is_miss && locks_misses)
+            usage.is_changed() || (is_miss && locks_misses)
         };
         if self.keys.values().any(needs_lock) {
+            let planned = used.map(|((table, key), usage)| {
+                usage.planned(*table, key).map_err(|status| Error::of_addition(status, *table, key))
+            });
             return Ok(Ending::Commit(Prepares {
                 priority: self.priority(now),
-                keys: used.map(|((table, key), usage)| planned(*table, key, usage)).collect(),
+                keys: planned.collect::<Result<_, _>>()?,
                 is_declared_shrinking: self.is_declared_shrinking,
                 kind: self.kind,
                 written: self.written.clone(),
@@ -572,29 +566,6 @@ impl Attempt {
             let release = self.watch(now, &table_key, WatchPurpose::Validate);
             session.send_detached(now, &release.item());
         }
-    }
-}
-
-fn planned(table: TableId, key: &Bytes, usage: &KeyUse) -> PlannedKey {
-    let version = usage.read().map(|seen| seen.version);
-    let pending = usage.pending.as_ref();
-    PlannedKey {
-        table,
-        key: key.clone(),
-        rules: RejectRules {
-            exists: version == Some(Version(0)),
-            absent: false,
-            unless_version: version.filter(|version| *version != Version(0)),
-        },
-        change: pending.map_or(Change::Read, |pending| pending.change),
-        value: pending.map(|pending| pending.value.clone()).unwrap_or_default(),
-        attributes: pending.map(|pending| pending.attributes).unwrap_or_default(),
-        renewed: None,
-        before: match &usage.seen {
-            None => StoredSize::Unknown,
-            Some(seen) if seen.version == Version(0) => StoredSize::Absent,
-            Some(seen) => StoredSize::Value(seen.value.len()),
-        },
     }
 }
 

@@ -38,9 +38,13 @@ pub(crate) struct MergedCommit {
 }
 
 impl Prepares {
-    /// Whether the commit has nothing of its own but its keys, such as a reservation.
+    /// Whether the commit has nothing of its own but its keys, such as a reservation, or an add whose failure
+    /// would become that of the others.
     pub(crate) fn is_mergeable(&self) -> bool {
-        self.priority.ticket == 0 && !self.is_declared_shrinking && self.written.is_none()
+        self.priority.ticket == 0
+            && !self.is_declared_shrinking
+            && self.written.is_none()
+            && !self.keys.iter().any(|key| key.is_add)
     }
 }
 

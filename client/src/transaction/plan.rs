@@ -44,6 +44,8 @@ pub(crate) struct PlannedKey {
     pub(crate) rules: RejectRules,
     pub(crate) change: Change,
     pub(crate) value: Bytes,
+    /// Whether `value` is an [`Addition`](ramkeep_wire::data::Addition), from which the master computes a counter.
+    pub(crate) is_add: bool,
     pub(crate) attributes: Attributes,
     pub(crate) before: StoredSize,
     /// Set for a lock that a large commit requires.
@@ -108,7 +110,8 @@ fn add_nothing(keys: &[PlannedKey], size: impl Fn(u64) -> u64) -> bool {
             frees += size((planned.key.len() + len) as u64);
         }
         if planned.change != Change::Remove {
-            takes += size((planned.key.len() + planned.value.len()) as u64);
+            let value_len = if planned.is_add { size_of::<i64>() } else { planned.value.len() };
+            takes += size((planned.key.len() + value_len) as u64);
         }
     }
     takes <= frees
@@ -243,6 +246,7 @@ mod tests {
             rules: RejectRules::default(),
             change: after.map_or(Change::Remove, |_| Change::Write),
             value: vec![0; after.unwrap_or(0)].into(),
+            is_add: false,
             attributes: Attributes::NONE,
             before,
             renewed: None,

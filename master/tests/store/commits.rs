@@ -24,6 +24,7 @@ fn at_once(change: Change, value: &[u8]) -> Prepare<'_> {
         shrinks: Shrinks { memory: true, table: true },
         commits: true,
         is_fast: false,
+        is_add: false,
         grace_period: Duration::ZERO,
         intent: Intent { change, index: 0, peers: &[], value },
     }

@@ -126,6 +126,7 @@ fn the_lock_of_a_fast_commit_is_answered_at_once_and_its_sync_is_requested() {
         shrinks: Shrinks::default(),
         commits: false,
         is_fast: true,
+        is_add: false,
         grace_period: Duration::ZERO,
         intent: Intent { change: Change::Write, index: 0, peers: &peers, value: b"new" },
     };

@@ -37,6 +37,7 @@ pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Ve
         shrinks,
         commits: false,
         is_fast: false,
+        is_add: false,
         grace_period: Duration::ZERO,
         intent: Intent { change, index: 0, peers: &peers, value },
     };

@@ -121,6 +121,7 @@ pub fn status_name(code: u8) -> &'static str {
         Some(Status::NoIndex) => "no_index",
         Some(Status::NoRoomForIndex) => "no_room_for_index",
         Some(Status::NeedsTwoPhases) => "needs_two_phases",
+        Some(Status::OutOfBounds) => "out_of_bounds",
         None => "unknown",
     }
 }

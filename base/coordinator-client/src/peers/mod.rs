@@ -332,6 +332,7 @@ impl Peers {
 
     /// The highest cluster version that was reported.
     #[must_use]
+    #[inline]
     pub fn cluster_version(&self) -> ProtocolVersion {
         self.cluster_version
     }

@@ -2,6 +2,7 @@
 //!
 //! Each file draws the layout that it reads and writes.
 
+mod addition;
 mod attributes;
 mod dated;
 mod error;
@@ -12,6 +13,7 @@ mod scan;
 mod usage;
 mod wait;
 
+pub use addition::Addition;
 pub use attributes::Attributes;
 pub use dated::ReadDates;
 pub use error::DataError;

@@ -45,7 +45,7 @@ pub enum Op {
     Write = 2,
     /// Remove a key's object.
     Remove = 3,
-    /// Add the value (8 bytes, two's complement) to a counter; absent counts as 0. A time to
+    /// Add to a counter: the value is an [`Addition`](super::Addition). Absent counts as 0. A time to
     /// live is set only if the counter has none.
     Increment = 4,
     /// A page of a table: the key is empty, the value a [`ScanCursor`](super::ScanCursor).

@@ -71,6 +71,9 @@ pub enum Status {
     NoRoomForIndex = 18,
     /// A commit has changed nothing and never will, because it needs two phases.
     NeedsTwoPhases = 19,
+    /// The sum of an addition would leave its bounds; nothing was changed. For a commit, `version` is
+    /// the index of the key.
+    OutOfBounds = 20,
 }
 
 impl Status {
@@ -98,6 +101,7 @@ impl Status {
             17 => Self::NoIndex,
             18 => Self::NoRoomForIndex,
             19 => Self::NeedsTwoPhases,
+            20 => Self::OutOfBounds,
             _ => return None,
         })
     }

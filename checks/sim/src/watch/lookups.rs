@@ -44,7 +44,7 @@ fn was_looked_up(op: Op, item: &ResponseItem<'_>) -> bool {
         Status::Rejected if matches!(op, Op::Prepare | Op::Commit | Op::Watch) => false,
         Status::Ok => !op.mutates() || (op == Op::Remove && item.version == Version(0)),
         Status::Absent | Status::Rejected | Status::NotACounter | Status::Overflow => true,
-        Status::BelowRemoval | Status::NeedsTwoPhases => true,
+        Status::BelowRemoval | Status::NeedsTwoPhases | Status::OutOfBounds => true,
         _ => false,
     }
 }

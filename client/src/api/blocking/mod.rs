@@ -17,6 +17,7 @@
 //! A background thread connects, renews the client lease and watches deadlines.
 
 use std::convert::identity;
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -210,6 +211,8 @@ impl BlockingTable {
         fn remove_with(key: impl AsRef<[u8]>, reject: Reject) -> Result<Option<Version>, Error>;
         fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
         fn increment_for(key: impl AsRef<[u8]>, delta: i64, ttl: Duration) -> Result<i64, Error>;
+        fn increment_within(key: impl AsRef<[u8]>, delta: i64, bounds: impl RangeBounds<i64>)
+            -> Result<i64, Error>;
         fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
         fn multi_write(items: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)])
             -> Vec<Result<Version, Error>>;
@@ -394,6 +397,8 @@ impl BlockingTransaction {
         identity fn write_for(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration);
         identity fn put(key: impl AsRef<[u8]>, object: NewObject<'_>);
         identity fn put_keeping_ttl(key: impl AsRef<[u8]>, value: NewValue<'_>);
+        identity fn add(key: impl AsRef<[u8]>, delta: i64);
+        identity fn add_within(key: impl AsRef<[u8]>, delta: i64, bounds: impl RangeBounds<i64>);
         identity fn remove(key: impl AsRef<[u8]>);
     }
 

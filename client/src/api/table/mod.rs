@@ -12,9 +12,12 @@ mod scan;
 mod update;
 mod watch;
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use ramkeep_wire::data::Addition;
 use ramkeep_wire::{TableId, Version};
 
 pub use self::bounds::{Bounds, IndexBounds};
@@ -26,6 +29,7 @@ pub use self::lock::LockGuard;
 pub use self::range::Range;
 pub use self::scan::Scan;
 pub use self::watch::KeyWatch;
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
 use crate::runtime::call::run_single;
@@ -313,6 +317,24 @@ impl Table {
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
         let key = key.as_ref();
         sum_outcome(self.run(Operation::Increment { table: self.id, key, delta }).await)
+    }
+
+    /// Like [`Table::increment`], but only if the sum is within `bounds`, such as `0..` for a stock.
+    ///
+    /// # Errors
+    /// Also [`Error::OutOfBounds`]. The counter is then unchanged.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
+    pub async fn increment_within(
+        &self,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        bounds: impl RangeBounds<i64>,
+    ) -> Result<i64, Error> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let increment = EncodedOperation::increment(self.id, key, Addition::new(delta, bounds));
+        sum_outcome(self.run(&increment).await)
     }
 
     /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.

@@ -6,13 +6,15 @@
 //!    go to one head, and no certificate ends among them (SAFETY 116).
 //! 2. A commit that comes near any limit is declined. So two phases alone decide about full memory,
 //!    quotas and eviction.
+//! 3. An add is computed after the conditions of all keys have passed, and while no other transaction
+//!    has its key locked. So its bounds are judged against a committed value (SAFETY 144).
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::commit::{Commit, CommitPart};
 use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{OPTIONAL_LEN, completion_len, object_len, tombstone_len};
 use ramkeep_wire::limits::MAX_WORK;
-use ramkeep_wire::transaction::Change;
+use ramkeep_wire::transaction::{Change, Priority};
 use ramkeep_wire::{TableId, Version};
 
 use super::{Mutation, MutationResult, ObjectContent};
@@ -42,6 +44,23 @@ struct FoundKey<'a> {
     part: &'a CommitPart<'a>,
     owned: Owned<'a>,
     current: Option<CurrentObject>,
+    /// The new counter, if the part is an add. It is 0 until the sums are computed.
+    sum: Option<[u8; 8]>,
+}
+
+impl FoundKey<'_> {
+    /// The value that the key gets.
+    fn value(&self) -> &[u8] {
+        self.sum.as_ref().map_or(self.part.item.value, |sum| sum)
+    }
+}
+
+/// Whether the adds of a commit without locks wait for their keys, as plain mutations do.
+///
+/// After a conflict, a transaction would reserve the key, and so give the next add a conflict. A hot
+/// counter would never get out of that cycle. A transaction that has a ticket has reserved the key already.
+pub(super) fn adds_wait(priority: Priority) -> bool {
+    priority.ticket == 0
 }
 
 /// Upper bounds on what the changes of a commit take.
@@ -64,11 +83,14 @@ impl<'a> OnePhase<'a> {
         call: Fresh,
         versions: &mut Vec<u8>,
     ) -> MutationResult {
-        let keys = self.find_keys(writer)?;
+        let mut keys = self.find_keys(writer)?;
         let log_bytes = admit(writer, &keys)?;
         planted::hook!(COMMIT_SPANS_HEADS => let log_bytes = 0);
         writer.reserve_in_head(log_bytes)?;
         self.check_conflicts(writer, &keys)?;
+        if let Err(failure) = self.compute_sums(writer, &mut keys) {
+            return Ok(failure);
+        }
 
         // Without backups each entry is visible at once. The filter sends readers to the writer's lock.
         let hidden = if writer.log().is_replicated() { &[][..] } else { &keys[..] };
@@ -116,40 +138,66 @@ impl<'a> OnePhase<'a> {
             if writer.has_spent(budget) {
                 return Err(DECLINED);
             }
-            keys.push(FoundKey { part, owned, current });
+            keys.push(FoundKey { part, owned, current, sum: part.addition().map(|_| [0; 8]) });
         }
         Ok(keys)
     }
 
     /// Checks the locks, reservations and conditions of all keys, and ends the commit's own reservations.
     fn check_conflicts(&self, writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<(), RefusedOp> {
+        let waits = |key: &FoundKey<'_>| key.sum.is_some() && adds_wait(self.commit.priority);
+        for key in keys.iter().filter(|key| waits(key)) {
+            planted::hook!(ADD_IGNORES_LOCK => continue);
+            writer.transactions.admit_plain(key.owned.location(), self.wall.now())?;
+        }
         let mut passes = true;
-        for FoundKey { part, owned, current } in keys {
+        for key @ FoundKey { part, owned, current, .. } in keys {
             // The loop goes on after a conflict, so that the reservations of the other keys end
             // too.
-            let has_turn = writer.transactions.takes_turn(
-                owned.location(),
-                part.change,
-                self.commit.priority,
-                self.wall,
-            );
+            let has_turn = waits(key)
+                || writer.transactions.takes_turn(
+                    owned.location(),
+                    part.change,
+                    self.commit.priority,
+                    self.wall,
+                );
             planted::hook!(COMMIT_IGNORES_LOCKS => let has_turn = true);
             passes &= has_turn && !part.item.rules.reject(current.map(|old| old.version));
         }
         if passes { Ok(()) } else { Err(CONFLICT) }
     }
 
-    /// Applies the change of one key. Returns its version, or 0 if it is absent.
-    fn apply(&self, writer: &mut Writer, key: &FoundKey<'_>) -> Result<Version, RefusedOp> {
-        let FoundKey { part: CommitPart { change, item }, owned, current } = *key;
-        let mut mutation = Mutation {
+    /// Computes the counters of the adds. A failure has the index of its key as the version.
+    fn compute_sums(
+        &self,
+        writer: &mut Writer,
+        keys: &mut [FoundKey<'_>],
+    ) -> Result<(), MutationAnswer> {
+        for (index, key) in (0..).zip(keys) {
+            let Some(addition) = key.part.addition() else { continue };
+            match self.mutation_of(writer, key).sum(addition) {
+                Ok(sum) => key.sum = Some(sum.to_le_bytes()),
+                Err(failure) => return Err(MutationAnswer { version: Version(index), ..failure }),
+            }
+        }
+        Ok(())
+    }
+
+    fn mutation_of<'m>(&'m self, writer: &'m mut Writer, key: &FoundKey<'m>) -> Mutation<'m> {
+        Mutation {
             writer,
             call: None,
             guard: self.guard,
-            owned,
-            current,
+            owned: key.owned,
+            current: key.current,
             rules: RejectRules::default(),
-        };
+        }
+    }
+
+    /// Applies the change of one key. Returns its version, or 0 if it is absent.
+    fn apply(&self, writer: &mut Writer, key: &FoundKey<'_>) -> Result<Version, RefusedOp> {
+        let FoundKey { part: CommitPart { change, item }, owned, current, sum } = *key;
+        let mut mutation = self.mutation_of(writer, key);
         match change {
             Change::Read => {
                 self.store.uses.record(owned.table(), owned.hash());
@@ -161,8 +209,8 @@ impl<'a> OnePhase<'a> {
                     .filter(|_| *change == Change::WriteKeepingTtl)
                     .and_then(|old| old.expiry);
                 let content = ObjectContent {
-                    value: item.value,
-                    counter: item.attributes.counter,
+                    value: key.value(),
+                    counter: item.attributes.counter || sum.is_some(),
                     expiry: kept.or(item.attributes.ttl.map(|ttl| self.wall.now() + ttl)),
                     ..ObjectContent::default()
                 };
@@ -204,7 +252,7 @@ impl CommitNeeds {
         let CommitPart { change, item } = key.part;
         let key_len = item.key.len();
         let had = key.current.map_or(0, |old| key_len + old.value_len);
-        let has = if change.writes() { key_len + item.value.len() } else { 0 };
+        let has = if change.writes() { key_len + key.value().len() } else { 0 };
         let indexes = sorted.of(item.table).len() as u64;
         self.parsed += indexes * (had + has) as u64;
         match self.growth.iter_mut().find(|(table, _)| *table == item.table) {
@@ -216,7 +264,7 @@ impl CommitNeeds {
             return;
         }
         // The optional fields are the deadline and the segment of the replaced object.
-        let len = object_len(key_len, item.value.len()) + 2 * OPTIONAL_LEN;
+        let len = object_len(key_len, key.value().len()) + 2 * OPTIONAL_LEN;
         self.log_bytes += len;
         if has > had {
             let frees = key.current.map_or(0, |old| charged_len(key_len, old.len));

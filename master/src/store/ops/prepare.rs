@@ -2,14 +2,17 @@
 //! no lock, and can change at once.
 //!
 //! # Invariants
-//! 1. A prepare never waits for a lock, so transactions cannot deadlock.
+//! 1. A prepare that takes a lock never waits for one, so transactions cannot deadlock.
 //! 2. Everything that can refuse the change is checked here. The lock holds the new value, and with
 //!    it the memory that the commit needs (SAFETY 70).
+//! 3. An add is computed when no other transaction has the key locked, and its lock holds the sum
+//!    (SAFETY 144).
 
-use ramkeep_wire::data::{Item, Op, Status};
+use ramkeep_wire::data::{Addition, Item, Op, Status};
 use ramkeep_wire::transaction::{Change, Intent, Lock, Prepare, RecordKind, Shrinks};
 use ramkeep_wire::{Version, WallTime};
 
+use super::commit::adds_wait;
 use super::decide::new_record;
 use super::overdraft::admit_lock;
 use super::{Mutation, MutationResult, ObjectContent};
@@ -21,6 +24,7 @@ pub(crate) fn rights_of(item: &Item<'_>) -> Op {
     match item.op {
         Op::Prepare => match Prepare::read(item.value) {
             Some(prepare) if prepare.intent.change == Change::Read => Op::Read,
+            Some(prepare) if prepare.is_add => Op::Increment,
             _ => Op::Write,
         },
         op => op,
@@ -32,19 +36,25 @@ impl Mutation<'_> {
     pub(super) fn prepare(&mut self, item: &Item<'_>, wall: WallClock<'_>) -> MutationResult {
         const INVALID: RefusedOp = RefusedOp(Status::Invalid);
         let prepare = Prepare::read(item.value).ok_or(INVALID)?;
-        let intent = prepare.intent;
+        let mut intent = prepare.intent;
         let call = self.call.filter(|_| item.attributes.fit(intent.value));
         let call = call.ok_or(INVALID)?;
         let participant = call.participant(self.owned, intent.index).ok_or(INVALID)?;
-        let location = self.owned.location();
-        if !self.writer.transactions.takes_turn(location, intent.change, prepare.priority, wall)
-            || self.is_rejected()
-        {
+        if !self.has_turn(&prepare, wall)? || self.is_rejected() {
             return Err(RefusedOp(Status::Rejected));
         }
+        let sum_bytes;
+        if prepare.is_add {
+            sum_bytes = match self.sum(Addition::read(intent.value).ok_or(INVALID)?) {
+                Ok(sum) => sum.to_le_bytes(),
+                Err(failure) => return Ok(failure),
+            };
+            intent.value = &sum_bytes;
+        }
+        let counter = item.attributes.counter || prepare.is_add;
         let given = item.attributes.ttl.map(|ttl| wall.now() + ttl);
         if prepare.commits {
-            return self.commit_at_once(&intent, item.attributes.counter, given);
+            return self.commit_at_once(&intent, counter, given);
         }
         let growth =
             if intent.change.writes() { self.admit(intent.value, prepare.shrinks)? } else { 0 };
@@ -52,7 +62,7 @@ impl Mutation<'_> {
             seen: self.current.map_or(Version(0), |old| old.version),
             expiry: self.deadline(intent.change, given)?,
             growth: growth as u32,
-            counter: item.attributes.counter,
+            counter,
             key: self.owned.key(),
             intent,
         };
@@ -68,6 +78,16 @@ impl Mutation<'_> {
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
         Ok(MutationAnswer::appended(version, writer.ack_visibility(end)))
+    }
+
+    /// Whether no other transaction goes first on this key. Refuses an add that waits for its turn instead.
+    fn has_turn(&mut self, prepare: &Prepare<'_>, wall: WallClock<'_>) -> Result<bool, RefusedOp> {
+        let location = self.owned.location();
+        let transactions = &mut self.writer.transactions;
+        if prepare.is_add && prepare.commits && adds_wait(prepare.priority) {
+            return transactions.admit_plain(location, wall.now()).map(|()| true);
+        }
+        Ok(transactions.takes_turn(location, prepare.intent.change, prepare.priority, wall))
     }
 
     /// The mistake of a planted fault.

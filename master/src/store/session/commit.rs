@@ -54,7 +54,7 @@ impl OperationBatch<'_> {
             return MutationAnswer::refused(Status::RetryLater);
         }
         let is_allowed = commit.parts.iter().all(|CommitPart { change, item }| {
-            self.peer.may(if *change == Change::Read { Op::Read } else { Op::Write }, item.table)
+            self.peer.may(if *change == Change::Read { Op::Read } else { item.op }, item.table)
         });
         let gate = if is_allowed { self.store.write_refusal() } else { Some(Status::Denied) };
         let now = self.wall.now();
