@@ -30,6 +30,7 @@ mod table;
 mod top;
 mod up;
 mod upgrade;
+mod watch;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use ramkeep_command_runtime::runtime::block_on;

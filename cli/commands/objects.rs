@@ -19,11 +19,10 @@ use serde_json::{Map, Value};
 
 use super::lock::LockArgs;
 use super::resp::warn_of_front_format;
+use super::watch::WatchArgs;
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
-/// Delay before a watch retries after a failure.
-const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The commands, in the order of the help.
 #[derive(Debug, Subcommand)]
@@ -45,7 +44,10 @@ pub(crate) enum ObjectCommand {
     /// Show the state of a key, and again after each change
     ///
     /// A line has the version and the value, or `absent`. Changes in quick succession can merge.
-    Watch(KeyArgs),
+    ///
+    /// With --prefix, a line has `written` or `removed`, and the key. The line `reset` comes first, and again
+    /// whenever changes may have been missed.
+    Watch(WatchArgs),
     /// Run a command while holding a lock
     ///
     /// Waits for the lock, renews it, and exits with the command's code. The command gets the fencing token
@@ -65,7 +67,7 @@ impl ObjectCommand {
             Self::Expire(args) => expire(args, output).await,
             Self::Persist(args) => persist(args, output).await,
             Self::Ttl(args) => ttl(args, output).await,
-            Self::Watch(args) => watch(args, output).await,
+            Self::Watch(args) => args.run(output).await,
             Self::Lock(args) => args.run(output).await,
         }
     }
@@ -75,9 +77,9 @@ impl ObjectCommand {
 #[derive(Clone, Debug, Args)]
 pub(super) struct ObjectArgs {
     /// The table's name
-    table: String,
+    pub(super) table: String,
     /// The key
-    key: OsString,
+    pub(super) key: OsString,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -148,7 +150,7 @@ pub(crate) struct IncrArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `persist`, `ttl` and `watch`.
+/// Arguments of `persist` and `ttl`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KeyArgs {
     #[command(flatten)]
@@ -246,28 +248,6 @@ async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
     Ok(output.line(text, &at.json("ttl_ms", left.into()))?)
 }
 
-/// Prints each state of a key, and retries through any outage.
-async fn watch(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
-    let at = OpenedKey::open(&args.object, &args.connect).await?;
-    let mut states = at.table.watch(at.key);
-    while let Some(state) = states.next().await {
-        if let Some(error) = state.as_ref().err().filter(|error| error.is_safe_to_repeat()) {
-            output.warn("watch_waits", &format!("{error}; the watch goes on"));
-            tokio::time::sleep(WATCH_RETRY_DELAY).await;
-            continue;
-        }
-        match at.explain(state)? {
-            Some(object) => {
-                warn_of_front_format(output, at.key, &object);
-                let text = format!("{}\t{}", object.version, escaped(&value_text(&object)));
-                output.line(text, &object_json(at.key, &object))?;
-            }
-            None => output.line("absent", &at.json("absent", true.into()))?,
-        }
-    }
-    Ok(())
-}
-
 /// A key with its open table, and the context for error messages.
 pub(super) struct OpenedKey<'a> {
     pub(super) table: Table,
@@ -296,7 +276,7 @@ impl<'a> OpenedKey<'a> {
         })
     }
 
-    fn explain<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
+    pub(super) fn explain<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
         result.map_err(|error| operation_failed(self.table_name, &error))
     }
 
@@ -324,7 +304,7 @@ impl<'a> OpenedKey<'a> {
     }
 
     /// Builds a JSON object with the key and one more field.
-    fn json(&self, name: &str, value: Value) -> Value {
+    pub(super) fn json(&self, name: &str, value: Value) -> Value {
         let mut object = Map::new();
         put_bytes(&mut object, "key", self.key);
         object.insert(name.to_owned(), value);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ramkeep_wire::data::{Addition, Attributes, Item, KeyWait, Op, RejectRules};
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
-use ramkeep_wire::{RpcId, TableId, WallTime};
+use ramkeep_wire::{KeyHash, RpcId, TableId, WallTime};
 
 use crate::error::Error;
 use crate::types::Outcome;
@@ -23,6 +23,11 @@ impl EncodedOperation {
     #[must_use]
     pub fn wait(table: TableId, key: Bytes, wait: KeyWait) -> Self {
         Self { op: Op::Wait, table, key, value: wait.to_bytes() }
+    }
+
+    /// An operation for the master that owns `hash`, which names no key.
+    pub(crate) fn at_hash(op: Op, table: TableId, hash: KeyHash, value: Vec<u8>) -> Self {
+        Self { op, table, key: Bytes::copy_from_slice(&hash.0.to_le_bytes()), value }
     }
 
     /// An increment with bounds. Its outcome is an increment's.

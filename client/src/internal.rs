@@ -13,5 +13,5 @@ pub use crate::transaction::{
 pub use crate::usage::UsageOfMasters;
 pub use crate::waiting::{
     Contender, GroupKeys, KeyFollower, Listing, LockHost, LockQueue, MemberView, RosterChange,
-    Tenure, WaitingHost,
+    Tenure, WaitingHost, follow_prefix,
 };

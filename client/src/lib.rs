@@ -49,8 +49,9 @@
 //! | store your own types | `Table::typed`, with the feature `serde` |
 //! | send many keys at once | [`Table::multi_read`], [`Table::multi_write`], [`Table::multi_increment`] |
 //! | change several keys atomically | [`Client::transact`] |
+//! | sell from a stock | [`Transaction::add_within`], [`Table::increment_within`] |
 //! | list or search | [`Table::scan`], [`Table::range`], [`Table::find`] |
-//! | keep a cache fresh | [`Table::watch`] |
+//! | keep a cache fresh | [`Table::watch`], [`Table::watch_prefix`] |
 //! | let one program act at a time | [`Table::lock`], [`Election`], [`Transaction::require_lock`] |
 //! | learn who is alive | [`Group`] |
 //! | work without an async runtime | [`blocking`] |
@@ -115,7 +116,8 @@ mod runtime;
 #[cfg(feature = "shell")]
 pub use api::{
     Bounds, Builder, Client, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader,
-    LeaderWatch, LockGuard, Membership, Range, Scan, Table, TableInfo, Transaction, blocking,
+    LeaderWatch, LockGuard, Membership, PrefixWatch, Range, Scan, Table, TableInfo, Transaction,
+    blocking,
 };
 #[cfg(feature = "serde")]
 pub use api::{TypedEntries, TypedObject, TypedTable, TypedTransaction, TypedWatch};
@@ -134,7 +136,7 @@ pub use ramkeep_wire::coordinator::{
 pub use ramkeep_wire::{ServerId, TableId, Version};
 pub use range::RangePosition;
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
-pub use waiting::Member;
+pub use waiting::{Change, Member};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -93,6 +93,9 @@ pub enum AnyOperation<'a> {
     /// A wait that fails as soon as the client loses touch with the key's master.
     #[doc(hidden)]
     InterruptibleWait(&'a EncodedOperation),
+    /// An operation that is sent after a pause.
+    #[doc(hidden)]
+    Later { operation: &'a EncodedOperation, pause: Duration },
 }
 
 impl<'a> From<Operation<'a>> for AnyOperation<'a> {
@@ -176,7 +179,9 @@ impl<'a> AnyOperation<'a> {
     #[inline]
     pub(crate) fn pause(self) -> Option<Duration> {
         match self {
-            Self::ReadLater { pause, .. } if !pause.is_zero() => Some(pause),
+            Self::ReadLater { pause, .. } | Self::Later { pause, .. } if !pause.is_zero() => {
+                Some(pause)
+            }
             _ => None,
         }
     }
@@ -193,9 +198,9 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
     };
     match operation {
         AnyOperation::Basic(operation) => basic(operation, buffer),
-        AnyOperation::Internal(encoded) | AnyOperation::InterruptibleWait(encoded) => {
-            encoded.item()
-        }
+        AnyOperation::Internal(encoded)
+        | AnyOperation::InterruptibleWait(encoded)
+        | AnyOperation::Later { operation: encoded, .. } => encoded.item(),
         AnyOperation::DatedRead { table, key } => {
             bare_item(Op::Watch, table, key, &const { Watch::unreserved(WatchPurpose::Date) })
         }
@@ -328,6 +333,7 @@ pub(crate) fn feature_of_version_19(op: Op, request: &[u8]) -> Option<&'static s
         Op::Increment if value()?.len() == Addition::LEN => Some("an increment with bounds"),
         Op::Prepare if Prepare::read(value()?)?.is_add => Some("an add in a transaction"),
         Op::Commit if has_add(Commit::read(value()?)?) => Some("an add in a transaction"),
+        Op::Follow | Op::Changes => Some("a watch of a prefix"),
         _ => None,
     }
 }
@@ -351,13 +357,16 @@ fn outcome_of(
             Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
         }
         Op::Read | Op::Touch | Op::Wait => Outcome::Read(None),
+        Op::Changes if is_absent => Outcome::Read(None),
         Op::Prepare if item.value == UNSYNCED_VOTE => Outcome::Read(None),
-        Op::Watch | Op::Range | Op::Usage | Op::Commit => Outcome::Read(Some(Object {
-            value: Bytes::copy_from_slice(item.value),
-            version: Version(0),
-            ttl: None,
-            is_counter: false,
-        })),
+        Op::Watch | Op::Range | Op::Usage | Op::Commit | Op::Follow | Op::Changes => {
+            Outcome::Read(Some(Object {
+                value: Bytes::copy_from_slice(item.value),
+                version: Version(0),
+                ttl: None,
+                is_counter: false,
+            }))
+        }
         Op::Decide => Outcome::Removed(None),
         Op::Remove => Outcome::Removed(version.filter(|_| !is_absent)),
         Op::Expire if is_absent => Outcome::TtlSet(None),

@@ -1,6 +1,5 @@
 //! Asks each master of a table for its counts.
 
-use bytes::Bytes;
 use ramkeep_wire::data::{
     Departure, EvictionTask, HashRanges, Op, TableCounts, TableUsage, UsageRequest,
 };
@@ -44,19 +43,19 @@ impl UsageOfMasters {
     ) -> Result<(), Error> {
         let Self { masters: all, departures } = self;
         while let Some(&(first, _)) = hashes.first() {
-            let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
             let value = postcards::encode(&UsageRequest { hashes, errand: task(all.len()) });
-            let answer = match run(&EncodedOperation { op: Op::Usage, table, key, value }).await? {
-                Outcome::Read(Some(answer)) => {
-                    postcards::decode_front(&answer.value).ok().and_then(|(usage, rest)| {
-                        if !rest.is_empty() {
-                            departures.extend(postcards::decode::<Vec<Departure>>(rest).ok()?);
-                        }
-                        Some(usage)
-                    })
-                }
-                _ => None,
-            };
+            let answer =
+                match run(&EncodedOperation::at_hash(Op::Usage, table, first, value)).await? {
+                    Outcome::Read(Some(answer)) => {
+                        postcards::decode_front(&answer.value).ok().and_then(|(usage, rest)| {
+                            if !rest.is_empty() {
+                                departures.extend(postcards::decode::<Vec<Departure>>(rest).ok()?);
+                            }
+                            Some(usage)
+                        })
+                    }
+                    _ => None,
+                };
             let advances =
                 |usage: &TableUsage| usage.others.first().is_none_or(|next| next.0 > first);
             let malformed =

@@ -396,4 +396,12 @@ planted::mutants! {
     ADD_IGNORES_LOCK = "add-ignores-lock",
     /// Commits: an add fails because of a counter that is not durable yet.
     BOUNDS_BEFORE_DURABLE = "bounds-before-durable",
+    /// Feeds: a removal is not recorded.
+    FEED_MISSES_REMOVAL = "feed-misses-removal",
+    /// Feeds: a cursor whose next changes are forgotten goes on with the oldest that are left.
+    FEED_HIDES_GAP = "feed-hides-gap",
+    /// Feeds: a feed goes on after a part of its table has moved away.
+    FEED_SURVIVES_MOVE = "feed-survives-move",
+    /// Feeds: a page is shown before its changes are durable.
+    FEED_BEFORE_DURABLE = "feed-before-durable",
 }

@@ -42,7 +42,14 @@ impl Rights {
     #[inline]
     pub fn of(op: Op) -> Self {
         match op {
-            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage | Op::Wait => Self::READ,
+            Op::Read
+            | Op::Scan
+            | Op::Watch
+            | Op::Range
+            | Op::Usage
+            | Op::Wait
+            | Op::Follow
+            | Op::Changes => Self::READ,
             Op::Prepare | Op::Commit | Op::Decide => Self::NONE,
             Op::Write | Op::Remove | Op::Expire | Op::WriteKeepingTtl => Self::WRITE,
             Op::Increment | Op::Touch => Self::READ.with(Self::WRITE),

@@ -48,6 +48,8 @@ pub const MAX_ITEMS: usize = 1_024;
 pub const MAX_IN_FLIGHT_ITEMS: usize = 8_192;
 /// Waits that a master keeps for one connection. They do not count as items in flight. Beyond it, clients poll.
 pub const MAX_WAITS: usize = 32_768;
+/// A page of a feed ends with the change that reaches this size.
+pub const FEED_PAGE: usize = 64 << 10;
 /// Within this time, a master answers one wait of each connection, so that its silence means a failure.
 pub const WAIT_HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time within which a master answers every wait.

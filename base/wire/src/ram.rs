@@ -35,6 +35,8 @@ pub struct RamLimits {
     pub local_buffers: usize,
     /// The waits for changes. Each counts with its key and about 200 bytes. Above this, clients poll.
     pub waits: usize,
+    /// The prefixes that clients watch, and their latest changes. A watcher that needs older ones gets a reset.
+    pub feeds: usize,
     /// The keys that have changed since a move has sent them. Above this the move fails, so that clients
     /// never wait for it.
     pub move_backlog: usize,
@@ -61,6 +63,7 @@ impl RamLimits {
             requests: part(memory, 16, 16, 256),
             local_buffers: part(memory, 16, 8, 128),
             waits: part(memory, 16, 8, 64),
+            feeds: part(memory, 32, 4, 32),
             move_backlog: part(memory, 16, 8, 32),
             departures: part(memory, 16, 4, 16),
             side_memory: memory / 16,
@@ -142,7 +145,7 @@ impl ServerRam {
         }
         let segments = self.memory / self.segment_size;
         let parts = [
-            (limits.waits + limits.move_backlog + limits.departures) as u64,
+            (limits.waits + limits.feeds + limits.move_backlog + limits.departures) as u64,
             limits.side_memory,
             (self.memory / RESULTS_DIVISOR).min(MAX_RESULTS),
             self.memory / SNAPSHOT_ASIDE_PART as u64,

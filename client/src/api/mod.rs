@@ -17,7 +17,7 @@ pub use builder::Builder;
 pub use client::{Client, TableInfo};
 pub use table::{
     Bounds, Election, Group, GroupWatch, IndexBounds, IndexInfo, KeyWatch, Leader, LeaderWatch,
-    LockGuard, Membership, Range, Scan, Table,
+    LockGuard, Membership, PrefixWatch, Range, Scan, Table,
 };
 pub use transaction::Transaction;
 #[cfg(feature = "serde")]

@@ -139,14 +139,9 @@ impl RangeReader {
         let mean = wanted as f64 * share;
         let limit = (mean + MARGIN * (mean * (1.0 - share)).sqrt()).ceil() as u32;
         self.request.limit = limit.clamp(1, MAX_RANGE_PAGE as u32);
-        let key = Bytes::copy_from_slice(&hashes[0].0.0.to_le_bytes());
+        let (first, _) = hashes[0];
         self.request.hashes = hashes;
-        EncodedOperation {
-            op: Op::Range,
-            table: self.table,
-            key,
-            value: postcards::encode(&self.request),
-        }
+        EncodedOperation::at_hash(Op::Range, self.table, first, postcards::encode(&self.request))
     }
 
     /// Takes the results of all operations. Returns the next objects; there may be none yet.

@@ -319,7 +319,7 @@ impl KnownServer {
     /// The counter of outstanding operations of this kind.
     #[inline]
     fn owed(&mut self, op: Op) -> &mut usize {
-        if op == Op::Wait { &mut self.waits } else { &mut self.in_flight }
+        if op.is_wait() { &mut self.waits } else { &mut self.in_flight }
     }
 
     /// Whether the server owes answers, or a handshake that operations wait for.

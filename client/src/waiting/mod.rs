@@ -10,6 +10,7 @@
 
 mod lock;
 mod members;
+mod prefix;
 mod queue;
 mod roster;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use ramkeep_wire::{Micros, TableId};
 
 pub use self::lock::{Contender, Tenure};
 pub use self::members::{Member, MemberView};
+pub use self::prefix::{Change, follow_prefix};
 pub use self::queue::LockQueue;
 pub(crate) use self::roster::ROSTER_ENTRY_LEN;
 pub use self::roster::{GroupKeys, Listing, RosterChange};

@@ -385,6 +385,8 @@ impl World {
             | Op::Decide
             | Op::Range
             | Op::Usage
+            | Op::Follow
+            | Op::Changes
             | Op::Wait => {
                 answer(item, Status::Invalid, 0, b"", out);
             }

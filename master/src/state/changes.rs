@@ -20,6 +20,15 @@ pub(crate) trait ChangeObserver {
     fn key_changed(&mut self, change: &KeyChange<'_>);
 }
 
+/// What has caused a change of the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChangeSource {
+    /// A client, an expiry or an eviction. The key has a new state.
+    Operation,
+    /// A move, a recovery or an adoption. The key has had this state on another master.
+    Transfer,
+}
+
 /// An insert has only `new`, an overwrite both objects, and a removal only `old`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyChange<'a> {
@@ -27,6 +36,7 @@ pub(crate) struct KeyChange<'a> {
     pub(crate) hash: KeyHash,
     /// `None` if the object is discarded, because this master does not serve its key.
     pub(crate) served: Option<Owned<'a>>,
+    pub(crate) source: ChangeSource,
     pub(crate) old: Option<OldObject>,
     pub(crate) new: Option<WrittenObject<'a>>,
     /// Holds the entries of both objects.

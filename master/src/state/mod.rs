@@ -5,7 +5,7 @@
 //! |---|---|
 //! | keys and results | `tablets`, `entries`, `changes`, `answer`, `completions`, `removals` |
 //! | limits | `memory`, `quotas`, `evictor`, `cleaner_pace`, `work` |
-//! | features of clients | `transactions`, `waits`, `deadlines`, `clock`, `sorted`, `small_tables` |
+//! | features of clients | `transactions`, `waits`, `feeds`, `deadlines`, `clock`, `sorted`, `small_tables` |
 //! | hints for Redis fronts | `marks`, `redis_garbage`, `departures` |
 //! | tablets that come and go | `replays`, `adoption`, `outgoing` |
 //! | statistics | `counts`, `samples` |
@@ -21,6 +21,7 @@ mod deadlines;
 mod departures;
 mod entries;
 mod evictor;
+mod feeds;
 mod marks;
 mod memory;
 mod outgoing;
@@ -50,7 +51,7 @@ pub(crate) use adoption::{
     IndexedReplica, NewKeyEntry, Remainder, ReplicaIndex, adopted_set, forget_adopted_sort_key,
 };
 pub(crate) use answer::RefusedOp;
-pub(crate) use changes::{ChangeObserver, KeyChange, OldObject, WrittenObject};
+pub(crate) use changes::{ChangeObserver, ChangeSource, KeyChange, OldObject, WrittenObject};
 pub(crate) use cleaner_pace::{CleanerPace, FreeSpace, surplus_in_pause};
 pub(crate) use completions::{CallAdmission, CallingClient, Completions, Fresh};
 pub(crate) use counts::{BatchCounts, OperationCounts};
@@ -60,6 +61,7 @@ pub(crate) use entries::{Entries, LocatedObject};
 pub(crate) use evictor::{
     AccessTimes, EvictionScope, Evictor, SampledKey, VictimSearch, is_mostly_parts,
 };
+pub(crate) use feeds::Feeds;
 pub(crate) use marks::ObjectMarks;
 pub(crate) use memory::{Account, MemoryNeed, charged_len};
 pub(crate) use outgoing::{Handover, Outflow, OutgoingMoves};
@@ -77,5 +79,5 @@ pub(crate) use tablets::{are_valid_ranges, first_overlap, overlap, single_hash, 
 pub(crate) use transactions::{
     LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey, Watcher,
 };
-pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox};
+pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox, WaitSubject};
 pub(crate) use work::{CountedHashes, SLICE_WORK};

@@ -63,7 +63,10 @@ impl Samples {
         let mut by_key = BTreeMap::<_, Vec<&Sample>>::new();
         let fresh = (self.taken - kept..self.taken).map(|at| &self.ring[at as usize % MAX_SAMPLES]);
         for sample in fresh.filter(|sample| {
-            !matches!(sample.op, Op::Scan | Op::Decide | Op::Range | Op::Usage | Op::Wait)
+            !matches!(
+                sample.op,
+                Op::Scan | Op::Decide | Op::Range | Op::Usage | Op::Wait | Op::Follow | Op::Changes
+            )
         }) {
             by_key.entry((sample.table, sample.hash)).or_default().push(sample);
         }

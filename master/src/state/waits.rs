@@ -1,4 +1,4 @@
-//! The waits for changes of keys (`docs/design/waiting.md`). They are never logged: after a crash or a
+//! The waits for changes of keys and feeds (`docs/design/waiting.md`). They are never logged: after a crash or a
 //! move, their clients send them again.
 //!
 //! A silent master could be idle or dead. So it answers one wait of each connection every second,
@@ -18,12 +18,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_wire::data::KeyWait;
+use ramkeep_wire::data::{ChangesRequest, KeyWait};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
-use ramkeep_wire::{KeyHash, Micros, TableId};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{KeyHash, Micros, TableId, WallTime};
 
 use crate::state::changes::{ChangeObserver, KeyChange};
+use crate::state::feeds::{FeedId, Feeds};
 use crate::state::tablets::Tablets;
 
 /// Minimum interval between two scans of all waits.
@@ -34,15 +36,22 @@ const MAX_COMPETITORS: usize = 8;
 /// items.
 const MAX_PARKED_READS: usize = MAX_IN_FLIGHT_ITEMS / 4 * 3;
 
+/// What a wait is for.
+#[derive(Debug)]
+pub(crate) enum WaitSubject {
+    Key { key: Box<[u8]>, wait: KeyWait },
+    Feed(ChangesRequest),
+}
+
 /// A wait that has no answer yet.
 #[derive(Debug)]
 pub(crate) struct OpenWait {
     pub(crate) reply: Header,
     pub(crate) id: u32,
     pub(crate) table: TableId,
+    /// The hash by which the client has chosen this master.
     pub(crate) hash: KeyHash,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) wait: KeyWait,
+    pub(crate) subject: WaitSubject,
     /// The encoded queue times of competing waits. A queued wait returns them as its value.
     pub(crate) competitors: Vec<u8>,
 }
@@ -128,14 +137,33 @@ struct ParkedWait {
 
 impl ParkedWait {
     fn bytes(&self) -> usize {
-        size_of::<Self>() * 3 / 2 + self.wait.key.len()
+        let name_len = match &self.wait.subject {
+            WaitSubject::Key { key, .. } => key.len(),
+            WaitSubject::Feed(request) => request.prefix.len(),
+        };
+        size_of::<Self>() * 3 / 2 + name_len
+    }
+
+    fn queued_since(&self) -> Option<WallTime> {
+        match self.wait.subject {
+            WaitSubject::Key { wait, .. } => wait.queued_since,
+            WaitSubject::Feed(_) => None,
+        }
     }
 }
 
-/// The parked waits of a master, by their keys and in the order in which they came.
-#[derive(Debug, Default)]
+/// The place at which a wait is parked, and which a change names to end it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WaitPlace {
+    Key(TableId, KeyHash),
+    Feed(FeedId),
+}
+
+/// The parked waits of a master, by their keys or feeds and in the order in which they came.
+#[derive(Debug)]
 pub(crate) struct ParkedWaits {
-    all: BTreeMap<(TableId, KeyHash, u64), ParkedWait>,
+    pub(crate) feeds: Feeds,
+    all: BTreeMap<(WaitPlace, u64), ParkedWait>,
     next: u64,
     bytes: usize,
     max_bytes: usize,
@@ -145,21 +173,18 @@ pub(crate) struct ParkedWaits {
 impl ChangeObserver for ParkedWaits {
     #[inline(always)]
     fn key_changed(&mut self, change: &KeyChange<'_>) {
+        self.feeds.key_changed(change);
+        self.end_woken();
         planted::hook!(WAIT_MISSES_REMOVAL if change.new.is_none() => return);
-        if change.served.is_some() && !self.is_empty() {
-            self.changed(change.table, change.hash);
+        if change.served.is_some() && !self.all.is_empty() {
+            self.changed(WaitPlace::Key(change.table, change.hash));
         }
     }
 }
 
 impl ParkedWaits {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, ..Self::default() }
-    }
-
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+    pub(crate) fn new(max_bytes: usize, feeds: Feeds) -> Self {
+        Self { feeds, all: BTreeMap::new(), next: 0, bytes: 0, max_bytes, ticked: Micros(0) }
     }
 
     /// Parks a wait. Returns false if that would exceed a limit.
@@ -171,7 +196,14 @@ impl ParkedWaits {
             inbox.open.fetch_add(1, Relaxed);
             self.bytes += parked.bytes();
             self.next += 1;
-            self.all.insert((parked.wait.table, parked.wait.hash, self.next), parked);
+            let OpenWait { table, hash, .. } = parked.wait;
+            let place = match parked.wait.subject {
+                WaitSubject::Key { .. } => WaitPlace::Key(table, hash),
+                WaitSubject::Feed(ChangesRequest { cursor, .. }) => {
+                    WaitPlace::Feed((table, cursor.feed))
+                }
+            };
+            self.all.insert((place, self.next), parked);
         }
         fits
     }
@@ -183,15 +215,22 @@ impl ParkedWaits {
         }
     }
 
-    /// Ends the waits for a key that has changed.
+    /// Ends the waits for the feeds that have grown or ended.
+    #[inline(always)]
+    fn end_woken(&mut self) {
+        while let Some(feed) = self.feeds.pop_woken() {
+            self.changed(WaitPlace::Feed(feed));
+        }
+    }
+
+    /// Ends the waits for a key or a feed that has changed.
     #[inline(never)]
-    pub(crate) fn changed(&mut self, table: TableId, hash: KeyHash) {
-        let ended = self.all.extract_if((table, hash, 0)..=(table, hash, u64::MAX), |_, _| true);
+    fn changed(&mut self, place: WaitPlace) {
+        let ended = self.all.extract_if((place, 0)..=(place, u64::MAX), |_, _| true);
         let ended = Vec::from_iter(ended.map(|(_, parked)| parked));
         let queued = ended.iter().enumerate().filter(|(_, parked)| parked.inbox.strong_count() > 0);
-        let mut times = Vec::from_iter(
-            queued.filter_map(|(at, parked)| Some((parked.wait.wait.queued_since?, at))),
-        );
+        let mut times =
+            Vec::from_iter(queued.filter_map(|(at, parked)| Some((parked.queued_since()?, at))));
         times.sort_unstable();
         for (own, mut parked) in ended.into_iter().enumerate() {
             let others = times.iter().filter(|(_, at)| *at != own).take(MAX_COMPETITORS);
@@ -206,8 +245,11 @@ impl ParkedWaits {
         }
     }
 
-    /// Ends the waits for keys that this master does not serve with these tablets.
-    pub(crate) fn end_unserved(&mut self, tablets: &Tablets) {
+    /// Ends the feeds of the tables of which the master has stopped serving the ranges `lost`, and the waits
+    /// for keys that it does not serve with `tablets`.
+    pub(crate) fn end_unserved(&mut self, lost: &[TabletGrant], tablets: &Tablets) {
+        lost.iter().for_each(|range| self.feeds.end_table(range.table));
+        self.end_woken();
         planted::hook!(WAIT_SURVIVES_TABLET => return);
         self.end_where(|parked| {
             tablets.owned_at(parked.wait.table, &[], parked.wait.hash).is_none()
@@ -225,6 +267,8 @@ impl ParkedWaits {
             return;
         }
         self.ticked = now;
+        self.feeds.end_idle(now);
+        self.end_woken();
         self.end_where(|parked| {
             let age = now.since(*parked.since.get_or_insert(now));
             let is_first = |inbox: Arc<WaitInbox>| inbox.beat.swap(now.0, Relaxed) != now.0;

@@ -95,6 +95,8 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::Usage) => "usage",
         Some(Op::Wait) => "wait",
         Some(Op::Commit) => "commit",
+        Some(Op::Follow) => "follow",
+        Some(Op::Changes) => "changes",
         None => "unknown",
     }
 }

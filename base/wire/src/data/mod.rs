@@ -6,6 +6,7 @@ mod addition;
 mod attributes;
 mod dated;
 mod error;
+mod feed;
 mod range;
 mod request;
 mod response;
@@ -17,6 +18,7 @@ pub use addition::Addition;
 pub use attributes::Attributes;
 pub use dated::ReadDates;
 pub use error::DataError;
+pub use feed::{ChangesRequest, FeedChange, FeedCursor, FollowAnswer, FollowRequest};
 pub use range::{HashRanges, RangeHeader, RangeRequest, SortedObject};
 pub use request::{
     ITEM_HEADER_LEN, Item, Items, Op, REQUEST_HEADER_LEN, RejectRules, begin_request, flags,

@@ -76,6 +76,12 @@ pub enum Op {
     Wait = 15,
     /// Check and change several keys at once: the value is a [`Commit`](crate::commit::Commit).
     Commit = 16,
+    /// Open the feed of a prefix: the value is a [`FollowRequest`](super::FollowRequest), and the key its
+    /// first hash.
+    Follow = 17,
+    /// A wait for the next changes in a feed: the value is a [`ChangesRequest`](super::ChangesRequest), and
+    /// the key a hash that the feed's master owns.
+    Changes = 18,
 }
 
 impl Op {
@@ -99,6 +105,8 @@ impl Op {
             14 => Some(Self::Usage),
             15 => Some(Self::Wait),
             16 => Some(Self::Commit),
+            17 => Some(Self::Follow),
+            18 => Some(Self::Changes),
             _ => None,
         }
     }
@@ -109,8 +117,22 @@ impl Op {
     pub fn mutates(self) -> bool {
         !matches!(
             self,
-            Self::Read | Self::Scan | Self::Watch | Self::Range | Self::Usage | Self::Wait
+            Self::Read
+                | Self::Scan
+                | Self::Watch
+                | Self::Range
+                | Self::Usage
+                | Self::Wait
+                | Self::Follow
+                | Self::Changes
         )
+    }
+
+    /// Whether a master may park it until something changes.
+    #[must_use]
+    #[inline]
+    pub fn is_wait(self) -> bool {
+        matches!(self, Self::Wait | Self::Changes)
     }
 
     /// The longest value of its items.
@@ -273,7 +295,9 @@ impl<'a> Item<'a> {
     pub fn hash(&self, hasher: &KeyHasher) -> KeyHash {
         match self.op {
             // The keys of these items name no object, and begin with the hash itself.
-            Op::Decide | Op::Range | Op::Usage => KeyHash::from_prefix(self.key),
+            Op::Decide | Op::Range | Op::Usage | Op::Follow | Op::Changes => {
+                KeyHash::from_prefix(self.key)
+            }
             _ => hasher.hash(self.table, self.key),
         }
     }
@@ -305,7 +329,14 @@ impl<'a> Item<'a> {
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
         let known = match op {
-            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage | Op::Wait => flags::READ_ONLY,
+            Op::Read
+            | Op::Scan
+            | Op::Watch
+            | Op::Range
+            | Op::Usage
+            | Op::Wait
+            | Op::Follow
+            | Op::Changes => flags::READ_ONLY,
             Op::Decide => 0,
             Op::Commit => flags::RPC,
             Op::Remove => flags::MUTATION,

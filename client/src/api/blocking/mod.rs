@@ -26,8 +26,8 @@ use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
 use super::{
-    Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table,
-    TableInfo, Transaction,
+    Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, PrefixWatch, Range, Scan,
+    Table, TableInfo, Transaction,
 };
 use crate::counters::Counters;
 use crate::error::Error;
@@ -35,6 +35,7 @@ use crate::operations::RestoredObject;
 use crate::range::RangePosition;
 use crate::runtime::park::{block_on, block_within};
 use crate::types::{NewObject, NewValue, Object, Reject};
+use crate::waiting::Change;
 
 /// Defines methods that wait for the async methods of the same names.
 macro_rules! blocking {
@@ -272,6 +273,11 @@ impl BlockingTable {
         BlockingWatch(self.0.watch(key))
     }
 
+    /// [`Table::watch_prefix`] as an iterator.
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingPrefixWatch {
+        BlockingPrefixWatch(self.0.watch_prefix(prefix))
+    }
+
     /// Waits for [`Table::lock`].
     pub fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<BlockingLockGuard, Error> {
         block_on(self.0.lock(key, ttl)).map(BlockingLockGuard)
@@ -300,6 +306,20 @@ impl BlockingWatch {
 }
 
 iterator!(BlockingWatch, Result<Option<Object>, Error>);
+
+/// A [`PrefixWatch`] as an iterator.
+#[derive(Debug)]
+#[must_use = "iterators do nothing unless consumed"]
+pub struct BlockingPrefixWatch(PrefixWatch);
+
+impl BlockingPrefixWatch {
+    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    pub fn next_within(&mut self, time: Duration) -> Option<Result<Change, Error>> {
+        block_within(time, self.0.next())
+    }
+}
+
+iterator!(BlockingPrefixWatch, Result<Change, Error>);
 
 /// A [`LockGuard`] whose calls block.
 #[derive(Debug)]

@@ -6,7 +6,9 @@ use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BlockingRange, BlockingTable, BlockingTransaction, block_on, block_within};
+use super::{
+    BlockingPrefixWatch, BlockingRange, BlockingTable, BlockingTransaction, block_on, block_within,
+};
 use crate::{
     Error, Range, RangePosition, Reject, Scan, TypedEntries, TypedObject, TypedTable,
     TypedTransaction, TypedWatch, Version,
@@ -55,6 +57,11 @@ impl<T: Serialize + DeserializeOwned> BlockingTypedTable<T> {
     /// [`TypedTable::watch`] as an iterator.
     pub fn watch(&self, key: impl AsRef<[u8]>) -> BlockingTypedWatch<T> {
         BlockingTypedWatch(self.0.watch(key))
+    }
+
+    /// [`TypedTable::watch_prefix`] as an iterator.
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingPrefixWatch {
+        BlockingPrefixWatch(self.0.watch_prefix(prefix))
     }
 
     /// [`TypedTable::scan`] as an iterator.

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use ramkeep_wire::Micros;
 use super::Table;
 use crate::error::is_last_item;
 use crate::runtime::call::run_single;
+use crate::runtime::shards::Shards;
 use crate::waiting::{KeyFollower, WaitingHost};
 use crate::{AnyOperation, Error, Object, Outcome, TableId};
 
@@ -20,11 +22,23 @@ type KeyState = Result<Option<Object>, Error>;
 type NextState = Pin<Box<dyn Future<Output = (KeyFollower, Option<KeyState>)> + Send>>;
 
 /// A table on a shard that may run waits.
-struct WaitingTable(Table);
+#[derive(Clone)]
+pub(super) struct WaitingTable {
+    /// It has one shard.
+    shards: Arc<Shards>,
+    id: TableId,
+    deadline: Duration,
+}
+
+impl WaitingTable {
+    pub(super) fn of(table: &Table) -> Result<Self, Error> {
+        Ok(Self { shards: table.shards.for_waits()?, id: table.id(), deadline: table.deadline })
+    }
+}
 
 impl WaitingHost for WaitingTable {
     fn table(&self) -> TableId {
-        self.0.id
+        self.id
     }
 
     fn now(&self) -> Micros {
@@ -32,11 +46,11 @@ impl WaitingHost for WaitingTable {
     }
 
     fn operation_timeout(&self) -> Duration {
-        self.0.deadline
+        self.deadline
     }
 
     async fn run(&self, operation: AnyOperation<'_>, deadline: Micros) -> Result<Outcome, Error> {
-        run_single(&self.0.shard, operation, deadline.since(clock::now())).await
+        run_single(&self.shards.all[0], operation, deadline.since(clock::now())).await
     }
 }
 
@@ -105,9 +119,7 @@ impl Stream for KeyWatch {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(mut follower) = self.follower.take() {
-                let Table { shards, id, name, deadline, .. } = &self.table;
-                let host =
-                    WaitingTable(Table::new(shards.for_waits()?, *id, name.clone(), *deadline));
+                let host = WaitingTable::of(&self.table)?;
                 self.waiting = Some(Box::pin(async move {
                     let state = follower.next(&host, Micros::NEVER).await;
                     (follower, state.transpose())

@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 
 use super::{TypedObject, TypedTable};
-use crate::{Error, KeyWatch, Object, Range, RangePosition, Scan};
+use crate::{Error, KeyWatch, Object, PrefixWatch, Range, RangePosition, Scan};
 
 /// A [`KeyWatch`] with decoded values. It also goes on after [`Error::Json`].
 #[derive(Debug)]
@@ -32,6 +32,11 @@ impl<T: DeserializeOwned> TypedTable<T> {
     /// As [`Table::watch`](crate::Table::watch).
     pub fn watch(&self, key: impl AsRef<[u8]>) -> TypedWatch<T> {
         TypedWatch { view: self.clone(), watch: self.table.watch(&key), key: key.as_ref().to_vec() }
+    }
+
+    /// As [`Table::watch_prefix`](crate::Table::watch_prefix). Its items have keys, and no values to decode.
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> PrefixWatch {
+        self.table.watch_prefix(prefix)
     }
 
     /// As [`Table::scan`](crate::Table::scan).

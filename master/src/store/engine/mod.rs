@@ -49,7 +49,7 @@ use crate::locks::spin_then_lock;
 use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS, segment_limit};
 use crate::state::{
     AccessTimes, Account, Adoptions, CleanerPace, Completions, Deadlines, Departures, Entries,
-    Evictor, LockFilter, OperationCounts, OutgoingMoves, ParkedWaits, Quotas, RedisGarbage,
+    Evictor, Feeds, LockFilter, OperationCounts, OutgoingMoves, ParkedWaits, Quotas, RedisGarbage,
     Removals, Replays, SLICE_WORK, Samples, SmallTables, SortedIndexes, Tablets, Transactions,
     WorkBudget,
 };
@@ -252,7 +252,7 @@ impl Store {
                 evictor: Evictor::new(uses),
                 redis_garbage: RedisGarbage::default(),
                 departures: Departures::new(limits.departures),
-                waits: ParkedWaits::new(limits.waits),
+                waits: ParkedWaits::new(limits.waits, Feeds::new(config.master, limits.feeds)),
                 charged: 0,
                 is_head_reserved: false,
                 replays: Replays::default(),

@@ -33,8 +33,8 @@ use super::{Writer, observers};
 use crate::index::{IndexWriter, Reference};
 use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
 use crate::state::{
-    CountedHashes, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned, RefusedOp,
-    WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
+    ChangeSource, CountedHashes, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned,
+    RefusedOp, WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
 };
 
 /// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
@@ -48,13 +48,20 @@ pub(crate) struct PendingObject<'a> {
     pub(crate) expiry: Option<WallTime>,
     /// Whether the caller has secured the memory, so that the check for free space is skipped.
     pub(crate) is_reserved: bool,
+    pub(crate) source: ChangeSource,
 }
 
 impl<'a> PendingObject<'a> {
     /// A copy of `object`, whose memory the caller has secured.
     #[inline]
     pub(crate) fn copy_of(object: &Object<'_>, entry: NewEntry<'a>) -> Self {
-        Self { entry, value_len: object.value.len(), expiry: object.expiry, is_reserved: true }
+        Self {
+            entry,
+            value_len: object.value.len(),
+            expiry: object.expiry,
+            is_reserved: true,
+            source: ChangeSource::Transfer,
+        }
     }
 }
 
@@ -200,9 +207,17 @@ impl Writer {
         }
         let marks = current.map_or_else(|| ObjectMarks::of_new_key(owned.key()), |old| old.marks);
         let counted = marks.counted(key_len + value_len, new.expiry.is_some());
-        let new = WrittenObject { reference, entry: &object, counted };
+        let written = WrittenObject { reference, entry: &object, counted };
         let old = current.map(|old| old.for_observers(key_len));
-        observers::notify(self, owned.table(), owned.hash(), Some(owned), old, Some(new));
+        observers::notify(
+            self,
+            owned.table(),
+            owned.hash(),
+            Some(owned),
+            new.source,
+            old,
+            Some(written),
+        );
         Ok(appended.end)
     }
 
@@ -281,7 +296,7 @@ impl Writer {
         if !owned.table().is_shadow() {
             self.log.durability().removed(appended.end);
         }
-        self.unlink_object(owned, old, appended.last);
+        self.unlink_object(owned, old, appended.last, ChangeSource::Operation);
         Ok(appended.end)
     }
 
@@ -313,13 +328,14 @@ impl Writer {
         owned: Owned<'_>,
         old: &CurrentObject,
         tombstone_at: Reference,
+        source: ChangeSource,
     ) {
         let removed = self.index.remove(owned.hash(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let key_len = owned.key().len();
         self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
         let removed = Some(old.for_observers(key_len));
-        observers::notify(self, old.table, owned.hash(), Some(owned), removed, None);
+        observers::notify(self, old.table, owned.hash(), Some(owned), source, removed, None);
     }
 
     /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
@@ -351,7 +367,8 @@ impl Writer {
         let usage = &mut self.log.usage;
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
-        observers::notify(self, old.table, hash, None, Some(old.for_observers(key_len)), None);
+        let removed = Some(old.for_observers(key_len));
+        observers::notify(self, old.table, hash, None, ChangeSource::Transfer, removed, None);
     }
 
     /// The mistake of the planted faults that lose a tombstone.

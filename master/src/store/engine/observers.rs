@@ -4,7 +4,9 @@ use ramkeep_wire::{KeyHash, TableId};
 
 use super::Writer;
 use crate::index::Reference;
-use crate::state::{ChangeObserver, Entries, KeyChange, OldObject, Owned, WrittenObject};
+use crate::state::{
+    ChangeObserver, ChangeSource, Entries, KeyChange, OldObject, Owned, WrittenObject,
+};
 
 /// Reports that the index had `old` for a key, and has `new`. [`KeyChange`] explains the arguments.
 #[inline(always)]
@@ -13,10 +15,11 @@ pub(super) fn notify(
     table: TableId,
     hash: KeyHash,
     served: Option<Owned<'_>>,
+    source: ChangeSource,
     old: Option<OldObject>,
     new: Option<WrittenObject<'_>>,
 ) {
-    let change = KeyChange { table, hash, served, old, new, memory: writer.log.memory() };
+    let change = KeyChange { table, hash, served, source, old, new, memory: writer.log.memory() };
     writer.moves.key_changed(&change);
     writer.small_tables.key_changed(&change);
     writer.quotas.key_changed(&change);

@@ -125,7 +125,7 @@ impl Store {
         }
         let ranges: Vec<TabletGrant> = dropped.iter().map(whole).collect();
         writer.completions.forget_ranges(&ranges);
-        writer.waits.end_unserved(&served);
+        writer.waits.end_unserved(&ranges, &served);
         writer.transactions.reservations.wake_all();
         // This precedes the sweep. A reader that misses a swept object then sees that the tablet
         // has gone (SAFETY 37).
@@ -147,7 +147,7 @@ impl Store {
         let mut writer = self.writer();
         self.change_tablets(&writer, |tablets| tablets.set_frozen(ranges));
         planted::hook!(MOVE_WITHOUT_FREEZE => self.change_tablets(&writer, |tablets| tablets.set_frozen(&[])));
-        writer.waits.end_unserved(&self.tablets());
+        writer.waits.end_unserved(ranges, &self.tablets());
         writer.transactions.reservations.wake_all();
         let first_versions = ranges.iter().map(|range| writer.first_version_of(range.table));
         let safe = first_versions.fold(writer.log.safe_version(), Ord::max);

@@ -13,7 +13,7 @@ use ramkeep_wire::{LogPosition, Version};
 
 use super::{Mutation, ObjectContent};
 use crate::log::{Log, Visibility};
-use crate::state::{Owned, RefusedOp};
+use crate::state::{ChangeSource, Owned, RefusedOp};
 use crate::store::engine::{CurrentObject, PendingObject, Store, Writer, copy_if_adopted};
 
 /// A committed change that is not durable yet. After a crash, its lock makes the same change again
@@ -164,6 +164,7 @@ pub(crate) fn new_record<'a>(
         value_len: value.len(),
         expiry: None,
         is_reserved,
+        source: ChangeSource::Operation,
     }
 }
 

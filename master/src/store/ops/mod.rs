@@ -100,6 +100,8 @@ pub(crate) fn mutate(
         | Op::Range
         | Op::Usage
         | Op::Wait
+        | Op::Follow
+        | Op::Changes
         | Op::Commit => Err(RefusedOp(Status::Invalid)),
     }
 }

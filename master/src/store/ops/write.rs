@@ -15,7 +15,7 @@ use ramkeep_wire::transaction::Shrinks;
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::log::{FrameBudget, Log};
-use crate::state::{MutationAnswer, RefusedOp};
+use crate::state::{ChangeSource, MutationAnswer, RefusedOp};
 use crate::store::engine::{PendingObject, admit_value};
 
 impl Mutation<'_> {
@@ -127,8 +127,13 @@ impl Mutation<'_> {
             None => NewEntry::Object(object),
         };
         let completion = self.call.map(|call| call.completion(owned, version, sum));
-        let new =
-            PendingObject { entry, value_len: value.len(), expiry: content.expiry, is_reserved };
+        let new = PendingObject {
+            entry,
+            value_len: value.len(),
+            expiry: content.expiry,
+            is_reserved,
+            source: ChangeSource::Operation,
+        };
         let end = writer.append_object(self.guard, owned, new, current, completion)?;
         Ok(MutationAnswer {
             counter: sum,

@@ -14,7 +14,8 @@ use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version};
 use super::tombstones::Tombstones;
 use super::{Replay, calls};
 use crate::state::{
-    DAMAGED, Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail, without_expiry,
+    ChangeSource, DAMAGED, Owned, RefusedOp, ReplayError, ReplayPhase, charged_len, retry_or_fail,
+    without_expiry,
 };
 use crate::store::engine::{PendingObject, Store, Writer, make_room, without_replaces};
 
@@ -295,7 +296,7 @@ fn replay_tombstone(
                 Err(_) if writer.adoptions.victim(owned, dead.version).is_err() => Err(DAMAGED),
                 appended => appended,
             }?;
-            writer.unlink_object(owned, &dead, appended.last);
+            writer.unlink_object(owned, &dead, appended.last, ChangeSource::Transfer);
         }
         None => {}
     }

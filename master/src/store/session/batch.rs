@@ -255,7 +255,13 @@ impl<'s> OperationBatch<'s> {
             Op::Touch => self.touch(reply, item, hash),
             Op::Prepare => self.prepare(reply, item, hash),
             Op::Commit => self.commit(reply, item, hash),
-            Op::Watch | Op::Decide | Op::Range | Op::Usage | Op::Wait => {
+            Op::Watch
+            | Op::Decide
+            | Op::Range
+            | Op::Usage
+            | Op::Wait
+            | Op::Follow
+            | Op::Changes => {
                 self.run_locked(reply, item, hash);
             }
             Op::Scan => {

@@ -22,7 +22,7 @@ impl OperationBatch<'_> {
         writer.transactions.blocks_read((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
-    /// Runs a watch, a decide, a range, a usage or a wait.
+    /// Runs an operation that needs the lock, and is no mutation of one key.
     #[inline(never)]
     pub(super) fn run_locked(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         self.lock();
@@ -31,6 +31,8 @@ impl OperationBatch<'_> {
             Op::Watch => self.watch(reply, item, hash),
             Op::Decide => self.decide(reply, item),
             Op::Wait => self.wait(reply, item, hash),
+            Op::Follow => self.follow(reply, item),
+            Op::Changes => self.wait_for_changes(reply, item),
             Op::Usage => self.usage(reply, item),
             _ => self.range(reply, item),
         };

@@ -6,6 +6,7 @@ mod batch;
 mod commit;
 mod decided;
 mod deferred;
+mod feeds;
 mod locked;
 mod peer;
 mod plain;

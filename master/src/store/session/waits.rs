@@ -8,7 +8,9 @@ use ramkeep_wire::{KeyHash, Version};
 
 use super::batch::{OperationBatch, exceeds_budget};
 use super::replies::{object_response, response};
-use crate::state::{EndedWait, MutationAnswer, OpenWait, RefusedOp, WatchedKey, Watcher};
+use crate::state::{
+    EndedWait, MutationAnswer, OpenWait, RefusedOp, WaitSubject, WatchedKey, Watcher,
+};
 use crate::store::ops;
 
 /// Maximum number of ended waits that one batch answers.
@@ -21,13 +23,23 @@ impl OperationBatch<'_> {
         item: &Item<'_>,
         hash: KeyHash,
     ) -> Result<(), RefusedOp> {
+        let wait = KeyWait::read(item.value).ok_or(RefusedOp(Status::Invalid))?;
+        self.answer_or_park(reply, item, hash, WaitSubject::Key { key: item.key.into(), wait })
+    }
+
+    pub(super) fn answer_or_park(
+        &mut self,
+        reply: &Header,
+        item: &Item<'_>,
+        hash: KeyHash,
+        subject: WaitSubject,
+    ) -> Result<(), RefusedOp> {
         let open = OpenWait {
             reply: *reply,
             id: item.id,
             table: item.table,
             hash,
-            key: item.key.into(),
-            wait: KeyWait::read(item.value).ok_or(RefusedOp(Status::Invalid))?,
+            subject,
             competitors: Vec::new(),
         };
         let is_taken = self.answer_wait(&open, false)
@@ -66,12 +78,25 @@ impl OperationBatch<'_> {
         self.unlock();
     }
 
-    /// Answers a wait if it `has_ended` or its key has changed. Returns whether it did.
+    /// Answers a wait if it `has_ended` or its subject has changed. Returns whether it did.
     fn answer_wait(&mut self, open: &OpenWait, has_ended: bool) -> bool {
+        match &open.subject {
+            WaitSubject::Key { key, wait } => self.answer_key_wait(open, key, *wait, has_ended),
+            WaitSubject::Feed(request) => self.answer_feed_wait(open, request, has_ended),
+        }
+    }
+
+    fn answer_key_wait(
+        &mut self,
+        open: &OpenWait,
+        key: &[u8],
+        wait: KeyWait,
+        has_ended: bool,
+    ) -> bool {
         let writer = self.writer.as_mut().expect("it is locked");
         let peek = Watch { purpose: WatchPurpose::Peek, ..Watch::default() };
         let watcher = Watcher { may_write: false, connection: self.waits };
-        let watched = match self.tablets.owned_at(open.table, &open.key, open.hash) {
+        let watched = match self.tablets.owned_at(open.table, key, open.hash) {
             Some(owned) => {
                 ops::watch(writer, self.store, &self.guard, owned, peek, watcher, self.wall)
             }
@@ -89,11 +114,11 @@ impl OperationBatch<'_> {
                 return true;
             }
         };
-        let is_unchanged = item.version == open.wait.seen;
+        let is_unchanged = item.version == wait.seen;
         if is_unchanged && !has_ended {
             return false;
         }
-        if is_unchanged || open.wait.queued_since.is_some() {
+        if is_unchanged || wait.queued_since.is_some() {
             item.value =
                 if is_unchanged || item.version == Version(0) { &[] } else { &open.competitors };
             item.attributes = Attributes { counter: false, ..item.attributes };

@@ -1,0 +1,111 @@
+//! The watch of a prefix, as a stream.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
+
+use super::Table;
+use super::watch::WaitingTable;
+use crate::error::is_last_item;
+use crate::waiting::{WaitingHost, follow_prefix};
+use crate::{Change, Error, TableId};
+
+type Changes = BoxStream<'static, Result<Change, Error>>;
+
+/// The changes of the keys with a prefix: a [`Stream`] of `Result<Change, Error>`.
+///
+/// The first item is [`Change::Reset`]. After it, each write, removal, eviction and expiry is followed by an
+/// item for its key, or by another reset. A read that begins after an item sees that change or a later one.
+/// An item comes only when its change is in the memory of the backups.
+///
+/// The items of one key are in order, and may be merged. Those of different keys have no order, even within a
+/// transaction. A crash, a move or a restore costs a reset, and so does falling far behind.
+///
+/// An outage gives [`Error::Timeout`] or [`Error::Unavailable`] within the table's deadline, and again after each
+/// further deadline. The watch goes on, and gives a reset when the outage ends. Any other error is its last item.
+#[must_use = "streams do nothing unless polled"]
+pub struct PrefixWatch {
+    table: Table,
+    changes: Changes,
+}
+
+struct PrefixFollower {
+    table: Table,
+    prefix: Bytes,
+    /// The table that is followed, and its changes.
+    followed: Option<(TableId, Changes)>,
+}
+
+impl PrefixFollower {
+    async fn next(&mut self) -> Result<Change, Error> {
+        let (_, changes) = match &mut self.followed {
+            Some(followed) => followed,
+            None => {
+                let host = WaitingTable::of(&self.table)?;
+                self.followed
+                    .insert((host.table(), follow_prefix(host, self.prefix.clone()).boxed()))
+            }
+        };
+        changes.next().await.expect("the changes of a prefix never end")
+    }
+}
+
+impl Table {
+    /// Follows all keys that begin with `prefix`. The empty prefix is the whole table. That needs the right to
+    /// read, and no ordered table.
+    ///
+    /// A cache is stale for up to the deadline before it learns of an outage, so give it a short one.
+    ///
+    /// ```
+    /// # use std::{collections::HashMap, time::Duration};
+    /// # use ramkeep_client::{Bytes, Change, Error, Table};
+    /// # async fn follow(table: Table, mut cache: HashMap<Bytes, Bytes>) -> Result<(), Error> {
+    /// let mut changes = table.with_deadline(Duration::from_secs(1)).watch_prefix("price/");
+    /// while let Some(change) = changes.next().await {
+    ///     match change {
+    ///         Ok(Change::Written(key) | Change::Removed(key)) => drop(cache.remove(&key)),
+    ///         Ok(_) => cache.clear(),
+    ///         Err(error) if error.is_safe_to_repeat() => println!("stale until a reset: {error}"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> PrefixWatch {
+        let prefix = Bytes::copy_from_slice(prefix.as_ref());
+        let follower = PrefixFollower { table: self.clone(), prefix, followed: None };
+        let changes = unfold(Some(follower), async |follower| {
+            let mut follower = follower?;
+            let change = follower.next().await;
+            let goes_on = !is_last_item(&change);
+            Some((change, goes_on.then_some(follower)))
+        });
+        PrefixWatch { table: self.clone(), changes: changes.fuse().boxed() }
+    }
+}
+
+impl PrefixWatch {
+    /// The next change. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the watch keeps its waits, so no change is lost.
+    pub async fn next(&mut self) -> Option<Result<Change, Error>> {
+        self.changes.next().await
+    }
+}
+
+impl Stream for PrefixWatch {
+    type Item = Result<Change, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.changes.poll_next_unpin(cx)
+    }
+}
+
+impl std::fmt::Debug for PrefixWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PrefixWatch").field("table", &self.table.id()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,320 @@
+//! The latest changes of the prefixes that clients watch (`docs/design/waiting.md`). Nothing here is logged.
+//!
+//! Each watched prefix has one *feed*, which all its watchers read with their own cursors. So a write costs
+//! the same for one watcher and for a thousand, and never waits for any. Say that `a/1` is written, `b/1` is
+//! written, and `a/1` is removed:
+//!
+//! ```text
+//!  prefix   offset 0       6              12             18
+//!  ""       | written a/1  | written b/1  | removed a/1  |
+//!  "a/"     | written a/1  | removed a/1  |
+//! ```
+//!
+//! # Invariants
+//! 1. A feed has every change of its keys that this master has made from `start` on, in their order. A
+//!    cursor that points elsewhere is unknown, and its watcher starts again (SAFETY 145).
+//! 2. A feed ends before the master stops serving any part of its table, because the next owner's changes
+//!    would be missing.
+//! 3. The feeds take at most half of their memory, and their changes the other half.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::time::Duration;
+
+use ramkeep_wire::data::{ChangesRequest, FeedChange, FeedCursor};
+use ramkeep_wire::limits::{FEED_PAGE, MAX_WAIT_TIME};
+use ramkeep_wire::{Micros, ServerId, TableId};
+
+use crate::state::changes::{ChangeObserver, ChangeSource, KeyChange};
+
+/// A feed ends when no watcher has asked for it for this long. One that waits asks in [`MAX_WAIT_TIME`].
+const FEED_TIMEOUT: Duration = MAX_WAIT_TIME.saturating_mul(2);
+/// The memory of a feed without its prefix and its changes.
+const FEED_BYTES: usize = 2 * size_of::<(Box<[u8]>, Feed)>();
+
+/// A feed's table and number.
+pub(crate) type FeedId = (TableId, u64);
+
+#[derive(Debug, Default)]
+struct Feed {
+    number: u64,
+    /// The offset of the first change that is kept.
+    start: u64,
+    changes: Vec<u8>,
+    /// The highest offset from which a watcher has asked for more.
+    read_until: u64,
+    /// Whether a wait is parked at its end.
+    has_waits: bool,
+    /// The time of the first tick after it was last asked for.
+    idle_since: Option<Micros>,
+}
+
+/// The bytes of the first changes that have at least `bytes` together, or of all.
+fn whole_changes(changes: &[u8], bytes: usize) -> usize {
+    if changes.len() <= bytes {
+        return changes.len();
+    }
+    let mut len = 0;
+    for change in FeedChange::all(changes) {
+        if len >= bytes {
+            break;
+        }
+        len += change.encoded_len();
+    }
+    len
+}
+
+impl Feed {
+    /// Forgets the oldest changes until at most `kept` bytes are left. Returns the bytes that it has freed.
+    fn shorten(&mut self, kept: usize, keeps_unread: bool) -> usize {
+        let read = self.read_until.saturating_sub(self.start) as usize;
+        let excess = self.changes.len().saturating_sub(kept);
+        let freed =
+            whole_changes(&self.changes, if keeps_unread { excess.min(read) } else { excess });
+        if freed > 0 {
+            self.changes = self.changes[freed..].to_vec();
+            self.start += freed as u64;
+        }
+        freed
+    }
+}
+
+/// The feeds of a master.
+#[derive(Debug)]
+pub(crate) struct Feeds {
+    master: ServerId,
+    tables: BTreeMap<TableId, BTreeMap<Box<[u8]>, Feed>>,
+    last_number: u64,
+    /// The memory of the feeds and their prefixes.
+    feed_bytes: usize,
+    /// The length of all changes. Their buffers grow by doubling, and so take up to twice that.
+    change_bytes: usize,
+    max_bytes: usize,
+    /// The feeds that have grown or ended while waits were parked.
+    woken: Vec<FeedId>,
+}
+
+impl ChangeObserver for Feeds {
+    #[inline(always)]
+    fn key_changed(&mut self, change: &KeyChange<'_>) {
+        planted::hook!(FEED_MISSES_REMOVAL if change.new.is_none() => return);
+        if let Some(owned) = change.served
+            && !self.tables.is_empty()
+            && change.source == ChangeSource::Operation
+        {
+            self.record(
+                change.table,
+                FeedChange { key: owned.key(), is_removed: change.new.is_none() },
+            );
+        }
+    }
+}
+
+impl Feeds {
+    pub(crate) fn new(master: ServerId, max_bytes: usize) -> Self {
+        Self {
+            master,
+            tables: BTreeMap::new(),
+            last_number: 0,
+            feed_bytes: 0,
+            change_bytes: 0,
+            max_bytes,
+            woken: Vec::new(),
+        }
+    }
+
+    /// Finds or opens the feed of a prefix, and returns its end. `None` if there is no memory for it.
+    pub(crate) fn follow(&mut self, table: TableId, prefix: &[u8]) -> Option<FeedCursor> {
+        if self.find(table, prefix).is_none() {
+            let feed_bytes = self.feed_bytes + FEED_BYTES + prefix.len();
+            if feed_bytes > self.max_bytes / 2 {
+                return None;
+            }
+            self.feed_bytes = feed_bytes;
+            self.last_number += 1;
+            let new = Feed { number: self.last_number, ..Feed::default() };
+            self.tables.entry(table).or_default().insert(prefix.into(), new);
+        }
+        let master = self.master;
+        let feed = self.find(table, prefix)?;
+        feed.idle_since = None;
+        Some(FeedCursor {
+            master,
+            feed: feed.number,
+            offset: feed.start + feed.changes.len() as u64,
+        })
+    }
+
+    /// The next page after a cursor. `None` if the cursor is unknown. After an empty page, the feed's next
+    /// change or its end shows in [`Self::pop_woken`].
+    pub(crate) fn page(&mut self, table: TableId, request: &ChangesRequest) -> Option<&[u8]> {
+        let cursor = request.cursor;
+        let master = self.master;
+        let feed = self.find(table, &request.prefix)?;
+        planted::hook!(FEED_HIDES_GAP => let cursor = FeedCursor { offset: cursor.offset.max(feed.start), ..cursor });
+        if (cursor.master, cursor.feed) != (master, feed.number) {
+            return None;
+        }
+        let skipped = usize::try_from(cursor.offset.checked_sub(feed.start)?).ok()?;
+        let unread = feed.changes.get(skipped..)?;
+        feed.idle_since = None;
+        feed.read_until = feed.read_until.max(cursor.offset);
+        feed.has_waits |= unread.is_empty();
+        Some(&unread[..whole_changes(unread, FEED_PAGE)])
+    }
+
+    /// A feed whose parked waits must end.
+    #[inline(always)]
+    pub(crate) fn pop_woken(&mut self) -> Option<FeedId> {
+        self.woken.pop()
+    }
+
+    /// Ends the feeds of a table.
+    pub(crate) fn end_table(&mut self, table: TableId) {
+        planted::hook!(FEED_SURVIVES_MOVE => return);
+        for (prefix, feed) in self.tables.remove(&table).unwrap_or_default() {
+            self.release(table, &prefix, &feed);
+        }
+    }
+
+    /// Ends the feeds that nobody asks for.
+    pub(crate) fn end_idle(&mut self, now: Micros) {
+        let mut ended = Vec::new();
+        self.tables.retain(|table, feeds| {
+            let is_idle = |_: &_, feed: &mut Feed| {
+                now.since(*feed.idle_since.get_or_insert(now)) >= FEED_TIMEOUT
+            };
+            ended.extend(feeds.extract_if(.., is_idle).map(|feed| (*table, feed)));
+            !feeds.is_empty()
+        });
+        for (table, (prefix, feed)) in ended {
+            self.release(table, &prefix, &feed);
+        }
+    }
+
+    fn find(&mut self, table: TableId, prefix: &[u8]) -> Option<&mut Feed> {
+        self.tables.get_mut(&table)?.get_mut(prefix)
+    }
+
+    fn release(&mut self, table: TableId, prefix: &[u8], feed: &Feed) {
+        self.feed_bytes -= FEED_BYTES + prefix.len();
+        self.change_bytes -= feed.changes.len();
+        self.woken.extend(feed.has_waits.then_some((table, feed.number)));
+    }
+
+    /// Appends a change to the feed of each prefix of its key.
+    ///
+    /// The prefixes of a key sort before it. If the last feed before `a/17` is that of `a/0`, then no longer
+    /// prefix than their common `a/` has one. So the search goes on from there, and skips all others.
+    #[inline(never)]
+    fn record(&mut self, table: TableId, change: FeedChange<'_>) {
+        let mut longest = Some(change.key);
+        while let Some(wanted) = longest
+            && let Some(feeds) = self.tables.get_mut(&table)
+            && let Some((prefix, feed)) =
+                feeds.range_mut::<[u8], _>((Unbounded, Included(wanted))).next_back()
+        {
+            let common =
+                prefix.iter().zip(wanted).take_while(|(left, right)| left == right).count();
+            if common < prefix.len() {
+                longest = Some(&wanted[..common]);
+                continue;
+            }
+            change.write(&mut feed.changes);
+            self.woken.extend(std::mem::take(&mut feed.has_waits).then_some((table, feed.number)));
+            self.change_bytes += change.encoded_len();
+            if self.change_bytes > self.max_bytes / 4 {
+                self.halve_changes();
+            }
+            longest = common.checked_sub(1).map(|shorter| &wanted[..shorter]);
+        }
+    }
+
+    /// Shortens the feeds to equal shares. Changes that no watcher has read yet go last.
+    #[cold]
+    fn halve_changes(&mut self) {
+        let goal = self.max_bytes / 8;
+        let share = goal / self.tables.values().map(BTreeMap::len).sum::<usize>();
+        for keeps_unread in [true, false] {
+            if self.change_bytes <= goal {
+                return;
+            }
+            for feed in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
+                self.change_bytes -= feed.shorten(share, keeps_unread);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const TABLE: TableId = TableId(1);
+
+    fn write(feeds: &mut Feeds, key: &[u8]) {
+        feeds.record(TABLE, FeedChange { key, is_removed: false });
+    }
+
+    /// Reads the next page, and advances the cursor.
+    fn read(feeds: &mut Feeds, prefix: &[u8], cursor: &mut FeedCursor) -> Option<Vec<Vec<u8>>> {
+        let page =
+            feeds.page(TABLE, &ChangesRequest { prefix: prefix.to_vec(), cursor: *cursor })?;
+        cursor.offset += page.len() as u64;
+        Some(FeedChange::all(page).map(|change| change.key.to_vec()).collect())
+    }
+
+    proptest! {
+        #[test]
+        fn a_feed_has_just_the_keys_with_its_prefix(
+            prefixes in btree_set(vec(0..3_u8, 0..4), 1..12),
+            keys in vec(vec(0..3_u8, 1..5), 0..30),
+        ) {
+            let mut feeds = Feeds::new(ServerId(1), 1 << 20);
+            let cursors = Vec::from_iter(prefixes.iter().map(|it| feeds.follow(TABLE, it).unwrap()));
+            keys.iter().for_each(|key| write(&mut feeds, key));
+            for (prefix, mut cursor) in prefixes.iter().zip(cursors) {
+                let wanted = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+                prop_assert_eq!(read(&mut feeds, prefix, &mut cursor), Some(wanted));
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_watcher_that_falls_behind_loses_its_place() {
+        let mut feeds = Feeds::new(ServerId(1), 16 << 10);
+        let [mut quick, mut slow, mut quiet] =
+            [b"a", b"a", b"b"].map(|prefix| feeds.follow(TABLE, prefix).unwrap());
+        write(&mut feeds, b"b1");
+        for _ in 0..10_000 {
+            write(&mut feeds, b"a1");
+            assert_eq!(read(&mut feeds, b"a", &mut quick), Some(vec![b"a1".to_vec()]));
+            let buffers = feeds.tables[&TABLE].values().map(|feed| feed.changes.capacity());
+            assert!(buffers.sum::<usize>() <= feeds.max_bytes / 2);
+        }
+        assert_eq!(read(&mut feeds, b"a", &mut slow), None);
+        assert_eq!(read(&mut feeds, b"b", &mut quiet), Some(vec![b"b1".to_vec()]));
+    }
+
+    #[test]
+    fn feeds_are_bounded_and_end_when_nobody_asks_for_them() {
+        let mut feeds = Feeds::new(ServerId(1), 16 << 10);
+        let all = Vec::from_iter((0..=u8::MAX).map_while(|byte| feeds.follow(TABLE, &[byte])));
+        assert_eq!(all.len(), (8 << 10) / (FEED_BYTES + 1));
+        write(&mut feeds, &[1]);
+        let [mut asked, mut idle] = [all[0], all[1]];
+        feeds.end_idle(Micros(0));
+        assert_eq!(read(&mut feeds, &[0], &mut asked), Some(Vec::new()));
+        feeds.end_idle(Micros(0) + FEED_TIMEOUT);
+        assert_eq!((feeds.feed_bytes, feeds.change_bytes), (FEED_BYTES + 1, 0));
+        assert!(feeds.follow(TABLE, &[1]).is_some());
+        assert_eq!(read(&mut feeds, &[1], &mut idle), None, "a new feed knows no earlier cursor");
+    }
+
+    planted::caught! {
+        crate::mutants::FEED_HIDES_GAP => only_the_watcher_that_falls_behind_loses_its_place,
+    }
+}
