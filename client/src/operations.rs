@@ -333,6 +333,7 @@ pub(crate) fn feature_of_version_19(op: Op, request: &[u8]) -> Option<&'static s
         Op::Increment if value()?.len() == Addition::LEN => Some("an increment with bounds"),
         Op::Prepare if Prepare::read(value()?)?.is_add => Some("an add in a transaction"),
         Op::Commit if has_add(Commit::read(value()?)?) => Some("an add in a transaction"),
+        Op::Count => Some("a count of a range"),
         Op::Follow | Op::Changes => Some("a watch of a prefix"),
         _ => None,
     }
@@ -359,7 +360,7 @@ fn outcome_of(
         Op::Read | Op::Touch | Op::Wait => Outcome::Read(None),
         Op::Changes if is_absent => Outcome::Read(None),
         Op::Prepare if item.value == UNSYNCED_VOTE => Outcome::Read(None),
-        Op::Watch | Op::Range | Op::Usage | Op::Commit | Op::Follow | Op::Changes => {
+        Op::Watch | Op::Range | Op::Count | Op::Usage | Op::Commit | Op::Follow | Op::Changes => {
             Outcome::Read(Some(Object {
                 value: Bytes::copy_from_slice(item.value),
                 version: Version(0),

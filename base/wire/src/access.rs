@@ -46,6 +46,7 @@ impl Rights {
             | Op::Scan
             | Op::Watch
             | Op::Range
+            | Op::Count
             | Op::Usage
             | Op::Wait
             | Op::Follow

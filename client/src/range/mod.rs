@@ -1,6 +1,8 @@
 //! The pure part of reads that merge the pages of all masters: ranges of an index, and scans.
 
 #[cfg(feature = "shell")]
+pub(crate) mod counter;
+#[cfg(feature = "shell")]
 pub(crate) mod lanes;
 mod position;
 mod reader;

@@ -21,6 +21,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::data::{HashRanges, Op, RangeHeader, RangeRequest, SortedObject};
 use ramkeep_wire::indexes::SORTED_TEXT;
 use ramkeep_wire::limits::MAX_RANGE_PAGE;
@@ -72,6 +73,23 @@ fn share(hashes: &HashRanges) -> f64 {
     (widths.sum::<f64>() / u64::MAX as f64).min(1.0)
 }
 
+/// Divides hashes among the owners of a table's `tablets`.
+pub(super) fn group_by_owner(tablets: &[Tablet], hashes: &HashRanges) -> Vec<HashRanges> {
+    // For a table that the map lacks, one request makes the session refresh the map or report
+    // the error.
+    if tablets.is_empty() {
+        return vec![hashes.clone()];
+    }
+    let mut by_owner = BTreeMap::<_, HashRanges>::new();
+    for &(first, last) in hashes {
+        for tablet in tablets.iter().filter(|tablet| tablet.first <= last && first <= tablet.last) {
+            let part = (first.max(tablet.first), last.min(tablet.last));
+            by_owner.entry(tablet.owner).or_default().push(part);
+        }
+    }
+    by_owner.into_values().collect()
+}
+
 impl RangeReader {
     /// A reader of the objects between two bounds of an index.
     #[must_use]
@@ -114,21 +132,8 @@ impl RangeReader {
             self.found.clear();
             self.until = None;
         }
-        let mut by_owner = BTreeMap::<_, HashRanges>::new();
-        let tablets = session.tablets(self.table);
-        for &(first, last) in &self.missing {
-            let parts =
-                tablets.iter().filter(|tablet| tablet.first <= last && first <= tablet.last);
-            for tablet in parts {
-                let part = (first.max(tablet.first), last.min(tablet.last));
-                by_owner.entry(tablet.owner).or_default().push(part);
-            }
-        }
-        // For a table that the map lacks, one request makes the session refresh the map or report
-        // the error.
-        let unrouted = tablets.is_empty().then(|| self.missing.clone());
-        let groups = by_owner.into_values().chain(unrouted);
-        groups.map(|hashes| self.operation(hashes)).collect()
+        let groups = group_by_owner(session.tablets(self.table), &self.missing);
+        groups.into_iter().map(|hashes| self.operation(hashes)).collect()
     }
 
     fn operation(&mut self, hashes: HashRanges) -> EncodedOperation {
@@ -231,6 +236,6 @@ impl RangeReader {
     }
 }
 
-fn malformed() -> Error {
+pub(super) fn malformed() -> Error {
     Error::Protocol("a malformed page of a range".to_owned())
 }

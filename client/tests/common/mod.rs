@@ -384,6 +384,7 @@ impl World {
             | Op::Commit
             | Op::Decide
             | Op::Range
+            | Op::Count
             | Op::Usage
             | Op::Follow
             | Op::Changes

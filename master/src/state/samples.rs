@@ -65,7 +65,14 @@ impl Samples {
         for sample in fresh.filter(|sample| {
             !matches!(
                 sample.op,
-                Op::Scan | Op::Decide | Op::Range | Op::Usage | Op::Wait | Op::Follow | Op::Changes
+                Op::Scan
+                    | Op::Decide
+                    | Op::Range
+                    | Op::Count
+                    | Op::Usage
+                    | Op::Wait
+                    | Op::Follow
+                    | Op::Changes
             )
         }) {
             by_key.entry((sample.table, sample.hash)).or_default().push(sample);

@@ -97,6 +97,7 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::Commit) => "commit",
         Some(Op::Follow) => "follow",
         Some(Op::Changes) => "changes",
+        Some(Op::Count) => "count",
         None => "unknown",
     }
 }

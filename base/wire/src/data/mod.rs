@@ -19,7 +19,7 @@ pub use attributes::Attributes;
 pub use dated::ReadDates;
 pub use error::DataError;
 pub use feed::{ChangesRequest, FeedChange, FeedCursor, FollowAnswer, FollowRequest};
-pub use range::{HashRanges, RangeHeader, RangeRequest, SortedObject};
+pub use range::{CountRequest, HashRanges, RangeCount, RangeHeader, RangeRequest, SortedObject};
 pub use request::{
     ITEM_HEADER_LEN, Item, Items, Op, REQUEST_HEADER_LEN, RejectRules, begin_request, flags,
     item_len, set_count, set_lease,

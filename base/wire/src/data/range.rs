@@ -43,6 +43,23 @@ pub struct RangeHeader {
     pub until: Option<Vec<u8>>,
 }
 
+/// The value of a count item, in postcard. The master counts the objects of the next page of a range.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountRequest {
+    pub range: RangeRequest,
+    /// Whether to leave out the text entries of an index, which sort after its numbers.
+    pub wants_only_numbers: bool,
+}
+
+/// The answer to a [`CountRequest`], in postcard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeCount {
+    pub header: RangeHeader,
+    /// The wanted hashes that the count covers.
+    pub own: HashRanges,
+    pub objects: u64,
+}
+
 /// One object of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortedObject<'a> {

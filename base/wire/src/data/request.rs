@@ -82,6 +82,9 @@ pub enum Op {
     /// A wait for the next changes in a feed: the value is a [`ChangesRequest`](super::ChangesRequest), and
     /// the key a hash that the feed's master owns.
     Changes = 18,
+    /// The number of objects in a page of a range: the value is a [`CountRequest`](super::CountRequest), and
+    /// the key its first hash.
+    Count = 19,
 }
 
 impl Op {
@@ -107,6 +110,7 @@ impl Op {
             16 => Some(Self::Commit),
             17 => Some(Self::Follow),
             18 => Some(Self::Changes),
+            19 => Some(Self::Count),
             _ => None,
         }
     }
@@ -121,6 +125,7 @@ impl Op {
                 | Self::Scan
                 | Self::Watch
                 | Self::Range
+                | Self::Count
                 | Self::Usage
                 | Self::Wait
                 | Self::Follow
@@ -295,7 +300,7 @@ impl<'a> Item<'a> {
     pub fn hash(&self, hasher: &KeyHasher) -> KeyHash {
         match self.op {
             // The keys of these items name no object, and begin with the hash itself.
-            Op::Decide | Op::Range | Op::Usage | Op::Follow | Op::Changes => {
+            Op::Decide | Op::Range | Op::Count | Op::Usage | Op::Follow | Op::Changes => {
                 KeyHash::from_prefix(self.key)
             }
             _ => hasher.hash(self.table, self.key),
@@ -333,6 +338,7 @@ impl<'a> Item<'a> {
             | Op::Scan
             | Op::Watch
             | Op::Range
+            | Op::Count
             | Op::Usage
             | Op::Wait
             | Op::Follow

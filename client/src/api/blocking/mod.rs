@@ -380,6 +380,11 @@ impl BlockingRange {
         Self(self.0.after(position))
     }
 
+    /// Waits for [`Range::count_objects`].
+    pub fn count_objects(self) -> Result<u64, Error> {
+        block_on(self.0.count_objects())
+    }
+
     /// As [`Range::position`]. An iterator's `position` is another method.
     #[must_use]
     pub fn last_position(&self) -> Option<RangePosition> {

@@ -6,11 +6,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use ramkeep_wire::data::RangeRequest;
 use ramkeep_wire::indexes::{BY_KEY, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
 use super::{Bounds, IndexBounds, Table};
 use crate::error::{Error, is_last_item};
+use crate::range::counter::RangeCounter;
 use crate::range::{RangeOrigin, RangePosition, RangeReader, SortedEntry};
 use crate::runtime::call::run_batch;
 use crate::types::{Object, Outcome};
@@ -132,8 +134,7 @@ impl Range {
     /// The position of the last object that was returned, from which [`Range::after`] goes on.
     #[must_use]
     pub fn position(&self) -> Option<RangePosition> {
-        let (prefix, key) = self.last.as_ref()?;
-        Some(RangePosition::new([&prefix[..], key].concat(), self.origin()))
+        Some(RangePosition::new(self.last_sort_key()?, self.origin()))
     }
 
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
@@ -142,6 +143,53 @@ impl Range {
     /// Cancel safe: the range keeps the pending pages, so no object is skipped.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// The number of objects that the range has yet to return. The masters count them, and send none. The time
+    /// grows with that number, and the table's deadline applies to each thousand or so.
+    ///
+    /// Like the range, a count is no snapshot: it may miss an object that is made or removed meanwhile, and may
+    /// miss or repeat one whose indexed field changes.
+    ///
+    /// ```
+    /// # async fn rank(scores: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let ahead = scores.find_range("by_points", 701..).count_objects().await?;
+    /// println!("700 points are rank {}", ahead + 1);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of the range.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn count_objects(self) -> Result<u64, Error> {
+        self.refusal.clone().map_or(Ok(()), Err)?;
+        let Table { shard, deadline, .. } = &self.table;
+        let limit =
+            self.reader.left.map_or(u64::MAX, |left| left.saturating_add(self.ready.len() as u64));
+        let range = RangeRequest { after: self.last_sort_key(), ..self.reader.request.clone() };
+        let mut counter = {
+            let state = shard.lock_own()?;
+            let table = self.table.id();
+            RangeCounter::new(
+                table,
+                range,
+                self.reader.wants_only_numbers,
+                state.session.tablets(table),
+            )
+        };
+        while !counter.is_over() && counter.count < limit {
+            let all = counter.operations();
+            let results =
+                run_batch(shard, all.len(), |at| &all[at], |result| result, *deadline).await;
+            counter.take(results).map_err(|error| self.explain(error))?;
+        }
+        Ok(counter.count.min(limit))
+    }
+
+    fn last_sort_key(&self) -> Option<Vec<u8>> {
+        self.last.as_ref().map(|(prefix, key)| [&prefix[..], key].concat())
     }
 
     fn origin(&self) -> RangeOrigin {

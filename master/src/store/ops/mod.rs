@@ -98,6 +98,7 @@ pub(crate) fn mutate(
         | Op::Watch
         | Op::Decide
         | Op::Range
+        | Op::Count
         | Op::Usage
         | Op::Wait
         | Op::Follow

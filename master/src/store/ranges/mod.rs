@@ -1,4 +1,4 @@
-//! A page of a range: the next objects of this master in the order of an index.
+//! A page of a range: the next objects of this master in the order of an index, or only their number.
 //!
 //! # Invariants
 //! 1. A page is made under one hold of the writer's lock, and shown when the log is durable up to
@@ -13,9 +13,10 @@ use std::cell::Cell;
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{
-    HashRanges, Item, RangeHeader, RangeRequest, ScanObject, SortedObject, Status,
+    CountRequest, HashRanges, Item, Op, RangeCount, RangeHeader, RangeRequest, ScanObject,
+    SortedObject, Status,
 };
-use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::indexes::{SORTED_TEXT, SortedBy};
 use ramkeep_wire::limits::{
     COMMIT_WINDOW_BYTES, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE, MAX_WORK,
 };
@@ -32,6 +33,8 @@ use crate::store::expiry;
 
 /// Maximum sort keys visited per page. During a move most of them can be another master's.
 const MAX_VISITED: usize = 16 * MAX_RANGE_PAGE;
+/// Maximum objects per count. Writers wait while they are looked up.
+const MAX_COUNTED: usize = 4 * MAX_RANGE_PAGE;
 /// Maximum work for finding the sort keys that a table's locks will add. Beyond it, a page waits
 /// for their commits.
 const MAX_WORK_ON_LOCKS: u64 = COMMIT_WINDOW_BYTES as u64 + MAX_WORK;
@@ -56,6 +59,47 @@ impl Candidates {
     }
 }
 
+/// What a page holds of its objects.
+enum PageContent {
+    Objects(Vec<u8>),
+    Count { objects: u64, wants_only_numbers: bool },
+}
+
+impl PageContent {
+    fn max_objects(&self) -> usize {
+        match self {
+            Self::Objects(_) => MAX_RANGE_PAGE,
+            Self::Count { .. } => MAX_COUNTED,
+        }
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        match self {
+            Self::Objects(page) => page.is_empty() || page.len() + bytes <= MAX_SCAN_PAGE,
+            Self::Count { .. } => true,
+        }
+    }
+
+    fn add(&mut self, object: &SortedObject<'_>) {
+        match self {
+            Self::Objects(page) => object.write(page),
+            Self::Count { objects, wants_only_numbers } => {
+                let is_text = object.prefix.first() >= Some(&SORTED_TEXT);
+                *objects += u64::from(!(is_text && *wants_only_numbers));
+            }
+        }
+    }
+
+    fn encode(self, header: RangeHeader, own: &HashRanges) -> Vec<u8> {
+        match self {
+            Self::Objects(page) => [postcards::encode(&header), page].concat(),
+            Self::Count { objects, .. } => {
+                postcards::encode(&RangeCount { header, own: own.clone(), objects })
+            }
+        }
+    }
+}
+
 struct PageContext<'a> {
     store: &'a Store,
     guard: &'a Guard,
@@ -66,11 +110,15 @@ struct PageContext<'a> {
     work: Cell<u64>,
 }
 
-fn parse(item: &Item<'_>) -> Result<RangeRequest, RefusedOp> {
-    let is_valid =
-        |request: &RangeRequest| are_valid_ranges(&request.hashes, 2 * MAX_TABLETS_PER_TABLE);
-    let request = postcards::decode(item.value).ok().filter(is_valid);
-    request.ok_or(RefusedOp(Status::Invalid))
+fn parse(item: &Item<'_>) -> Option<(RangeRequest, PageContent)> {
+    let (mut request, content) = if item.op == Op::Count {
+        let CountRequest { range, wants_only_numbers } = postcards::decode(item.value).ok()?;
+        (range, PageContent::Count { objects: 0, wants_only_numbers })
+    } else {
+        (postcards::decode(item.value).ok()?, PageContent::Objects(Vec::new()))
+    };
+    request.limit = request.limit.clamp(1, content.max_objects() as u32);
+    are_valid_ranges(&request.hashes, 2 * MAX_TABLETS_PER_TABLE).then_some((request, content))
 }
 
 pub(crate) fn range_page(
@@ -82,7 +130,7 @@ pub(crate) fn range_page(
     wall: WallClock<'_>,
 ) -> Result<Vec<u8>, RefusedOp> {
     let table = item.table;
-    let request = &parse(item)?;
+    let (ref request, content) = parse(item).ok_or(RefusedOp(Status::Invalid))?;
     let (own, others) = &tablets.divide(table, &request.hashes);
     if own.first().is_none_or(|range| range.0 != request.hashes[0].0) {
         return Err(RefusedOp(Status::WrongServer));
@@ -96,7 +144,7 @@ pub(crate) fn range_page(
     let adopted = adopted_set(&writer.adoptions, table, &by)?;
     let candidates = context.candidates(&writer.transactions.records, index, adopted);
     writer.charge(context.work.get());
-    let page = candidates.and_then(|all| context.page(writer, &by, all, others, wall));
+    let page = candidates.and_then(|all| context.page(writer, &by, all, content, others, wall));
     let name = writer.hasher().hash(table, item.value);
     writer.transactions.record_page(table, name, page.is_err(), wall);
     page
@@ -119,18 +167,18 @@ impl<'g> PageContext<'g> {
         writer: &mut Writer,
         by: &SortedBy,
         mut candidates: Candidates,
+        mut content: PageContent,
         others: &HashRanges,
         wall: WallClock<'_>,
     ) -> Result<Vec<u8>, RefusedOp> {
-        let mut objects = Vec::new();
-        let done = self.add_objects(writer, by, &candidates, wall, &mut objects);
+        let done = self.add_objects(writer, by, &candidates, wall, &mut content);
         if done < candidates.ends.len() {
             let last = done.checked_sub(1).ok_or(BUSY)?;
             candidates.until = Some(candidates.sort_key(last).to_vec());
         }
         let others = others.clone();
         let until = candidates.until;
-        Ok([postcards::encode(&RangeHeader { others, until }), objects].concat())
+        Ok(content.encode(RangeHeader { others, until }, self.own))
     }
 
     /// The first sort key of the range that a lock is about to add.
@@ -171,7 +219,7 @@ impl<'g> PageContext<'g> {
         adopted: Option<&SortedSet>,
     ) -> Result<Candidates, RefusedOp> {
         let RangeRequest { is_reversed, .. } = *self.request;
-        let limit = (self.request.limit as usize).clamp(1, MAX_RANGE_PAGE);
+        let limit = self.request.limit as usize;
         let wanted = intervals(&index.by, self.request);
         let coming = self.first_pending_key(records, &index.by, &wanted)?;
         let max_work = self.work.get() + MAX_WORK;
@@ -218,7 +266,7 @@ impl<'g> PageContext<'g> {
         by: &SortedBy,
         candidates: &Candidates,
         wall: WallClock<'_>,
-        page: &mut Vec<u8>,
+        page: &mut PageContent,
     ) -> usize {
         let PageContext { store, guard, .. } = *self;
         let entries = store.entries(guard);
@@ -249,7 +297,7 @@ impl<'g> PageContext<'g> {
                 forget_adopted_sort_key(&mut writer.adoptions, self.table, by, sort_key);
                 continue;
             };
-            if !page.is_empty() && page.len() + prefix.len() + object.entry_len() > MAX_SCAN_PAGE {
+            if !page.has_room_for(prefix.len() + object.entry_len()) {
                 return at;
             }
             let actual = SortKeys::of([by].into_iter(), key, object.value);
@@ -267,7 +315,7 @@ impl<'g> PageContext<'g> {
             };
             let object =
                 ScanObject { version: object.version, key, value: object.value, attributes };
-            SortedObject { prefix, object }.write(page);
+            page.add(&SortedObject { prefix, object });
         }
         candidates.hashes.len()
     }

@@ -211,7 +211,7 @@ impl<'s> OperationBatch<'s> {
                 && let Some(item) = items.next_into(&mut window[filled])?
             {
                 hashes[filled] = self.store.hasher().hash(item.table, item.key);
-                if !matches!(item.op, Op::Read | Op::Scan | Op::Range) {
+                if !matches!(item.op, Op::Read | Op::Scan | Op::Range | Op::Count) {
                     last_mutation = filled;
                 }
                 filled += 1;
@@ -258,6 +258,7 @@ impl<'s> OperationBatch<'s> {
             Op::Watch
             | Op::Decide
             | Op::Range
+            | Op::Count
             | Op::Usage
             | Op::Wait
             | Op::Follow
