@@ -1,7 +1,7 @@
 //! The operations that transactions and ranges encode for themselves.
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Addition, Attributes, Item, KeyWait, Op, RejectRules};
+use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, RejectRules};
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, RpcId, TableId, WallTime};
 
@@ -28,12 +28,6 @@ impl EncodedOperation {
     /// An operation for the master that owns `hash`, which names no key.
     pub(crate) fn at_hash(op: Op, table: TableId, hash: KeyHash, value: Vec<u8>) -> Self {
         Self { op, table, key: Bytes::copy_from_slice(&hash.0.to_le_bytes()), value }
-    }
-
-    /// An increment with bounds. Its outcome is an increment's.
-    #[must_use]
-    pub fn increment(table: TableId, key: Bytes, addition: Addition) -> Self {
-        Self { op: Op::Increment, table, key, value: addition.to_bytes() }
     }
 
     /// Asks the master of a key for its wall clock. [`Self::time_of`] reads the outcome.

@@ -38,8 +38,11 @@ pub enum Error {
         version: Option<Version>,
     },
     /// There is no such table, or it was dropped. A write that was under way then may have run
-    /// before, and is gone with the table.
-    #[error("no such table: it was never created, or it was dropped")]
+    /// before, and is gone with the table. A scan or range that has returned objects also ends with this error
+    /// if a restore replaces its table.
+    #[error(
+        "no such table: it was never created, it was dropped, or a restore has replaced it during this work"
+    )]
     TableNotFound,
     /// Key or value over its limit; nothing was sent.
     #[error("too large: a key has at most {MAX_KEY} bytes and a value at most {MAX_VALUE}")]
@@ -176,8 +179,9 @@ pub enum Error {
     /// such as a session's id.
     #[error("the value does not fit its type: {}", with_short_key(.0))]
     Json(String),
-    /// The text is not a valid position, or the position belongs to another range.
-    #[error("this is no position of this range")]
+    /// The text is not a valid position, or the position belongs to another range or scan, or to a table
+    /// that a restore has replaced.
+    #[error("this is no position of this range or scan, or a restore has replaced its table")]
     InvalidPosition,
     /// The lock or the membership that the call needs is lost or released; nothing was changed.
     #[error("a lock or membership that this requires is no longer held; nothing was changed")]

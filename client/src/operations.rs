@@ -93,6 +93,9 @@ pub enum AnyOperation<'a> {
     /// A wait that fails as soon as the client loses touch with the key's master.
     #[doc(hidden)]
     InterruptibleWait(&'a EncodedOperation),
+    /// An increment whose value is an encoded [`Addition`].
+    #[doc(hidden)]
+    IncrementWithin { table: TableId, key: &'a [u8], addition: &'a [u8] },
     /// An operation that is sent after a pause.
     #[doc(hidden)]
     Later { operation: &'a EncodedOperation, pause: Duration },
@@ -206,6 +209,9 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
         }
         AnyOperation::Peek { table, key } => {
             bare_item(Op::Watch, table, key, &const { Watch::unreserved(WatchPurpose::Peek) })
+        }
+        AnyOperation::IncrementWithin { table, key, addition } => {
+            bare_item(Op::Increment, table, key, addition)
         }
         AnyOperation::ReadLater { table, key, .. } => basic(Operation::Read { table, key }, buffer),
         AnyOperation::IncrementFor { table, key, delta, ttl } => {

@@ -192,4 +192,6 @@ planted::mutants! {
     GIVE_UP_LAST_DIRECTORY = "give-up-last-directory",
     /// Leader: takes a decision that a coordinator has learned for one that its disk has.
     LEARNED_IS_STORED = "learned-is-stored",
+    /// Names a table's successor while a master may still serve the old table.
+    SUCCESSOR_BEFORE_DROP = "successor-before-drop",
 }

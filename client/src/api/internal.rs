@@ -43,6 +43,12 @@ pub fn limit_ready_results(client: &Client, bytes: usize) {
     }
 }
 
+/// Makes the tables of a client and its clones fail with `TableNotFound` after a restore, as they do after a drop.
+/// That suits a program whose work spans many calls, or that keeps what it has read under the table's id.
+pub fn ignore_restores(client: &Client) {
+    client.shards.ignore_successors();
+}
+
 /// Asks the masters of a table for their counts.
 ///
 /// # Errors

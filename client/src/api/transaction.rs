@@ -350,7 +350,7 @@ impl Transaction {
         let cluster = |shards: &Shards| shards.all[0].identity.cluster();
         let own = &self.runner.shards;
         if Arc::ptr_eq(own, &table.shards) || cluster(own) == cluster(&table.shards) {
-            return Ok(table.id());
+            return Ok(own.current_table(table.id()));
         }
         let name = table.name();
         Err(Error::Config(format!("table {name} is of another cluster than the transaction")))

@@ -51,7 +51,7 @@ impl RangeCounter {
         self.parts.is_empty()
     }
 
-    /// The operations of the next round. Their results go to [`RangeCounter::take`].
+    /// The operations of the next round. Their outcomes go to [`RangeCounter::take`].
     pub(crate) fn operations(&mut self) -> Vec<EncodedOperation> {
         let operation = |part: &UncountedPart| {
             self.request.range.hashes.clone_from(&part.hashes);
@@ -62,9 +62,9 @@ impl RangeCounter {
         self.parts.iter().map(operation).collect()
     }
 
-    pub(crate) fn take(&mut self, results: Vec<Result<Outcome, Error>>) -> Result<(), Error> {
-        for (part, result) in std::mem::take(&mut self.parts).into_iter().zip(results) {
-            let answer = result?.into_object()?.ok_or_else(malformed)?;
+    pub(crate) fn take(&mut self, outcomes: Vec<Outcome>) -> Result<(), Error> {
+        for (part, outcome) in std::mem::take(&mut self.parts).into_iter().zip(outcomes) {
+            let answer = outcome.into_object()?.ok_or_else(malformed)?;
             let RangeCount { header: RangeHeader { others, until }, own, objects } =
                 postcards::decode(&answer.value).map_err(|_| malformed())?;
             // Answers that cover nothing would be asked for forever.

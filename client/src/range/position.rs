@@ -1,16 +1,19 @@
 //! The position from which a range continues, and its text.
 //!
 //! ```text
-//!  base64url( check u32 | index u32 | range u32 | sort key )
+//!  base64url( check u32 | index u32 | range u32 | [table u32] | sort key )
 //! ```
-//! The three numbers are checksums: of what follows, of the index's name, and of the table's name with the
-//! bounds. The last two are 0 in a position that was made from bytes.
+//! The first three numbers are checksums: of what follows, of the index's name, and of the table's name with the
+//! bounds. The last two are 0 in a position that was made from bytes. `check` is inverted if the id of the table
+//! is there.
 
 use std::fmt;
 use std::str::FromStr;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ramkeep_wire::TableId;
+use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::checksum::crc32c;
 
 use crate::error::Error;
@@ -20,6 +23,8 @@ use crate::error::Error;
 pub(crate) struct RangeOrigin {
     index: u32,
     range: u32,
+    /// The checksum of the table's name alone. The text does not have it.
+    name: u32,
 }
 
 /// The position of an object in a range. Another client can use it too.
@@ -28,11 +33,12 @@ pub(crate) struct RangeOrigin {
 /// of the same table, index and bounds, in either direction. The text is neither secret nor signed.
 ///
 /// A position that comes straight from a range fits any range of an index with the same name. One that was
-/// made from bytes fits all.
+/// made from bytes fits all. No other position outlasts a restore of its table.
 #[derive(Clone, Debug, Eq)]
 pub struct RangePosition {
     sort_key: Vec<u8>,
     origin: RangeOrigin,
+    table: Option<TableId>,
     #[cfg_attr(not(feature = "shell"), expect(dead_code))]
     was_parsed: bool,
 }
@@ -40,11 +46,11 @@ pub struct RangePosition {
 impl RangePosition {
     /// Restores a position from its bytes. In an ordered table they are the key.
     pub fn from_bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self::new(bytes.into(), RangeOrigin::default())
+        Self::new(bytes.into(), RangeOrigin::default(), None)
     }
 
-    pub(crate) fn new(sort_key: Vec<u8>, origin: RangeOrigin) -> Self {
-        Self { sort_key, origin, was_parsed: false }
+    pub(crate) fn new(sort_key: Vec<u8>, origin: RangeOrigin, table: Option<TableId>) -> Self {
+        Self { sort_key, origin, table, was_parsed: false }
     }
 
     /// The position's sort key.
@@ -55,8 +61,15 @@ impl RangePosition {
 
     #[cfg(feature = "shell")]
     pub(crate) fn fits(&self, range: RangeOrigin) -> bool {
-        [RangeOrigin::default(), range].contains(&self.origin)
-            || (!self.was_parsed && self.origin.index == range.index)
+        let RangeOrigin { index, range: bounds, .. } = self.origin;
+        self.origin == RangeOrigin::default()
+            || (index == range.index && (bounds == range.range || !self.was_parsed))
+    }
+
+    /// The id that the table of a range must have, if this position fits that range.
+    #[cfg(feature = "shell")]
+    pub(crate) fn required_table(&self, range: RangeOrigin) -> Option<TableId> {
+        self.table.filter(|_| self.was_parsed || self.origin.name == range.name)
     }
 }
 
@@ -64,7 +77,11 @@ impl RangePosition {
 impl RangeOrigin {
     pub(crate) fn new(table: &str, request: &ramkeep_wire::data::RangeRequest) -> Self {
         let range = ramkeep_wire::postcards::encode(&(table, &request.lower, &request.upper));
-        Self { index: crc32c(request.index.as_bytes()), range: crc32c(&range).max(1) }
+        Self {
+            index: crc32c(request.index.as_bytes()),
+            range: crc32c(&range).max(1),
+            name: crc32c(table.as_bytes()),
+        }
     }
 }
 
@@ -76,11 +93,12 @@ impl PartialEq for RangePosition {
 
 impl fmt::Display for RangePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let origin = [self.origin.index, self.origin.range].map(u32::to_le_bytes);
-        let body = [origin.as_flattened(), &self.sort_key].concat();
-        f.write_str(
-            &BASE64_URL_SAFE_NO_PAD.encode([&crc32c(&body).to_le_bytes()[..], &body].concat()),
-        )
+        let numbers =
+            [self.origin.index, self.origin.range].into_iter().chain(self.table.map(|id| id.0));
+        let mut body = Vec::from_iter(numbers.flat_map(u32::to_le_bytes));
+        body.extend_from_slice(&self.sort_key);
+        let check = if self.table.is_some() { !crc32c(&body) } else { crc32c(&body) };
+        f.write_str(&BASE64_URL_SAFE_NO_PAD.encode([&check.to_le_bytes()[..], &body].concat()))
     }
 }
 
@@ -89,13 +107,15 @@ impl FromStr for RangePosition {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| Error::InvalidPosition)?;
-        let numbers = bytes.as_chunks().0.first_chunk().ok_or(Error::InvalidPosition)?;
-        let [check, index, range] = numbers.map(u32::from_le_bytes);
-        let position = Self {
-            sort_key: bytes[12..].to_vec(),
-            origin: RangeOrigin { index, range },
-            was_parsed: true,
+        let mut reader = Reader(&bytes);
+        let mut number = || reader.u32().map_err(|_| Error::InvalidPosition);
+        let check = number()?;
+        let origin = RangeOrigin { index: number()?, range: number()?, name: 0 };
+        let table = match check ^ crc32c(&bytes[4..]) {
+            0 => None,
+            u32::MAX => Some(TableId(number()?)),
+            _ => return Err(Error::InvalidPosition),
         };
-        (check == crc32c(&bytes[4..])).then_some(position).ok_or(Error::InvalidPosition)
+        Ok(Self { sort_key: reader.0.to_vec(), origin, table, was_parsed: true })
     }
 }

@@ -116,6 +116,14 @@ impl RangeReader {
         }
     }
 
+    /// Goes on in another table, after the sort key `after`.
+    #[cfg(feature = "shell")]
+    pub(crate) fn restart(&mut self, table: TableId, after: Option<Vec<u8>>) {
+        self.table = table;
+        self.request.after = after;
+        self.missing.clear();
+    }
+
     /// Whether all objects were returned.
     #[must_use]
     pub fn is_over(&self) -> bool {
@@ -149,19 +157,19 @@ impl RangeReader {
         EncodedOperation::at_hash(Op::Range, self.table, first, postcards::encode(&self.request))
     }
 
-    /// Takes the results of all operations. Returns the next objects; there may be none yet.
+    /// Takes the outcomes of all operations, or the first error. Returns the next objects; there may be none yet.
     ///
     /// # Errors
     /// The error of a failed operation. The round then restarts.
     pub fn take(
         &mut self,
-        results: Vec<Result<Outcome, Error>>,
+        results: Result<Vec<Outcome>, Error>,
     ) -> Result<Vec<SortedEntry>, Error> {
         // After an error `missing` stays empty, which restarts the round.
         let asked = std::mem::take(&mut self.missing);
         let mut missing = Vec::new();
-        for result in results {
-            let page = match result? {
+        for outcome in results? {
+            let page = match outcome {
                 Outcome::Read(Some(answer)) => self.read_page(&answer.value),
                 _ => None,
             };

@@ -12,6 +12,7 @@ use tracing::{Instrument, Span};
 
 use super::admission::Ticket;
 use super::shard::{Shard, ShardGuard, ShardState};
+use super::shards::Shards;
 use super::spans::{commit_span, operation_span, record_end, request_span, tables_of};
 use super::turn::Turn;
 use crate::error::Error;
@@ -190,11 +191,14 @@ impl<'a> SingleCall<'a> {
     /// Runs the call in a span, and records its end.
     #[inline]
     fn traced(mut self, span: Span) -> impl Future<Output = OpResult> {
-        poll_fn(move |cx| {
-            let result = ready!(span.in_scope(|| Pin::new(&mut self).poll(cx)));
-            record_end(self.shard, &span, || self.subject.tables(), result.as_ref().err());
-            Poll::Ready(result)
-        })
+        poll_fn(move |cx| self.poll_traced(&span, cx))
+    }
+
+    #[inline]
+    fn poll_traced(&mut self, span: &Span, cx: &mut Context<'_>) -> Poll<OpResult> {
+        let result = ready!(span.in_scope(|| Pin::new(&mut *self).poll(cx)));
+        record_end(self.shard, span, || self.subject.tables(), result.as_ref().err());
+        Poll::Ready(result)
     }
 }
 
@@ -236,6 +240,29 @@ pub(crate) fn run_single<'a>(
 ) -> impl Future<Output = OpResult> {
     SingleCall::new(shard, CallSubject::Data(operation), time)
         .traced(operation_span(|| operation, 1))
+}
+
+/// Runs one operation on the table that the handles of `opened` use, and again if that has been replaced.
+pub(crate) async fn run_on_current_table<'a>(
+    shards: &Shards,
+    shard: &Shard,
+    opened: TableId,
+    operation_on: impl Fn(TableId) -> AnyOperation<'a>,
+    mut time: Duration,
+) -> OpResult {
+    loop {
+        let table = shards.current_table(opened);
+        let operation = operation_on(table);
+        let span = operation_span(|| operation, 1);
+        let mut call = SingleCall::new(shard, CallSubject::Data(operation), time);
+        match (poll_fn(|cx| call.poll_traced(&span, cx)).await, call.deadline) {
+            (Err(Error::TableNotFound), Some(deadline)) => {
+                Box::pin(shards.follow_restore(table, deadline)).await?;
+                time = deadline.since(clock::now());
+            }
+            (result, _) => return result,
+        }
+    }
 }
 
 /// Waits for `time`. The caller may have no runtime, so the timer is a read that is never sent.

@@ -37,6 +37,7 @@ pub(crate) mod shard;
 pub(crate) mod shards;
 mod spans;
 mod spin;
+mod successors;
 pub(crate) mod transaction;
 mod turn;
 pub(crate) mod watchdog;

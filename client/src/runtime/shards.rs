@@ -9,6 +9,7 @@ use ramkeep_wire::KeyHasher;
 
 use super::keeper::LockKeeper;
 use super::shard::Shard;
+use super::successors::Successors;
 use super::watchdog::drive;
 use crate::error::Error;
 use crate::session::ClientSession;
@@ -23,6 +24,7 @@ pub(crate) struct Shards {
     wait_shards: Mutex<Option<Arc<Self>>>,
     /// Takes and renews the locks.
     pub(crate) keeper: Mutex<Option<LockKeeper>>,
+    pub(super) successors: Successors,
 }
 
 pub(crate) fn no_thread(error: &std::io::Error) -> Error {
@@ -67,6 +69,7 @@ impl Shards {
             hasher: OnceLock::new(),
             wait_shards: Mutex::default(),
             keeper: Mutex::default(),
+            successors: Successors::default(),
         }))
     }
 

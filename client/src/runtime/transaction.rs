@@ -4,6 +4,7 @@
 //! 1. At most one attempt of a transaction commits: another follows only after a conflict.
 //! 2. All attempts share one deadline.
 //! 3. However a transaction ends, its reservations are released at once.
+//! 4. An attempt that has used a table which a restore has replaced ends in a conflict (SAFETY 146).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,13 +59,27 @@ impl TransactionRunner {
         key: &[u8],
     ) -> Result<Option<Object>, Error> {
         loop {
+            let table = self.shards.current_table(table);
             let fetch = match self.attempt.read(clock::now(), table, key)? {
                 Ok(known) => return Ok(known),
                 Err(fetch) => fetch,
             };
             let result = run_single(&self.shard, (&fetch).into(), self.time_to_read()).await;
-            self.attempt.fetched(&fetch, result)?;
+            if !self.is_replaced(&fetch, &result).await? {
+                self.attempt.fetched(&fetch, result)?;
+            }
         }
+    }
+
+    /// Whether a read has failed because a restore has replaced its table. It then runs again on the successor.
+    /// An attempt that has also used the old table cannot end but in a conflict.
+    async fn is_replaced(
+        &self,
+        fetch: &EncodedOperation,
+        result: &Result<Outcome, Error>,
+    ) -> Result<bool, Error> {
+        Ok(matches!(result, Err(Error::TableNotFound))
+            && Box::pin(self.shards.find_successor(fetch.table, self.attempt.deadline())).await?)
     }
 
     pub(crate) async fn read_each<'k>(
@@ -77,7 +92,7 @@ impl TransactionRunner {
             let mut known = Vec::new();
             let mut fetches = Vec::new();
             for (table, key) in (0..count).map(&key_at) {
-                match self.attempt.read(now, table, key)? {
+                match self.attempt.read(now, self.shards.current_table(table), key)? {
                     Ok(object) => known.push(object),
                     Err(fetch) => fetches.push(fetch),
                 }
@@ -85,7 +100,12 @@ impl TransactionRunner {
             if fetches.is_empty() {
                 return Ok(known);
             }
-            self.fetch_all(&fetches).await?;
+            for (fetch, result) in fetches.iter().zip(self.run(&fetches, self.time_to_read()).await)
+            {
+                if !self.is_replaced(fetch, &result).await? {
+                    self.attempt.fetched(fetch, result)?;
+                }
+            }
         }
     }
 
@@ -120,6 +140,9 @@ impl TransactionRunner {
         if self.attempt.needs_validation_after(&ended) {
             ended = Box::pin(self.commit_or_validate(&locks)).await.and(ended);
         }
+        if ended == Err(Error::TableNotFound) {
+            ended = Box::pin(self.explain_missing_table()).await;
+        }
         if ended == Err(Error::Conflict) {
             self.shard.lock_own()?.session.counters_mut().conflicts += 1;
         }
@@ -129,7 +152,10 @@ impl TransactionRunner {
     async fn commit_or_validate(&mut self, locks: &[Arc<LockView>]) -> Result<(), Error> {
         let fetches = self.attempt.read_overwritten_adds(clock::now());
         if !fetches.is_empty() {
-            self.fetch_all(&fetches).await?;
+            for (fetch, result) in fetches.iter().zip(self.run(&fetches, self.time_to_read()).await)
+            {
+                self.attempt.fetched(fetch, result)?;
+            }
         }
         if locks.is_empty() {
             self.finish(self.attempt.ending(clock::now())?).await
@@ -138,12 +164,13 @@ impl TransactionRunner {
         }
     }
 
-    async fn fetch_all(&mut self, fetches: &[EncodedOperation]) -> Result<(), Error> {
-        let results = self.run(fetches, self.time_to_read()).await;
-        fetches
-            .iter()
-            .zip(results)
-            .try_for_each(|(fetch, result)| self.attempt.fetched(fetch, result))
+    /// The error of an attempt that has not found a table. It is a conflict if a restore has replaced one.
+    async fn explain_missing_table(&self) -> Result<(), Error> {
+        let mut is_replaced = false;
+        for table in self.attempt.tables() {
+            is_replaced |= self.shards.find_successor(table, self.attempt.deadline()).await?;
+        }
+        Err(if is_replaced { Error::Conflict } else { Error::TableNotFound })
     }
 
     pub(super) async fn finish(&self, ending: Ending) -> Result<(), Error> {

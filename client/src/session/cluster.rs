@@ -394,6 +394,7 @@ fn matches_request(request: &Request, answer: Answer) -> Result<Outcome, Error> 
                 Answer::Noted
             )
             | (Request::Indexes, Answer::Indexes(_))
+            | (Request::Successor(_), Answer::Successor(_))
             | (Request::Status, Answer::Status(_))
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)
     );

@@ -258,6 +258,12 @@ impl Attempt {
         self.checks_every_read = true;
     }
 
+    /// The tables of its keys.
+    #[cfg(feature = "shell")]
+    pub(crate) fn tables(&self) -> BTreeSet<TableId> {
+        self.keys.keys().map(|(table, _)| *table).collect()
+    }
+
     /// Whether no attempt has had a conflict yet.
     #[must_use]
     pub fn is_first(&self) -> bool {

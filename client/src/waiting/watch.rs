@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_wire::data::KeyWait;
 use ramkeep_wire::limits::{MAX_WAIT_TIME, WAIT_HEARTBEAT};
-use ramkeep_wire::{Micros, Version};
+use ramkeep_wire::{Micros, TableId, Version};
 
 use super::WaitingHost;
 use crate::encoded::EncodedOperation;
@@ -28,6 +28,8 @@ use crate::{AnyOperation, Error, Object, Operation, Outcome};
 #[derive(Clone, Debug)]
 pub struct KeyFollower {
     key: Bytes,
+    /// The table of the last call. A version says nothing about the table that replaces it.
+    table: Option<TableId>,
     /// The last version seen: 0 if the key was absent, and `None` before the first read.
     seen: Option<Version>,
     /// When the object expires. Masters remove it on time only if a client reads it.
@@ -40,7 +42,7 @@ impl KeyFollower {
     /// Creates a follower that has not read its key yet.
     #[must_use]
     pub fn new(key: Bytes) -> Self {
-        Self { key, seen: None, expires: None, outage: None }
+        Self { key, table: None, seen: None, expires: None, outage: None }
     }
 
     /// Creates a follower that has seen `version`.
@@ -62,6 +64,9 @@ impl KeyFollower {
         host: &impl WaitingHost,
         until: Micros,
     ) -> Result<Option<Option<Object>>, Error> {
+        if self.table.replace(host.table()).is_some_and(|last| last != host.table()) {
+            self.forget();
+        }
         while host.now() < until {
             let is_overdue = self.expires.is_some_and(|at| at <= host.now());
             let seen = self.seen.filter(|_| !is_overdue && self.outage.is_none());

@@ -125,6 +125,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Recheck
         | Request::Together
         | Request::Placements
+        | Request::Successor(_)
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }
         | Request::Leaving { .. }

@@ -505,6 +505,10 @@ impl State {
             for (name, successor) in self.tables.successors.iter() {
                 if let Some(old) = self.tables.by_name(name) {
                     self.placements.inherit_request(old.table.table, *successor);
+                    // A table that is being dropped already is not among the replaced.
+                    if self.version >= ProtocolVersion::V19 && replaced.contains(&old.table.table) {
+                        self.predecessors.record(old.table.table, *successor);
+                    }
                 }
             }
             replaced.into_iter().for_each(|old| self.begin_drop(old));
@@ -517,6 +521,7 @@ impl State {
 
     /// Marks a table as dropping until its owners confirm. The caller has ended its moves.
     fn begin_drop(&mut self, table: TableId) {
+        self.predecessors.forget(table);
         self.placements.forget(table);
         for owner in self.tables.begin_drop(table) {
             // A fenced owner will never confirm, and serves nothing.

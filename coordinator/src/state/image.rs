@@ -34,7 +34,7 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 11] {
+    fn later_parts(&self) -> [Vec<u8>; 12] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
@@ -47,6 +47,7 @@ impl State {
             encode(&self.placements),
             encode(&self.sizes),
             encode(&self.unsynced_logs),
+            encode(&self.predecessors),
         ]
     }
 
@@ -75,6 +76,7 @@ impl State {
         state.placements = take_part(&mut rest)?;
         state.sizes = take_part(&mut rest)?;
         state.unsynced_logs = take_part(&mut rest)?;
+        state.predecessors = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

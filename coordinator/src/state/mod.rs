@@ -127,6 +127,8 @@ pub struct State {
     sizes: MasterSizes,
     #[serde(skip)]
     unsynced_logs: Option<earlier::UnsyncedLogs>,
+    #[serde(skip)]
+    predecessors: replacing::Predecessors,
 }
 
 impl State {
@@ -259,6 +261,14 @@ impl State {
     #[must_use]
     pub fn table(&self, table: TableId) -> Option<&TableRecord> {
         self.tables.by_id(table)
+    }
+
+    /// The table that has replaced `table`, once that is gone.
+    #[must_use]
+    pub fn successor_of(&self, table: TableId) -> Option<TableId> {
+        let is_gone = self.table(table).is_none();
+        planted::hook!(SUCCESSOR_BEFORE_DROP => let is_gone = true);
+        self.predecessors.successor_of(table).filter(|_| is_gone)
     }
 
     /// The joining servers that masters neither use nor count as backups (SAFETY 129).

@@ -6,6 +6,8 @@
 //! 2. The successors get their names in the step in which the old tables go, all at once. By then no
 //!    master serves an old table (SAFETY 74).
 //! 3. Until then nothing else takes a promised name, and a successor is neither renamed nor dropped.
+//! 4. Clients learn of a successor only when the old table is gone, and never of one for a table that was
+//!    dropped (SAFETY 146).
 
 use std::collections::BTreeMap;
 
@@ -14,6 +16,32 @@ use ramkeep_wire::coordinator::Refused;
 use serde::{Deserialize, Serialize};
 
 use super::{Moves, Tables, check_renames};
+
+/// The replacements of one table that are remembered. A client that has missed more of them finds no successor.
+const MAX_PREDECESSORS: usize = 1_024;
+
+/// For each table, the tables that it has replaced directly or through others, the oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Predecessors(BTreeMap<TableId, Vec<TableId>>);
+
+impl Predecessors {
+    pub(super) fn record(&mut self, old: TableId, successor: TableId) {
+        let earlier = self.0.remove(&old).unwrap_or_default();
+        let all = self.0.entry(successor).or_default();
+        all.extend(earlier);
+        all.push(old);
+        all.drain(..all.len().saturating_sub(MAX_PREDECESSORS));
+    }
+
+    /// Forgets what a table that is being dropped has replaced.
+    pub(super) fn forget(&mut self, table: TableId) {
+        self.0.remove(&table);
+    }
+
+    pub(super) fn successor_of(&self, old: TableId) -> Option<TableId> {
+        self.0.iter().find_map(|(table, replaced)| replaced.contains(&old).then_some(*table))
+    }
+}
 
 /// The promised names, each with the table that gets it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -176,6 +176,7 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Recheck
             | Request::Together
             | Request::Placements
+            | Request::Successor(_)
             | Request::Failures
             | Request::Moves
             | Request::Indexes

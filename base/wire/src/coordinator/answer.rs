@@ -143,6 +143,8 @@ pub enum Answer {
         /// The cluster version at which the directories were opened.
         opened: ProtocolVersion,
     },
+    /// To `Successor`: `None` if the table still exists, or it or its successor was dropped.
+    Successor(Option<TableId>),
 }
 
 impl Answer {
@@ -150,9 +152,9 @@ impl Answer {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::CheckupsWithAbsent { .. } | Self::PowerLossesMayTear { .. } => {
-                ProtocolVersion::V19
-            }
+            Self::CheckupsWithAbsent { .. }
+            | Self::PowerLossesMayTear { .. }
+            | Self::Successor(_) => ProtocolVersion::V19,
             _ => ProtocolVersion::OLDEST,
         }
     }

@@ -245,6 +245,8 @@ pub enum Request {
     Placements,
     /// [`Request::Heartbeat`] of a master, with the account of its memory.
     HeartbeatWithAccount(Heartbeat, Box<MemoryAccount>),
+    /// The table that has taken the place of this one, through one `ReplaceTables` or several.
+    Successor(TableId),
 }
 
 impl Request {
@@ -252,7 +254,7 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::HeartbeatWithAccount(..) => ProtocolVersion::V19,
+            Self::HeartbeatWithAccount(..) | Self::Successor(_) => ProtocolVersion::V19,
             _ => ProtocolVersion::OLDEST,
         }
     }
@@ -306,6 +308,7 @@ impl Request {
             | Self::Failures
             | Self::Redundancy
             | Self::Placements
+            | Self::Successor(_)
             | Self::Together
             | Self::Checkups
             | Self::Recheck

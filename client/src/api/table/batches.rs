@@ -1,6 +1,7 @@
 //! The operations of a table on many keys at a time.
 
-use ramkeep_wire::Version;
+use ramkeep_rpc::clock;
+use ramkeep_wire::{TableId, Version};
 
 use super::{Table, removed_outcome, sum_outcome, written_outcome};
 use crate::error::Error;
@@ -24,8 +25,7 @@ impl Table {
         &self,
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error> {
-        let table = self.id;
-        let operation = |index: usize| Operation::Read { table, key: keys[index].as_ref() };
+        let operation = |table, index: usize| Operation::Read { table, key: keys[index].as_ref() };
         let results = self.run_each(keys.len(), operation, |read| read?.into_object());
         results.await.into_iter().collect()
     }
@@ -39,8 +39,8 @@ impl Table {
         &self,
         items: &[(K, V)],
     ) -> Vec<Result<Version, Error>> {
-        let operation = |index: usize| Operation::Write {
-            table: self.id,
+        let operation = |table, index: usize| Operation::Write {
+            table,
             key: items[index].0.as_ref(),
             value: items[index].1.as_ref(),
             reject: Reject::never(),
@@ -56,8 +56,8 @@ impl Table {
         &self,
         items: &[(K, NewObject<'_>)],
     ) -> Vec<Result<Version, Error>> {
-        let operation = |index: usize| Operation::Put {
-            table: self.id,
+        let operation = |table, index: usize| Operation::Put {
+            table,
             key: items[index].0.as_ref(),
             object: items[index].1,
             reject: Reject::never(),
@@ -85,8 +85,8 @@ impl Table {
         &self,
         items: &[(K, RestoredObject<'_>)],
     ) -> Vec<Result<Version, Error>> {
-        let operation = |index: usize| AnyOperation::Restore {
-            table: self.id,
+        let operation = |table, index: usize| AnyOperation::Restore {
+            table,
             key: items[index].0.as_ref(),
             object: items[index].1,
         };
@@ -101,8 +101,8 @@ impl Table {
         &self,
         keys: &[K],
     ) -> Vec<Result<Option<Version>, Error>> {
-        let operation = |index: usize| Operation::Remove {
-            table: self.id,
+        let operation = |table, index: usize| Operation::Remove {
+            table,
             key: keys[index].as_ref(),
             reject: Reject::never(),
         };
@@ -118,20 +118,43 @@ impl Table {
         &self,
         items: &[(K, i64)],
     ) -> Vec<Result<i64, Error>> {
-        let operation = |index: usize| Operation::Increment {
-            table: self.id,
+        let operation = |table, index: usize| Operation::Increment {
+            table,
             key: items[index].0.as_ref(),
             delta: items[index].1,
         };
         self.run_each(items.len(), operation, sum_outcome).await
     }
 
-    fn run_each<'o, O: Into<AnyOperation<'o>>, T>(
+    /// Runs the operations. Those that find their table replaced run again on its successor.
+    async fn run_each<'o, O: Into<AnyOperation<'o>>, T>(
         &self,
         count: usize,
-        operation: impl Fn(usize) -> O,
+        operation: impl Fn(TableId, usize) -> O,
         convert: impl Fn(Result<Outcome, Error>) -> Result<T, Error>,
-    ) -> impl Future<Output = Vec<Result<T, Error>>> {
-        run_batch(&self.shard, count, operation, convert, self.deadline)
+    ) -> Vec<Result<T, Error>> {
+        let Self { shards, shard, .. } = self;
+        let deadline = clock::now() + self.deadline;
+        let mut table = self.id();
+        let mut results =
+            run_batch(shard, count, |at| operation(table, at), &convert, self.deadline).await;
+        loop {
+            let is_missed = |at: &usize| matches!(results[*at], Err(Error::TableNotFound));
+            let missed = Vec::from_iter((0..count).filter(is_missed));
+            if missed.is_empty() {
+                return results;
+            }
+            if let Err(error) = Box::pin(shards.follow_restore(table, deadline)).await {
+                missed.into_iter().for_each(|at| results[at] = Err(error.clone()));
+                return results;
+            }
+            table = self.id();
+            let repeat = |at: usize| operation(table, missed[at]);
+            let repeated =
+                run_batch(shard, missed.len(), repeat, &convert, deadline.since(clock::now()));
+            for (result, at) in repeated.await.into_iter().zip(&missed) {
+                results[*at] = result;
+            }
+        }
     }
 }

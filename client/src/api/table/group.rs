@@ -64,11 +64,15 @@ impl Group {
             )));
         }
         let id = random_number()?;
-        let (announcements, requests) = mpsc::unbounded_channel();
-        let listing =
-            KeptListing { listing: Listing { keys: self.keys.clone(), id }, requests, ttl };
+        let mut announcements = None;
+        let listing = || {
+            let (sender, requests) = mpsc::unbounded_channel();
+            announcements = Some(sender);
+            Some(KeptListing { listing: Listing { keys: self.keys.clone(), id }, requests, ttl })
+        };
         let key = self.keys.member(id);
-        let guard = self.table.contend(&key, value.as_ref(), ttl, false, Some(listing)).await?;
+        let guard = self.table.contend(&key, value.as_ref(), ttl, false, listing).await?;
+        let announcements = announcements.expect("the try that has ended had a listing");
         // Nobody else knows the key, so only an answer that came after its expiry gives no guard.
         let guard = guard.ok_or(Error::Timeout { maybe_applied: false })?;
         let membership = Membership { id, guard, announcements };

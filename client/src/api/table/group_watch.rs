@@ -142,6 +142,6 @@ impl Stream for GroupWatch {
 
 impl std::fmt::Debug for GroupWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GroupWatch").field("table", &self.table.id).finish_non_exhaustive()
+        f.debug_struct("GroupWatch").field("table", &self.table.id()).finish_non_exhaustive()
     }
 }

@@ -1,5 +1,6 @@
 //! Making, listing and dropping the indexes of a table.
 
+use ramkeep_rpc::clock;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::indexes::{BY_KEY, Indexes, NESTING, SortedBy, check_index, dotted};
 use ramkeep_wire::limits::MAX_FIELD_DEPTH;
@@ -104,7 +105,7 @@ impl Table {
                 is_numeric: *is_numeric,
             }),
         };
-        Ok(self.all_indexes().await?.of(self.id).filter_map(info).collect())
+        Ok(self.all_indexes().await?.of(self.id()).filter_map(info).collect())
     }
 
     /// Whether the table has [`Table::range`].
@@ -115,11 +116,13 @@ impl Table {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn is_ordered(&self) -> Result<bool, Error> {
-        Ok(self.all_indexes().await?.get(self.id, BY_KEY).is_some())
+        Ok(self.all_indexes().await?.get(self.id(), BY_KEY).is_some())
     }
 
     async fn all_indexes(&self) -> Result<Indexes, Error> {
-        match self.ask(Request::Indexes).await? {
+        // The list has no entry for a table that was replaced, so no error would reveal that.
+        self.shards.find_successor(self.id(), clock::now() + self.deadline).await?;
+        match ask(&self.shard, Request::Indexes, self.deadline).await? {
             Answer::Indexes(all) => Ok(all),
             _ => Err(Error::unexpected("the list of indexes")),
         }
@@ -137,11 +140,15 @@ impl Table {
         by: Option<SortedBy>,
     ) -> Result<(), Error> {
         check_index(name, by.as_ref()).map_err(Error::InvalidIndex)?;
-        let request = Request::SetIndex { table: self.id, name: name.to_owned(), by, once: None };
-        self.ask(request).await.map(drop)
-    }
-
-    async fn ask(&self, request: Request) -> Result<Answer, Error> {
-        ask(&self.shard, request, self.deadline).await
+        let deadline = clock::now() + self.deadline;
+        loop {
+            let table = self.id();
+            let request =
+                Request::SetIndex { table, name: name.to_owned(), by: by.clone(), once: None };
+            match ask(&self.shard, request, deadline.since(clock::now())).await {
+                Err(Error::TableNotFound) => self.shards.follow_restore(table, deadline).await?,
+                answer => return answer.map(drop),
+            }
+        }
     }
 }

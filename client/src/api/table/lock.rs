@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ramkeep_rpc::clock;
 use ramkeep_rpc::platform::{ProcessMark, host_name};
 use tokio::sync::oneshot;
 
@@ -12,7 +13,7 @@ use crate::runtime::call::sleep;
 use crate::runtime::keeper::{KeptListing, LockHandle, LockKeeper, LockState, unless};
 use crate::session::MAYBE_APPLIED;
 use crate::waiting::{Contender, LockQueue, Tenure};
-use crate::{Error, Version};
+use crate::{Error, TableId, Version};
 
 /// A lock that is held. A thread of the client renews it.
 ///
@@ -89,7 +90,7 @@ impl Table {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<LockGuard>, Error> {
-        self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false, None).await
+        self.contend(key.as_ref(), holder_name().as_bytes(), ttl, false, || None).await
     }
 
     /// Waits for a lock, and stores `value` in its key.
@@ -99,11 +100,32 @@ impl Table {
         value: &[u8],
         ttl: Duration,
     ) -> Result<LockGuard, Error> {
-        self.contend(key, value, ttl, true, None).await?.ok_or_else(keeper_has_failed)
+        self.contend(key, value, ttl, true, || None).await?.ok_or_else(keeper_has_failed)
     }
 
+    /// Contends for a lock, and again if the table is replaced meanwhile. Each try calls `listing`.
     pub(super) async fn contend(
         &self,
+        key: &[u8],
+        value: &[u8],
+        ttl: Duration,
+        waits: bool,
+        mut listing: impl FnMut() -> Option<KeptListing>,
+    ) -> Result<Option<LockGuard>, Error> {
+        loop {
+            let table = self.id();
+            match self.contend_in(table, key, value, ttl, waits, listing()).await {
+                Err(Error::TableNotFound) => {
+                    self.shards.follow_restore(table, clock::now() + self.deadline).await?;
+                }
+                contended => return contended,
+            }
+        }
+    }
+
+    async fn contend_in(
+        &self,
+        table: TableId,
         key: &[u8],
         value: &[u8],
         ttl: Duration,
@@ -122,7 +144,7 @@ impl Table {
         let queue = LockQueue::new(key, ttl, random_number()?);
         let handle = LockKeeper::submit(
             &self.shards,
-            self.id,
+            table,
             self.deadline,
             contender,
             queue,
@@ -164,7 +186,7 @@ impl LockGuard {
         !self.process.is_inherited() && self.handle.view.state.borrow().tenure().is_some()
     }
 
-    /// Waits until the lock is lost: its key was changed, its table was dropped, or no renewal has succeeded
+    /// Waits until the lock is lost: its key was changed, its table was dropped or restored, or no renewal has succeeded
     /// in time. Unless this process stalls or a server's clock jumps, it returns before the lock expires.
     ///
     /// # Cancel safety

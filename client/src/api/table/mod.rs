@@ -1,6 +1,7 @@
 //! A table, and its operations on one key.
 
 mod batches;
+mod binding;
 mod bounds;
 mod election;
 mod group;
@@ -17,7 +18,6 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ramkeep_wire::data::Addition;
 use ramkeep_wire::{TableId, Version};
 
@@ -31,10 +31,9 @@ pub use self::prefix_watch::PrefixWatch;
 pub use self::range::Range;
 pub use self::scan::Scan;
 pub use self::watch::KeyWatch;
-use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
-use crate::runtime::call::run_single;
+use crate::runtime::call::run_on_current_table;
 use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
@@ -44,24 +43,28 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 /// Every call ends by the client's deadline, and hands nothing to a connection after it. Dropping
 /// its future cancels the call, but a mutation may still be applied. When more is under way than
 /// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
+///
+/// After `ramkeep restore --replace`, the handle goes on with the restored table. After a drop, it fails
+/// with [`Error::TableNotFound`], also if a new table gets the name.
 pub struct Table {
     pub(super) shards: Arc<Shards>,
     pub(super) shard: Arc<Shard>,
-    id: TableId,
+    /// The id that the table had when it was opened.
+    opened: TableId,
     name: Arc<str>,
     pub(super) deadline: Duration,
 }
 
 impl Clone for Table {
     fn clone(&self) -> Self {
-        Self::new(self.shards.clone(), self.id, self.name.clone(), self.deadline)
+        Self::new(self.shards.clone(), self.opened, self.name.clone(), self.deadline)
     }
 }
 
 impl std::fmt::Debug for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Table")
-            .field("id", &self.id)
+            .field("id", &self.id())
             .field("name", &self.name)
             .field("deadline", &self.deadline)
             .finish_non_exhaustive()
@@ -76,7 +79,7 @@ impl Table {
         deadline: Duration,
     ) -> Self {
         let shard = shards.next();
-        Self { shards, shard, id, name, deadline }
+        Self { shards, shard, opened: id, name, deadline }
     }
 
     /// The table's name.
@@ -85,10 +88,10 @@ impl Table {
         &self.name
     }
 
-    /// The table's id.
+    /// The table's id. It changes when the client finds that a restore has replaced the table.
     #[must_use]
     pub fn id(&self) -> TableId {
-        self.id
+        self.shards.current_table(self.opened)
     }
 
     /// A clone of this table whose operations have another deadline.
@@ -106,7 +109,8 @@ impl Table {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<Object>, Error> {
-        self.run(Operation::Read { table: self.id, key: key.as_ref() }).await?.into_object()
+        let key = key.as_ref();
+        self.run(|table| Operation::Read { table, key }).await?.into_object()
     }
 
     /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
@@ -127,7 +131,7 @@ impl Table {
         ttl: Duration,
     ) -> Result<Option<Object>, Error> {
         let key = key.as_ref();
-        self.run(AnyOperation::Touch { table: self.id, key, ttl }).await?.into_object()
+        self.run(|table| AnyOperation::Touch { table, key, ttl }).await?.into_object()
     }
 
     /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
@@ -160,7 +164,8 @@ impl Table {
         reject: Reject,
     ) -> Result<Version, Error> {
         let value = value.as_ref();
-        let operation = Operation::Write { table: self.id, key: key.as_ref(), value, reject };
+        let key = key.as_ref();
+        let operation = |table| Operation::Write { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -196,7 +201,8 @@ impl Table {
         object: NewObject<'_>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let operation = Operation::Put { table: self.id, key: key.as_ref(), object, reject };
+        let key = key.as_ref();
+        let operation = |table| Operation::Put { table, key, object, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -232,7 +238,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Version, Error> {
         let key = key.as_ref();
-        let operation = AnyOperation::PutKeepingTtl { table: self.id, key, value, reject };
+        let operation = |table| AnyOperation::PutKeepingTtl { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -303,7 +309,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
         let key = key.as_ref();
-        removed_outcome(self.run(Operation::Remove { table: self.id, key, reject }).await)
+        removed_outcome(self.run(|table| Operation::Remove { table, key, reject }).await)
     }
 
     /// Adds to a counter and returns the sum. An absent counter counts as 0. An integer in decimal
@@ -318,7 +324,7 @@ impl Table {
     /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
         let key = key.as_ref();
-        sum_outcome(self.run(Operation::Increment { table: self.id, key, delta }).await)
+        sum_outcome(self.run(|table| Operation::Increment { table, key, delta }).await)
     }
 
     /// Like [`Table::increment`], but only if the sum is within `bounds`, such as `0..` for a stock.
@@ -334,9 +340,9 @@ impl Table {
         delta: i64,
         bounds: impl RangeBounds<i64>,
     ) -> Result<i64, Error> {
-        let key = Bytes::copy_from_slice(key.as_ref());
-        let increment = EncodedOperation::increment(self.id, key, Addition::new(delta, bounds));
-        sum_outcome(self.run(&increment).await)
+        let key = key.as_ref();
+        let addition = &Addition::new(delta, bounds).to_bytes();
+        sum_outcome(self.run(|table| AnyOperation::IncrementWithin { table, key, addition }).await)
     }
 
     /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
@@ -354,7 +360,7 @@ impl Table {
         ttl: Duration,
     ) -> Result<i64, Error> {
         let key = key.as_ref();
-        let operation = AnyOperation::IncrementFor { table: self.id, key, delta, ttl };
+        let operation = |table| AnyOperation::IncrementFor { table, key, delta, ttl };
         sum_outcome(self.run(operation).await)
     }
 
@@ -364,18 +370,19 @@ impl Table {
         ttl: Option<Duration>,
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
-        let operation = AnyOperation::ExpireWith { table: self.id, key, ttl, reject };
+        let operation = |table| AnyOperation::ExpireWith { table, key, ttl, reject };
         match self.run(operation).await? {
             Outcome::TtlSet(version) => Ok(version),
             _ => Err(Error::unexpected("the result of setting a time to live")),
         }
     }
 
-    fn run<'a>(
+    fn run<'a, O: Into<AnyOperation<'a>>>(
         &'a self,
-        operation: impl Into<AnyOperation<'a>>,
+        operation_on: impl Fn(TableId) -> O,
     ) -> impl Future<Output = Result<Outcome, Error>> {
-        run_single(&self.shard, operation.into(), self.deadline)
+        let operation_on = move |table| operation_on(table).into();
+        run_on_current_table(&self.shards, &self.shard, self.opened, operation_on, self.deadline)
     }
 }
 

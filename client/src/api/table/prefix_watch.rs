@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
+use ramkeep_rpc::clock;
 
 use super::Table;
 use super::watch::WaitingTable;
@@ -40,15 +41,24 @@ struct PrefixFollower {
 
 impl PrefixFollower {
     async fn next(&mut self) -> Result<Change, Error> {
-        let (_, changes) = match &mut self.followed {
-            Some(followed) => followed,
-            None => {
-                let host = WaitingTable::of(&self.table)?;
-                self.followed
-                    .insert((host.table(), follow_prefix(host, self.prefix.clone()).boxed()))
+        loop {
+            let (table, changes) = match &mut self.followed {
+                Some(followed) => followed,
+                None => {
+                    let host = WaitingTable::of(&self.table)?;
+                    self.followed
+                        .insert((host.table(), follow_prefix(host, self.prefix.clone()).boxed()))
+                }
+            };
+            match changes.next().await.expect("the changes of a prefix never end") {
+                Err(Error::TableNotFound) => {
+                    let deadline = clock::now() + self.table.deadline;
+                    self.table.shards.follow_restore(*table, deadline).await?;
+                    self.followed = None;
+                }
+                change => return change,
             }
-        };
-        changes.next().await.expect("the changes of a prefix never end")
+        }
     }
 }
 

@@ -6,18 +6,21 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use ramkeep_wire::TableId;
 use ramkeep_wire::data::RangeRequest;
 use ramkeep_wire::indexes::{BY_KEY, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
+use super::binding::TableBinding;
 use super::{Bounds, IndexBounds, Table};
+use crate::encoded::EncodedOperation;
 use crate::error::{Error, is_last_item};
 use crate::range::counter::RangeCounter;
 use crate::range::{RangeOrigin, RangePosition, RangeReader, SortedEntry};
 use crate::runtime::call::run_batch;
 use crate::types::{Object, Outcome};
 
-type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
+type Pages = Pin<Box<dyn Future<Output = Result<Vec<Outcome>, Error>> + Send>>;
 
 /// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. The table's deadline applies to each
 /// page separately.
@@ -32,7 +35,7 @@ type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
 /// not. One whose indexed field changes may be returned at both places, or at neither.
 #[must_use = "streams do nothing unless polled"]
 pub struct Range {
-    table: Table,
+    table: TableBinding,
     reader: RangeReader,
     ready: std::vec::IntoIter<SortedEntry>,
     /// The two parts of the last object's position.
@@ -45,8 +48,8 @@ pub struct Range {
     has_failed: bool,
 }
 
-fn reader_of<Kind, B: IndexBounds<Kind>>(table: &Table, index: &str, bounds: B) -> RangeReader {
-    let mut reader = RangeReader::new(table.id, index, bounds.into_texts());
+fn reader_of<Kind, B: IndexBounds<Kind>>(table: TableId, index: &str, bounds: B) -> RangeReader {
+    let mut reader = RangeReader::new(table, index, bounds.into_texts());
     reader.wants_only_numbers = B::ARE_NUMBERS;
     reader
 }
@@ -87,9 +90,10 @@ impl Table {
     /// of their keys. See [`Table::create_index`] for how fields compare.
     /// Bounds that are numbers match only numbers.
     pub fn find_range<Kind>(&self, index: &str, bounds: impl IndexBounds<Kind>) -> Range {
+        let table = TableBinding::new(self);
         Range {
-            table: self.clone(),
-            reader: reader_of(self, index, bounds),
+            reader: reader_of(table.id, index, bounds),
+            table,
             refusal: None,
             ready: Vec::new().into_iter(),
             last: None,
@@ -126,6 +130,7 @@ impl Range {
     /// If the range was polled.
     pub fn after(mut self, position: &RangePosition) -> Self {
         self.refusal = (!position.fits(self.origin())).then_some(Error::InvalidPosition);
+        self.table.of_position = position.required_table(self.origin());
         self.last = Some((Bytes::new(), Bytes::copy_from_slice(position.as_bytes())));
         self.reader_mut().request.after = Some(position.as_bytes().to_vec());
         self
@@ -134,7 +139,11 @@ impl Range {
     /// The position of the last object that was returned, from which [`Range::after`] goes on.
     #[must_use]
     pub fn position(&self) -> Option<RangePosition> {
-        Some(RangePosition::new(self.last_sort_key()?, self.origin()))
+        Some(RangePosition::new(
+            self.last_sort_key()?,
+            self.origin(),
+            Some(self.table.table_of_position()),
+        ))
     }
 
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
@@ -163,29 +172,34 @@ impl Range {
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
-    pub async fn count_objects(self) -> Result<u64, Error> {
-        self.refusal.clone().map_or(Ok(()), Err)?;
-        let Table { shard, deadline, .. } = &self.table;
+    pub async fn count_objects(mut self) -> Result<u64, Error> {
+        self.refusal.take().map_or(Ok(()), Err)?;
         let limit =
             self.reader.left.map_or(u64::MAX, |left| left.saturating_add(self.ready.len() as u64));
-        let range = RangeRequest { after: self.last_sort_key(), ..self.reader.request.clone() };
-        let mut counter = {
-            let state = shard.lock_own()?;
-            let table = self.table.id();
-            RangeCounter::new(
-                table,
-                range,
-                self.reader.wants_only_numbers,
-                state.session.tablets(table),
-            )
-        };
+        let mut counter = self.counter()?;
         while !counter.is_over() && counter.count < limit {
-            let all = counter.operations();
-            let results =
-                run_batch(shard, all.len(), |at| &all[at], |result| result, *deadline).await;
-            counter.take(results).map_err(|error| self.explain(error))?;
+            let answers = self.fetch(counter.operations());
+            match answers.await {
+                Ok(answers) => counter.take(answers)?,
+                Err(error) => {
+                    self.rebind(error)?;
+                    counter = self.counter()?;
+                }
+            }
         }
         Ok(counter.count.min(limit))
+    }
+
+    fn counter(&self) -> Result<RangeCounter, Error> {
+        let range = RangeRequest { after: self.last_sort_key(), ..self.reader.request.clone() };
+        let table = self.table.id;
+        let state = self.table.handle.shard.lock_own()?;
+        Ok(RangeCounter::new(
+            table,
+            range,
+            self.reader.wants_only_numbers,
+            state.session.tablets(table),
+        ))
     }
 
     fn last_sort_key(&self) -> Option<Vec<u8>> {
@@ -193,7 +207,7 @@ impl Range {
     }
 
     fn origin(&self) -> RangeOrigin {
-        RangeOrigin::new(self.table.name(), &self.reader.request)
+        RangeOrigin::new(self.table.handle.name(), &self.reader.request)
     }
 
     fn reader_mut(&mut self) -> &mut RangeReader {
@@ -201,13 +215,20 @@ impl Range {
         &mut self.reader
     }
 
-    fn fetch(&mut self) -> Pages {
-        let shard = self.table.shard.clone();
-        let deadline = self.table.deadline;
-        let all = self.reader.operations(&shard.lock().session);
-        Box::pin(async move {
-            run_batch(&shard, all.len(), |at| &all[at], |result| result, deadline).await
-        })
+    fn fetch(&self, all: Vec<EncodedOperation>) -> Pages {
+        let shard = self.table.handle.shard.clone();
+        let deadline = self.table.handle.deadline;
+        Box::pin(self.table.guard(async move {
+            let results = run_batch(&shard, all.len(), |at| &all[at], |result| result, deadline);
+            results.await.into_iter().collect()
+        }))
+    }
+
+    /// Handles the error of a fetch. Succeeds if the range begins again, on a restored table.
+    fn rebind(&mut self, error: Error) -> Result<(), Error> {
+        self.table.rebind(self.explain(error))?;
+        self.reader.restart(self.table.id, self.last_sort_key());
+        Ok(())
     }
 
     fn explain(&self, error: Error) -> Error {
@@ -221,26 +242,30 @@ impl Range {
     }
 
     fn poll_entry(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, Object), Error>>> {
-        self.table.shard.check_process()?;
+        self.table.handle.shard.check_process()?;
         self.has_begun = true;
         if let Some(error) = self.refusal.take() {
             return Poll::Ready(Some(Err(error)));
         }
         loop {
             if let Some(entry) = self.ready.next() {
+                self.table.has_returned = true;
                 self.last = Some((entry.prefix, entry.key.clone()));
                 return Poll::Ready(Some(Ok((entry.key, entry.object))));
             }
             if self.fetching.is_none() && !self.reader.is_over() {
-                self.fetching = Some(self.fetch());
+                let operations = self.reader.operations(&self.table.handle.shard.lock().session);
+                self.fetching = Some(self.fetch(operations));
             }
             let Some(fetching) = &mut self.fetching else {
                 return Poll::Ready(None);
             };
             let pages = ready!(fetching.as_mut().poll(cx));
             self.fetching = None;
-            let entries = self.reader.take(pages);
-            self.ready = entries.map_err(|error| self.explain(error))?.into_iter();
+            match self.reader.take(pages) {
+                Ok(entries) => self.ready = entries.into_iter(),
+                Err(error) => self.rebind(error)?,
+            }
         }
     }
 }

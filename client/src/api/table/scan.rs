@@ -4,22 +4,21 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_core::Stream;
 use ramkeep_rpc::clock;
-use ramkeep_wire::{Micros, TableId};
+use ramkeep_wire::Micros;
 
 use super::Table;
+use super::binding::TableBinding;
 use crate::error::{Error, is_last_item};
 use crate::position::ScanPosition;
 use crate::range::lanes::{PageRequest, ScanLanes};
 use crate::runtime::call::run_single;
 use crate::runtime::shard::Shard;
-use crate::runtime::shards::Shards;
 use crate::types::{Object, Operation, Outcome, Page};
 
 /// A failed page is retried if the caller has spent more than its deadline divided by this on
@@ -36,11 +35,9 @@ type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 /// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
-    /// Keeps the client open.
-    shards: Arc<Shards>,
-    shard: Arc<Shard>,
-    table: TableId,
-    deadline: Duration,
+    table: TableBinding,
+    /// Where the scan began.
+    start: ScanPosition,
     ready: VecDeque<(Bytes, Object)>,
     /// When the caller got the first object of `ready`.
     ready_since: Option<Micros>,
@@ -74,16 +71,15 @@ impl Table {
     /// A partial scan that starts at a position derived from `key`. It returns half of the objects
     /// on average.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
-        let hash = self.shards.hasher().hash(self.id, key.as_ref());
+        let hash = self.shards.hasher().hash(self.id(), key.as_ref());
         self.scan_from(ScanPosition::sample(hash, hash.spot()))
     }
 
     fn scan_from(&self, from: ScanPosition) -> Scan {
+        let table = TableBinding::new(self);
         Scan {
-            shards: self.shards.clone(),
-            shard: self.shards.next(),
-            table: self.id,
-            deadline: self.deadline,
+            table,
+            start: from.clone(),
             ready: VecDeque::new(),
             ready_since: None,
             read_between: Instant::now()..Instant::now(),
@@ -126,7 +122,7 @@ impl Scan {
                 self.read_between = pending_between;
                 self.ready.extend(page.objects);
             }
-            Err(_) if consumer_time > self.deadline / CONSUMER_TIME_DIVISOR => {
+            Err(_) if consumer_time > self.table.handle.deadline / CONSUMER_TIME_DIVISOR => {
                 self.lanes.handle_failed(request);
             }
             Err(error) => {
@@ -135,7 +131,8 @@ impl Scan {
                     self.lanes.handle_failed(page.request);
                 }
                 self.lanes.handle_failed(request);
-                return Err(error);
+                self.table.rebind(error)?;
+                self.lanes = ScanLanes::new(self.start.clone());
             }
         }
         Ok(())
@@ -162,29 +159,31 @@ impl Scan {
         }
         // The driver may not run until the caller has used all pages that have come.
         if self.pages.len() > before && !self.ready.is_empty() {
-            let mut state = self.shard.lock();
-            self.shard.pump(&mut state, clock::now());
+            let shard = &self.table.handle.shard;
+            let mut state = shard.lock();
+            shard.pump(&mut state, clock::now());
             Shard::release(state);
         }
     }
 
     fn fetch(&self, from: ScanPosition) -> NextPage {
-        let shard = self.shard.clone();
-        let table = self.table;
-        let deadline = self.deadline;
-        Box::pin(async move {
+        let shard = self.table.handle.shard.clone();
+        let table = self.table.id;
+        let deadline = self.table.handle.deadline;
+        Box::pin(self.table.guard(async move {
             let operation = Operation::Scan { table, from: &from };
             match run_single(&shard, operation.into(), deadline).await? {
                 Outcome::Page(page) => Ok(*page),
                 _ => Err(Error::unexpected("a page of a scan")),
             }
-        })
+        }))
     }
 
     fn poll_entry(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, Object), Error>>> {
-        self.shards.all[0].check_process()?;
+        self.table.handle.shard.check_process()?;
         loop {
             if let Some(object) = self.ready.pop_front() {
+                self.table.has_returned = true;
                 return Poll::Ready(Some(Ok(object)));
             }
             let now = clock::now();
@@ -213,7 +212,7 @@ impl Stream for Scan {
 impl std::fmt::Debug for Scan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Scan")
-            .field("table", &self.table)
+            .field("table", &self.table.id)
             .field("lanes", &self.lanes)
             .finish_non_exhaustive()
     }

@@ -1,7 +1,8 @@
 //! Compare and swap in a loop.
 //!
 //! # Invariants
-//! 1. At most one write of an update is applied: the loop goes on only after a rejection.
+//! 1. At most one write of an update is applied: the loop goes on only after a rejection, or in a
+//!    restored table.
 //! 2. All attempts share one deadline.
 
 use std::time::Duration;
@@ -43,7 +44,6 @@ impl Table {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&Object>) -> Option<V>,
     ) -> Result<Option<Version>, Error> {
-        let table = self.id;
         let key = key.as_ref();
         let deadline = clock::now() + self.deadline;
         let left = || deadline.since(clock::now());
@@ -51,14 +51,23 @@ impl Table {
         let mut conflicts = 0;
         loop {
             let began = clock::now() + pause;
+            let table = self.id();
             let read = AnyOperation::ReadLater { table, key, pause };
-            let old = run_single(&self.shard, read, left()).await?.into_object()?;
+            let old = match run_single(&self.shard, read, left()).await {
+                Err(Error::TableNotFound) => {
+                    self.shards.follow_restore(table, deadline).await?;
+                    continue;
+                }
+                read => read?.into_object()?,
+            };
             let Some(value) = change(old.as_ref()) else {
                 return Ok(None);
             };
             let swap = swap(table, key, old.as_ref(), value.as_ref())?;
             match written_outcome(run_single(&self.shard, swap, left()).await) {
                 Err(Error::Rejected { .. }) => {}
+                // The restored table may have another value under the same version.
+                Err(Error::TableNotFound) => self.shards.follow_restore(table, deadline).await?,
                 written => return written.map(Some),
             }
             // Half of the remaining time stays for the next attempt.

@@ -113,15 +113,31 @@ impl KeyWatch {
     }
 }
 
+/// Waits for the next state of a key, in the table or in the one that replaces it.
+async fn next_state(
+    follower: &mut KeyFollower,
+    table: &Table,
+) -> Result<Option<Option<Object>>, Error> {
+    loop {
+        let host = WaitingTable::of(table)?;
+        match follower.next(&host, Micros::NEVER).await {
+            Err(Error::TableNotFound) => {
+                table.shards.follow_restore(host.id, clock::now() + table.deadline).await?;
+            }
+            state => return state,
+        }
+    }
+}
+
 impl Stream for KeyWatch {
     type Item = Result<Option<Object>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(mut follower) = self.follower.take() {
-                let host = WaitingTable::of(&self.table)?;
+                let table = self.table.clone();
                 self.waiting = Some(Box::pin(async move {
-                    let state = follower.next(&host, Micros::NEVER).await;
+                    let state = next_state(&mut follower, &table).await;
                     (follower, state.transpose())
                 }));
             }
@@ -151,6 +167,6 @@ impl Stream for KeyWatch {
 
 impl std::fmt::Debug for KeyWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeyWatch").field("table", &self.table.id).finish_non_exhaustive()
+        f.debug_struct("KeyWatch").field("table", &self.table.id()).finish_non_exhaustive()
     }
 }

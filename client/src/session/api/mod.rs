@@ -108,6 +108,12 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.has_hash_seed()
     }
 
+    /// Whether the cluster remembers which tables have replaced others.
+    #[cfg(feature = "shell")]
+    pub(crate) fn knows_successors(&self) -> bool {
+        self.cluster.version() >= ramkeep_wire::ProtocolVersion::V19
+    }
+
     /// This client's id; 0 until it has a client lease.
     #[must_use]
     pub fn client(&self) -> ClientId {

@@ -91,6 +91,9 @@ impl Coordinator {
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
             Request::Placements => self.placements(token),
+            Request::Successor(table) => {
+                self.reply(token, Answer::Successor(self.state.successor_of(table)));
+            }
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Checkups => self.answer_checkups(token, version),
             Request::Recheck => self.recheck(token),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, is_on_one_master,
+    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, ignore_restores, is_on_one_master,
     limit_ready_results, master_of, run_all, run_wait, stamp, tablets_of,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
@@ -47,6 +47,8 @@ pub struct ClientHost {
 
 impl ClientHost {
     pub(super) fn new(client: Client, settings: &FrontSettings) -> Self {
+        // The core drops what it has cached of a database when its table is not found.
+        ignore_restores(&client);
         limit_ready_results(&client, MAX_UNCHARGED_READS);
         Self {
             client,

@@ -133,6 +133,8 @@ impl LoadOptions {
         let rows = self.rows(input, &ambiguities);
         let (first, rest) = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = connect.client().await?;
+        // After a restore, the table would have only a part of this work.
+        ramkeep_client::internal::ignore_restores(&client);
         let table = client.create_table(&self.table).await?;
         let collections = open_collections(&client, &self.table).await?;
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, observer);

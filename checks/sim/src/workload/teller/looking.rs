@@ -105,7 +105,7 @@ impl Listing {
             }
         } else {
             if !results.is_empty() {
-                let entries = self.reader.take(results)?.into_iter();
+                let entries = self.reader.take(results.into_iter().collect())?.into_iter();
                 self.found.extend(entries.map(|entry| (entry.key, entry.object)));
             }
             if !self.reader.is_over() {

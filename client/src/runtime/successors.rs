@@ -1,0 +1,85 @@
+//! Lets the handles of a table go on with the table that `restore --replace` has put in its place.
+//!
+//! A restored table has a new id, so a call with the old one fails with `TableNotFound`. The client then asks the
+//! coordinators for a successor, and remembers the answer for all its handles. The name would not do: a table
+//! that was dropped must stay an error, also if another gets its name.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+use ramkeep_rpc::clock;
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::{Micros, TableId};
+
+use super::call::{ask, refresh_map};
+use super::shards::Shards;
+use crate::error::Error;
+
+/// The replacements of tables that a client has learned of.
+#[derive(Debug, Default)]
+pub(super) struct Successors {
+    by_old: RwLock<BTreeMap<TableId, TableId>>,
+    /// Spares a client that has seen no restore the lock.
+    has_any: AtomicBool,
+    /// Whether the client's handles stay with the tables that they have opened.
+    are_ignored: AtomicBool,
+}
+
+impl Shards {
+    /// The table that the handles of `opened` use, as far as the client knows.
+    #[inline]
+    pub(crate) fn current_table(&self, opened: TableId) -> TableId {
+        // A forked child may have inherited the lock while another thread held it.
+        if !self.successors.has_any.load(Ordering::Acquire) || self.all[0].check_process().is_err()
+        {
+            return opened;
+        }
+        self.successors.by_old.read().get(&opened).copied().unwrap_or(opened)
+    }
+
+    /// Makes calls fail with `TableNotFound` after a restore, as they do after a drop.
+    pub(crate) fn ignore_successors(&self) {
+        self.successors.are_ignored.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether `table` was replaced. If so, [`Self::current_table`] gives its successor from here on.
+    pub(crate) async fn find_successor(
+        &self,
+        table: TableId,
+        deadline: Micros,
+    ) -> Result<bool, Error> {
+        if self.current_table(table) != table {
+            return Ok(true);
+        }
+        if self.successors.are_ignored.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let shard = &self.all[0];
+        if !shard.lock_own()?.session.knows_successors() {
+            // This shard may not have heard of the upgrade yet.
+            Box::pin(refresh_map(shard, deadline.since(clock::now()))).await?;
+            if !shard.lock_own()?.session.knows_successors() {
+                return Ok(false);
+            }
+        }
+        let asking = ask(shard, Request::Successor(table), deadline.since(clock::now()));
+        let Answer::Successor(Some(successor)) = Box::pin(asking).await? else { return Ok(false) };
+        // A later answer may have overtaken this one.
+        let successor = self.current_table(successor);
+        let mut by_old = self.successors.by_old.write();
+        by_old.values_mut().filter(|known| **known == table).for_each(|known| *known = successor);
+        by_old.insert(table, successor);
+        self.successors.has_any.store(true, Ordering::Release);
+        Ok(true)
+    }
+
+    /// Handles a `TableNotFound` of a call on `table`. Succeeds if the call should run again, on the successor.
+    pub(crate) async fn follow_restore(
+        &self,
+        table: TableId,
+        deadline: Micros,
+    ) -> Result<(), Error> {
+        self.find_successor(table, deadline).await?.ok_or(Error::TableNotFound)
+    }
+}
