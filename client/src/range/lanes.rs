@@ -60,12 +60,17 @@ pub(crate) struct ScanLanes {
 impl ScanLanes {
     pub(crate) fn new(from: ScanPosition) -> Self {
         Self {
-            idle: VecDeque::from([ScanLane { from, stride: None }]),
+            idle: from.into_groups().map(|from| ScanLane { from, stride: None }).collect(),
             pace: TransferPace::new(MAX_SCAN_PAGE, MAX_PAGES * MAX_SCAN_PAGE, 1),
             pages: 0,
             in_flight: 0,
             oversize: None,
         }
+    }
+
+    /// The positions of the lanes that have no page in flight.
+    pub(crate) fn idle_positions(&self) -> impl Iterator<Item = &ScanPosition> {
+        self.idle.iter().map(|lane| &lane.from)
     }
 
     /// The next page to ask for, if the window has room and a lane is idle.

@@ -32,6 +32,7 @@ use super::{
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::operations::RestoredObject;
+use crate::position::ScanPosition;
 use crate::range::RangePosition;
 use crate::runtime::park::{block_on, block_within};
 use crate::types::{NewObject, NewValue, Object, Reject};
@@ -355,6 +356,19 @@ impl BlockingLockGuard {
 #[derive(Debug)]
 #[must_use = "iterators do nothing unless consumed"]
 pub struct BlockingScan(Scan);
+
+impl BlockingScan {
+    /// As [`Scan::after`].
+    pub fn after(self, position: &ScanPosition) -> Self {
+        Self(self.0.after(position))
+    }
+
+    /// As [`Scan::position`]. An iterator's `position` is another method.
+    #[must_use]
+    pub fn last_position(&self) -> Option<ScanPosition> {
+        self.0.position()
+    }
+}
 
 iterator!(BlockingScan, Result<(Bytes, Object), Error>);
 

@@ -10,7 +10,7 @@ use super::{
     BlockingPrefixWatch, BlockingRange, BlockingTable, BlockingTransaction, block_on, block_within,
 };
 use crate::{
-    Error, Range, RangePosition, Reject, Scan, TypedEntries, TypedObject, TypedTable,
+    Error, Range, RangePosition, Reject, Scan, ScanPosition, TypedEntries, TypedObject, TypedTable,
     TypedTransaction, TypedWatch, Version,
 };
 
@@ -99,6 +99,19 @@ impl<T: DeserializeOwned> Iterator for BlockingTypedWatch<T> {
 #[derive(Debug)]
 #[must_use = "iterators do nothing unless consumed"]
 pub struct BlockingEntries<T, S>(TypedEntries<T, S>);
+
+impl<T> BlockingEntries<T, Scan> {
+    /// As [`Scan::after`].
+    pub fn after(self, position: &ScanPosition) -> Self {
+        Self(self.0.after(position))
+    }
+
+    /// As [`Scan::position`]. An iterator's `position` is another method.
+    #[must_use]
+    pub fn last_position(&self) -> Option<ScanPosition> {
+        self.0.position()
+    }
+}
 
 impl<T> BlockingEntries<T, Range> {
     /// As [`Range::position`]. An iterator's `position` is another method.

@@ -30,14 +30,17 @@ type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 /// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`.
 ///
 /// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, the scan goes on
-/// where it failed. Any other error is its last item.
+/// where it failed. Any other error is its last item. A new scan can then begin [after](Scan::after) this one's
+/// [position](Scan::position).
 ///
 /// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
     table: TableBinding,
-    /// Where the scan began.
-    start: ScanPosition,
+    /// What was left of the scan before the page of the last object that it has returned, or at its start.
+    left: ScanPosition,
+    /// The key of that object.
+    last_key: Option<Bytes>,
     ready: VecDeque<(Bytes, Object)>,
     /// When the caller got the first object of `ready`.
     ready_since: Option<Micros>,
@@ -79,7 +82,8 @@ impl Table {
         let table = TableBinding::new(self);
         Scan {
             table,
-            start: from.clone(),
+            left: from.clone(),
+            last_key: None,
             ready: VecDeque::new(),
             ready_since: None,
             read_between: Instant::now()..Instant::now(),
@@ -91,6 +95,33 @@ impl Table {
 }
 
 impl Scan {
+    /// Only the objects that the scan of this position had not returned yet. If that was a scan of another table,
+    /// the stream gives only [`Error::InvalidPosition`].
+    ///
+    /// # Panics
+    /// If the scan was polled.
+    pub fn after(mut self, position: &ScanPosition) -> Self {
+        assert!(
+            self.pages.is_empty() && self.last_key.is_none(),
+            "a scan is set up before it is read"
+        );
+        self.table.of_position = position.table;
+        self.left = position.clone();
+        self.lanes = ScanLanes::new(position.clone());
+        self
+    }
+
+    /// The position after the last object that was returned, from which [`Scan::after`] goes on.
+    #[must_use]
+    pub fn position(&self) -> Option<ScanPosition> {
+        let mut position = self.left.clone();
+        if let Some(key) = &self.last_key {
+            position.pass(self.table.handle.shards.hasher().hash(self.table.id, key), key.clone());
+            position.table = Some(self.table.id);
+        }
+        position.table.is_some().then_some(position)
+    }
+
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
     ///
     /// # Cancel safety
@@ -117,6 +148,11 @@ impl Scan {
         };
         match result {
             Ok(mut page) => {
+                if !page.objects.is_empty() {
+                    let in_flight = self.pages.iter().map(|page| page.request.position());
+                    let lanes = self.lanes.idle_positions().chain(in_flight);
+                    self.left = request.position().before_page(page.next.as_ref(), lanes);
+                }
                 self.lanes.handle_page(now, request, &mut page);
                 self.ready_since = (!page.objects.is_empty()).then_some(now);
                 self.read_between = pending_between;
@@ -132,7 +168,7 @@ impl Scan {
                 }
                 self.lanes.handle_failed(request);
                 self.table.rebind(error)?;
-                self.lanes = ScanLanes::new(self.start.clone());
+                self.lanes = ScanLanes::new(self.left.clone());
             }
         }
         Ok(())
@@ -184,6 +220,7 @@ impl Scan {
         loop {
             if let Some(object) = self.ready.pop_front() {
                 self.table.has_returned = true;
+                self.last_key = Some(object.0.clone());
                 return Poll::Ready(Some(Ok(object)));
             }
             let now = clock::now();

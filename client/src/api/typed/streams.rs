@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 
 use super::{TypedObject, TypedTable};
-use crate::{Error, KeyWatch, Object, PrefixWatch, Range, RangePosition, Scan};
+use crate::{Error, KeyWatch, Object, PrefixWatch, Range, RangePosition, Scan, ScanPosition};
 
 /// A [`KeyWatch`] with decoded values. It also goes on after [`Error::Json`].
 #[derive(Debug)]
@@ -74,6 +74,19 @@ impl<T, S> TypedEntries<T, S> {
         Self: Stream + Unpin,
     {
         StreamExt::next(self).await
+    }
+}
+
+impl<T> TypedEntries<T, Scan> {
+    /// As [`Scan::after`].
+    pub fn after(self, position: &ScanPosition) -> Self {
+        Self { view: self.view, entries: self.entries.after(position) }
+    }
+
+    /// As [`Scan::position`].
+    #[must_use]
+    pub fn position(&self) -> Option<ScanPosition> {
+        self.entries.position()
     }
 }
 

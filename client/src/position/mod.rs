@@ -14,15 +14,23 @@ use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 
 use crate::types::{Object, Page};
 
+mod text;
+
 /// The position from which a scan continues. The default is the beginning.
+///
+/// Another client can use it too. `to_string` gives text that is safe in a URL, and `parse` reads it. The text can
+/// have some kilobytes, and is neither secret nor signed. A position fits only the table that it stems from, and
+/// does not outlast a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPosition {
     /// The owner of this hash is asked first.
     near: KeyHash,
     /// The unfinished groups, as a stack.
     groups: Vec<ScannedRanges>,
-    /// The bounds of every page. The scan ends at their last spot.
+    /// The size of every page. Its last spot is that of the group.
     bounds: Option<ScanBounds>,
+    /// The table of the scan that has given out this position.
+    pub(crate) table: Option<TableId>,
 }
 
 /// Hash ranges that share one cursor.
@@ -31,6 +39,8 @@ struct ScannedRanges {
     hashes: Vec<RangeInclusive<KeyHash>>,
     at: Spot,
     after: Bytes,
+    /// The last spot that belongs to the group.
+    end: Spot,
 }
 
 impl Default for ScanPosition {
@@ -44,10 +54,14 @@ impl ScanPosition {
     /// `near` first.
     #[must_use]
     pub fn sample(near: KeyHash, at: Spot) -> Self {
-        let everything =
-            ScannedRanges { hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)], at, after: Bytes::new() };
+        let everything = ScannedRanges {
+            hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
+            at,
+            after: Bytes::new(),
+            end: ScanBounds::WIDEST.end,
+        };
         let groups = vec![everything];
-        Self { near, groups, bounds: None }
+        Self { near, groups, bounds: None, table: None }
     }
 
     /// A position that covers all objects from `spot` on. With `keys`, each page only
@@ -84,23 +98,24 @@ impl ScanPosition {
 
     /// The cursor of the next request.
     pub(crate) fn cursor(&self) -> ScanCursor<'_> {
-        let ScannedRanges { hashes, at, after } = self.next();
+        let ScannedRanges { hashes, at, after, .. } = self.next();
         ScanCursor { hashes: hashes.clone(), at: *at, after }
     }
 
     /// The value of the next request.
     pub(crate) fn request(&self) -> Vec<u8> {
         let mut value = Vec::new();
-        if let Some(bounds) = self.bounds {
+        let bounds = ScanBounds { end: self.end(), ..self.bounds.unwrap_or(ScanBounds::WIDEST) };
+        if bounds != ScanBounds::WIDEST {
             bounds.write(&mut value);
         }
         self.cursor().write(&mut value);
         value
     }
 
-    /// The last spot of the scan.
+    /// The last spot of the next group.
     fn end(&self) -> Spot {
-        self.bounds.unwrap_or(ScanBounds::WIDEST).end
+        self.next().end
     }
 
     /// Splits the next group. `divide` returns the hashes to request now, then those for later.
@@ -183,33 +198,71 @@ impl ScanPosition {
 impl ScanPosition {
     /// One position for each group.
     pub(crate) fn into_groups(self) -> impl Iterator<Item = Self> {
-        let Self { near, groups, bounds } = self;
-        groups.into_iter().map(move |group| Self { near, groups: vec![group], bounds })
+        let Self { near, groups, bounds, table } = self;
+        groups.into_iter().map(move |group| Self { near, groups: vec![group], bounds, table })
+    }
+
+    /// One position with all that is left of `lanes`, at the moment when the caller has got none of the objects of
+    /// a page. The page was requested at this position, and leads to `next`. Its group is the last of the result.
+    pub(crate) fn before_page<'l>(
+        &self,
+        next: Option<&Self>,
+        lanes: impl Iterator<Item = &'l Self>,
+    ) -> Self {
+        let requested = self.next();
+        // The hashes of other masters still have the cursor of the request.
+        let is_elsewhere =
+            |group: &&ScannedRanges| (group.at, &group.after) == (requested.at, &requested.after);
+        let elsewhere = next.iter().flat_map(|next| &next.groups).filter(is_elsewhere);
+        let mut own = requested.clone();
+        for range in elsewhere.clone().flat_map(|group| &group.hashes) {
+            own.hashes = own.hashes.iter().flat_map(|kept| without(kept, range)).collect();
+        }
+        let others = lanes.flat_map(|lane| &lane.groups).chain(elsewhere).cloned();
+        Self { groups: others.chain([own]).collect(), ..Self::default() }
+    }
+
+    /// Advances the last group past an object.
+    pub(crate) fn pass(&mut self, hash: KeyHash, key: Bytes) {
+        let group = self.groups.last_mut().expect("a position is before something");
+        group.at = hash.spot();
+        group.after = key;
     }
 
     /// Limits each page to `bytes`.
     pub(crate) fn limit_page(&mut self, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.bounds = Some(ScanBounds { end: self.end(), bytes, keys: 0 });
+        self.bounds = Some(ScanBounds { bytes, ..ScanBounds::WIDEST });
     }
 
     /// Splits off the second half of the remaining spots, if more than `min_spots` remain. Only a
-    /// position with bounds and a single group is split.
+    /// position with a single group is split.
     pub(crate) fn split_off(&mut self, min_spots: u64) -> Option<Self> {
-        let bounds = self.bounds?;
-        let [group] = &self.groups[..] else {
+        let [group] = &mut self.groups[..] else {
             return None;
         };
-        let left = bounds.end.0 - group.at.0;
+        let left = group.end.0 - group.at.0;
         if left <= min_spots {
             return None;
         }
         let middle = Spot(group.at.0 + left / 2);
-        let hashes = group.hashes.clone();
-        let groups = vec![ScannedRanges { hashes, at: middle.next()?, after: Bytes::new() }];
-        self.bounds = Some(ScanBounds { end: middle, ..bounds });
-        Some(Self { near: self.near, groups, bounds: Some(bounds) })
+        let second = ScannedRanges { at: middle.next()?, after: Bytes::new(), ..group.clone() };
+        group.end = middle;
+        Some(Self { groups: vec![second], ..*self })
     }
+}
+
+/// The parts of `range` before and after `hole`.
+#[cfg(feature = "shell")]
+fn without(
+    range: &RangeInclusive<KeyHash>,
+    hole: &RangeInclusive<KeyHash>,
+) -> impl Iterator<Item = RangeInclusive<KeyHash>> {
+    let before =
+        hole.start().0.checked_sub(1).map(|last| *range.start()..=KeyHash(last).min(*range.end()));
+    let after =
+        hole.end().0.checked_add(1).map(|first| KeyHash(first).max(*range.start())..=*range.end());
+    before.into_iter().chain(after).filter(|part| !part.is_empty())
 }
 
 #[cfg(test)]
