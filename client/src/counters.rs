@@ -5,8 +5,8 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Retries because a server was busy, as while its cleaner frees memory, or because the client
-    /// lease had expired.
+    /// Retries because a transaction had locked or reserved the key, which is the usual cause. A server also
+    /// asks for one while it hands a tablet over or waits for memory, and when the client lease has expired.
     pub retries: u64,
     /// Retries because a server no longer owned the key, as after a move.
     pub redirects: u64,

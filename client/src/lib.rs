@@ -12,7 +12,7 @@
 //! # */
 //! let flights = client.create_table("flights").await?;
 //!
-//! let version = flights.write(b"LH400", b"on time").await?; // durable on all backups
+//! let version = flights.write(b"LH400", b"on time").await?; // in the memory of the backups
 //! let found = flights.read(b"LH400").await?.expect("just written");
 //! assert_eq!((&found.value[..], found.version), (&b"on time"[..], version));
 //!

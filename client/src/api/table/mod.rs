@@ -134,8 +134,8 @@ impl Table {
         self.run(|table| AnyOperation::Touch { table, key, ttl }).await?.into_object()
     }
 
-    /// Sets a key's value, whatever was there, and returns the new version. Acknowledged means
-    /// durable on all backups. The new object is plain bytes and does not expire.
+    /// Sets a key's value, whatever was there, and returns the new version. The write is then in the memory
+    /// of the backups, and on their disks within a second by default. The new object is plain bytes and does not expire.
     ///
     /// # Errors
     /// Also [`Error::OutOfMemory`], [`Error::QuotaExceeded`] and [`Error::NotEnoughBackups`].
