@@ -22,15 +22,19 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod faults;
 mod members;
 mod supervisor;
 
 use std::fmt;
+use std::time::Duration;
 
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Client, Error};
 
-use crate::supervisor::Supervisor;
+pub use crate::faults::Fault;
+use crate::faults::Faults;
+use crate::supervisor::{ClusterRequest, Supervisor};
 
 /// The memory of each master, unless set.
 const DEFAULT_MEMORY: u64 = 32 << 20;
@@ -41,6 +45,7 @@ const DEFAULT_MEMORY: u64 = 32 << 20;
 pub struct Cluster {
     client: Client,
     coordinator: String,
+    faults: Faults,
     supervisor: Supervisor,
 }
 
@@ -103,7 +108,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Unavailable`] if the cluster is not repaired, or the new server does not start.
     pub async fn crash_server(&self) -> Result<(), Error> {
-        self.supervisor.crash_server().get().await
+        self.supervisor.request(ClusterRequest::CrashServer).get().await
     }
 
     /// [`Cluster::crash_server`] for a test without an async runtime.
@@ -111,7 +116,41 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::crash_server`].
     pub fn crash_server_blocking(&self) -> Result<(), Error> {
-        self.supervisor.crash_server().get_blocking()
+        self.supervisor.request(ClusterRequest::CrashServer).get_blocking()
+    }
+
+    /// Begins an outage of all servers, which lasts until the result is dropped.
+    ///
+    /// Each operation on keys that begins meanwhile fails at its deadline with
+    /// `Timeout { maybe_applied: false }`, and changes nothing. Watches report the outage, and a lock is lost if
+    /// the outage outlasts its time to live. The coordinator still answers, so tables can be opened.
+    pub fn begin_outage(&self) -> Fault {
+        self.faults.outage.begin()
+    }
+
+    /// Loses the replies to all changes, until the result is dropped.
+    ///
+    /// A write or a commit that begins meanwhile is applied, once, and fails at its deadline with
+    /// `Timeout { maybe_applied: true }`. Reads go on, so a transaction reaches its commit.
+    pub fn lose_replies(&self) -> Fault {
+        self.faults.lost_replies.begin()
+    }
+
+    /// Advances the clock by which objects and locks expire. An object whose time to live has ended by then is
+    /// absent for each later call. The clock of the test's own code, and the deadlines of its calls, stay.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the cluster's thread has panicked.
+    pub async fn advance_clock(&self, time: Duration) -> Result<(), Error> {
+        self.supervisor.request(ClusterRequest::AdvanceClock(time)).get().await
+    }
+
+    /// [`Cluster::advance_clock`] for a test without an async runtime.
+    ///
+    /// # Errors
+    /// As [`Cluster::advance_clock`].
+    pub fn advance_clock_blocking(&self, time: Duration) -> Result<(), Error> {
+        self.supervisor.request(ClusterRequest::AdvanceClock(time)).get_blocking()
     }
 }
 
@@ -141,9 +180,10 @@ impl ClusterBuilder {
     /// # Errors
     /// As [`Cluster::start`].
     pub async fn start(self) -> Result<Cluster, Error> {
-        let (supervisor, started) = Supervisor::start(self.memory)?;
+        let faults = Faults::default();
+        let (supervisor, started) = Supervisor::start(self.memory, faults.clone())?;
         let (client, coordinator) = started.get().await?;
-        Ok(Cluster { client, coordinator, supervisor })
+        Ok(Cluster { client, coordinator, faults, supervisor })
     }
 
     /// As [`Cluster::start_blocking`].
@@ -151,8 +191,9 @@ impl ClusterBuilder {
     /// # Errors
     /// As [`Cluster::start`].
     pub fn start_blocking(self) -> Result<Cluster, Error> {
-        let (supervisor, started) = Supervisor::start(self.memory)?;
+        let faults = Faults::default();
+        let (supervisor, started) = Supervisor::start(self.memory, faults.clone())?;
         let (client, coordinator) = started.get_blocking()?;
-        Ok(Cluster { client, coordinator, supervisor })
+        Ok(Cluster { client, coordinator, faults, supervisor })
     }
 }

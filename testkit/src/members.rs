@@ -25,6 +25,8 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{PeerId, ServerId};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+use crate::faults::Faults;
+
 const REPLICAS: u8 = 2;
 const SERVERS: u64 = REPLICAS as u64 + 1;
 const SETTINGS: Settings = Settings {
@@ -62,11 +64,14 @@ pub(crate) struct Members {
     directory: ClusterDirectory,
     memory: u64,
     geometry: Geometry,
+    faults: Faults,
+    /// How far the cluster's clock is ahead.
+    clock_advance: Duration,
 }
 
 impl Members {
     /// Starts the coordinator. Each master will have `memory` bytes.
-    pub(crate) fn begin(memory: u64) -> Result<Self, Error> {
+    pub(crate) fn begin(memory: u64, faults: Faults) -> Result<Self, Error> {
         let mut files = getrlimit(Resource::Nofile);
         files.current = files.maximum;
         // The old limit may be enough.
@@ -84,6 +89,8 @@ impl Members {
             directory,
             memory,
             geometry,
+            faults,
+            clock_advance: Duration::ZERO,
         })
     }
 
@@ -123,6 +130,11 @@ impl Members {
         Ok(())
     }
 
+    pub(crate) fn advance_clock(&mut self, time: Duration) {
+        self.clock_advance = self.clock_advance.saturating_add(time);
+        self.servers.iter().for_each(|server| server.shell.set_clock_advance(self.clock_advance));
+    }
+
     pub(crate) async fn stop(self) {
         drop(self.servers);
         // Its journal is removed anyway.
@@ -142,7 +154,9 @@ impl Members {
             scrub_every: SCRUB_INTERVAL,
             standby_from: Some(STANDBY_FROM),
         };
-        let server = EmbeddedServer::start(options, &directory, self.geometry).await?;
+        let server =
+            EmbeddedServer::start(options, &directory, self.geometry, &self.faults).await?;
+        server.shell.set_clock_advance(self.clock_advance);
         self.servers.push_back(server);
         Ok(())
     }
@@ -212,6 +226,7 @@ impl EmbeddedServer {
         options: ServerOptions,
         directory: &Path,
         geometry: Geometry,
+        faults: &Faults,
     ) -> Result<Self, Error> {
         let identity = Identity::new(None).with_transport(Transport::Unix);
         let backup = BackupService::open(
@@ -225,7 +240,7 @@ impl EmbeddedServer {
         let pool = WorkerPool::start(1, PollMode::Never).map_err(failed("a server's threads"))?;
         let shell = ServerShell::new(options, backup, identity.clone(), pool.first_worker());
         let shell = shell.map_err(failed("a server"))?;
-        let serving = pool.serve(&any_port(), &identity, shell.router());
+        let serving = pool.serve(&any_port(), &identity, faults.inject(shell.router()));
         let serving = pool.offer_transports(serving.map_err(failed("a server's port"))?);
         let running = shell.clone().run(vec![serving.address().to_string()]);
         // Built before the wait, so that its `Drop` ends the threads if the wait fails.

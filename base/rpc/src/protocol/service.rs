@@ -140,6 +140,21 @@ impl Router {
         self
     }
 
+    /// Replaces the service of `kind` with what `wrap` makes of it.
+    ///
+    /// # Panics
+    /// If `kind` has no service.
+    #[must_use]
+    pub fn wrap(
+        mut self,
+        kind: Kind,
+        wrap: impl FnOnce(Arc<dyn Service>) -> Arc<dyn Service>,
+    ) -> Self {
+        let service = &mut self.services[usize::from(self.table[kind as usize])];
+        *service = wrap(Arc::clone(service));
+        self
+    }
+
     /// The routing table for a peer of this role.
     pub(crate) fn table_for(&self, role: Role) -> [u8; KIND_CODES] {
         let mut table = self.table;

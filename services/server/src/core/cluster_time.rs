@@ -10,7 +10,8 @@
 //!  12:00:00.0           14:00:00.0   12:00:00.0
 //! ```
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use ramkeep_wire::checkup::{CLOCK_TOLERANCE, ClockReading};
 use ramkeep_wire::{Micros, WallTime};
@@ -22,11 +23,13 @@ const UNSET: i64 = i64::MIN;
 #[derive(Debug)]
 pub struct ClusterTime {
     origin_us: AtomicI64,
+    /// How far the objects' time is ahead of the clocks. Only the test kit sets it.
+    advance_us: AtomicU64,
 }
 
 impl Default for ClusterTime {
     fn default() -> Self {
-        Self { origin_us: AtomicI64::new(UNSET) }
+        Self { origin_us: AtomicI64::new(UNSET), advance_us: AtomicU64::new(0) }
     }
 }
 
@@ -39,7 +42,14 @@ impl ClusterTime {
         let expected = now.0.saturating_add_signed(origin_us);
         let is_close = u128::from(wall.0.abs_diff(expected)) <= CLOCK_TOLERANCE.as_micros();
         planted::hook!(TRUST_WALL_CLOCK => return wall);
-        if is_close || origin_us == UNSET { wall } else { WallTime(expected) }
+        let time = if is_close || origin_us == UNSET { wall.0 } else { expected };
+        WallTime(time.saturating_add(self.advance_us.load(Ordering::Relaxed)))
+    }
+
+    /// Lets objects expire as if the clocks were `advance` ahead.
+    pub fn set_advance(&self, advance: Duration) {
+        self.advance_us
+            .store(advance.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Takes the origin of a checkup, and returns the answer. The first origin is this machine's own.

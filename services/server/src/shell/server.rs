@@ -112,6 +112,14 @@ impl LinkCarrier for Link {
 }
 
 impl ServerShell {
+    /// Lets the master's objects expire as if the clocks were `advance` ahead. The server must have enlisted.
+    pub fn set_clock_advance(&self, advance: Duration) {
+        if let Some(plane) = self.plane() {
+            plane.time().set_advance(advance);
+            self.idle_threads.unpark();
+        }
+    }
+
     /// A server that has opened its frames, if it has some. Its timer and its connections to others
     /// run on `worker`.
     ///
