@@ -29,6 +29,7 @@ use ramkeep_wire::{KeyHash, ServerId};
 
 use super::{Layout, MoveGoal, NO_ROOM, PlanDraft, PlannedTable};
 use crate::core::moves::fills::MasterFill;
+use crate::core::moves::sizes::Growth;
 use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{grant, width};
 
@@ -219,9 +220,15 @@ impl<'a> PartPlanner<'a> {
             PartMeasure::Hashes
         };
         let in_bytes = measure == PartMeasure::Bytes;
+        // Masters report at different moments, so even parts that grow fast look uneven. A move would then make
+        // them so, and one master would be full before the others.
+        let are_comparable = !in_bytes || self.layout.growth(table) != Growth::Fast;
         if in_bytes && table.size.parts.values().any(|part| part.bytes.is_none()) {
             self.draft.waits.insert(goal, "the masters have not reported their new sizes yet");
-        } else if !self.pair(table, goal, measure) && in_bytes && !is_moved(table) {
+        } else if !(are_comparable && self.pair(table, goal, measure))
+            && in_bytes
+            && !is_moved(table)
+        {
             // If one hash has most of the bytes, only its master has too many, and that has nothing to give.
             self.pair(table, goal, PartMeasure::FirstParts);
         }

@@ -57,6 +57,18 @@ fn tables_that_grow_fast_side_by_side_spread_before_one_alone_is_too_large() {
 }
 
 #[test]
+fn the_parts_of_a_table_are_not_compared_while_it_grows_fast() {
+    let mut cluster = ModelCluster::new([GIB; 3]);
+    let table = cluster.create(REQUESTED, 300 * MIB);
+    cluster.settle();
+    cluster.tables[table].lumps = Vec::from_iter((0..40).map(|at| (at << 56, MIB)));
+    cluster.tables[table].growth = Growth::Fast;
+    assert_eq!(cluster.settle(), 0);
+    cluster.tables[table].growth = Growth::Slow;
+    assert!(cluster.settle() > 0);
+}
+
+#[test]
 fn tables_spread_when_they_are_too_large_together_and_the_others_stay() {
     let mut cluster = ModelCluster::new([240 * MIB; 3]);
     let tables = [52, 50, 50, 50].map(|mib| cluster.create(ONE_MASTER, mib * MIB));
