@@ -1,7 +1,9 @@
-//! Runs the examples of `README.md`, the tutorial and `docs/client.md`, and parses the drills of
-//! `docs/guarantees.md` and `docs/testing.md`.
+//! Runs the examples of `README.md`, the tutorial, `docs/client.md` and `docs/patterns.md`, and parses the
+//! drills of `docs/guarantees.md` and `docs/testing.md`.
 
 // These are laid out as the pages show them.
+#[rustfmt::skip]
+mod patterns;
 #[rustfmt::skip]
 mod program;
 #[rustfmt::skip]
@@ -17,6 +19,7 @@ use crate::manual::page;
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 const CLIENT: &str = include_str!("../../../docs/client.md");
+const PATTERNS: &str = include_str!("../../../docs/patterns.md");
 const GUARANTEES: &str = include_str!("../../../docs/guarantees.md");
 const TESTING: &str = include_str!("../../../docs/testing.md");
 
@@ -37,6 +40,7 @@ fn every_rust_block_is_a_part_of_these_tests() {
         (README, "program.rs", include_str!("program.rs")),
         (TUTORIAL, "shop.rs", include_str!("shop.rs")),
         (CLIENT, "snippets.rs", include_str!("snippets.rs")),
+        (PATTERNS, "patterns.rs", include_str!("patterns.rs")),
     ] {
         for block in blocks(page, "rust") {
             let is_there = unindented(source).contains(&unindented(block));
