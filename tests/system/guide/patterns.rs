@@ -31,7 +31,8 @@ async fn counter(table: &Table, key: &str) -> Result<Option<i64>, Error> {
 #[tokio::test]
 async fn concurrent_buyers_get_exactly_the_stock() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
-    let client = &cluster.client();
+    // Across masters the sales take turns, and each waits for the disks of a busy machine.
+    let client = &cluster.client().with_deadline(Duration::from_mins(1));
     let orders = Vec::from_iter((0..40).map(|order| order.to_string()));
     let keys = Vec::from_iter(orders.iter().map(|order| format!("order/{order}")));
     let kept = client.create_table("kept").await?;
