@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::builder::{BoolishValueParser, Resettable, TypedValueParser};
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Id, value_parser};
 use ramkeep_command_runtime::{Failure, FailureKind, Printer};
 
@@ -331,7 +331,8 @@ fn without_required(command: Command) -> Command {
     let command = groups
         .iter()
         .fold(command, |command, id| command.mut_group(id, |group| group.required(false)));
-    let command = command.mut_args(|arg| arg.required(false));
+    let command =
+        command.mut_args(|arg| arg.required(false).required_unless_present(Resettable::Reset));
     command.mut_subcommands(without_required)
 }
 
