@@ -121,9 +121,10 @@ impl Cluster {
 
     /// Begins an outage of all servers, which lasts until the result is dropped.
     ///
-    /// Each operation on keys that begins meanwhile fails at its deadline with
-    /// `Timeout { maybe_applied: false }`, and changes nothing. Watches report the outage, and a lock is lost if
-    /// the outage outlasts its time to live. The coordinator still answers, so tables can be opened.
+    /// Each operation on keys that begins meanwhile changes nothing, and fails at its deadline with
+    /// [`Error::Timeout`]. Its `maybe_applied` is false, unless a retry of a change is under way at that moment.
+    /// Watches report the outage, and a lock is lost if the outage outlasts its time to live. The coordinator
+    /// still answers, so tables can be opened.
     pub fn begin_outage(&self) -> Fault {
         self.faults.outage.begin()
     }
