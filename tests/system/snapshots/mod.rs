@@ -9,5 +9,6 @@ mod replacing;
 mod restoring;
 mod rights;
 mod s3;
+mod successors;
 mod support;
 mod versions;

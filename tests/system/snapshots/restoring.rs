@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ramkeep_client::Error;
 use rustix::process::Signal;
 
 use super::gate::{Gate, Held};
@@ -103,7 +102,7 @@ fn a_table_that_exists_is_kept_unless_it_is_to_be_replaced() {
 
     place.run_on(&live, "restore --replace --cluster-rights").json();
     assert_eq!(objects(&client, "t"), saved);
-    assert_eq!(table.read("later"), Err(Error::TableNotFound));
+    assert_eq!(table.read("later"), Ok(None));
     assert_eq!(table_names(&client), ["beside", "other", "t"]);
     assert_eq!(live.json(&["user"])["rights"].as_array().unwrap().len(), 3);
 }

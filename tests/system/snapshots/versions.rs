@@ -1,10 +1,11 @@
 //! No write after a restore repeats a version of the table that it succeeds.
 
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use ramkeep_client::Version;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
-use ramkeep_client::{Error, Version};
 
 use super::support::{Place, client, cluster, objects, table_names};
 use crate::harness::await_that;
@@ -92,40 +93,36 @@ fn the_last_writes_to_the_old_table_are_below_the_first_to_the_new_one() {
     let client = client(&cluster);
     write_saved(&client.create_spread_table("t").unwrap());
     place.run_on(&cluster, "create").json();
+    let has_begun = Barrier::new(3);
     let has_ended = AtomicBool::new(false);
     // The key 0 is overwritten, and the key 1 is removed and made again.
     let write = |key: u8| {
-        let mut table = client.open_table("t").unwrap();
-        let mut tables = 1;
+        let table = client.open_table("t").unwrap();
+        let first = table.id();
         let mut last = Version(0);
+        has_begun.wait();
         loop {
             let is_last = has_ended.load(Relaxed);
             if key == 1 {
-                assert!(matches!(table.remove([key]), Ok(_) | Err(Error::TableNotFound)));
+                table.remove([key]).unwrap();
             }
-            match table.write([key], "v") {
-                Ok(version) => {
-                    assert!(version > last, "{version} after {last}");
-                    last = version;
-                    if is_last {
-                        return tables;
-                    }
-                }
-                Err(error) => {
-                    assert_eq!(error, Error::TableNotFound);
-                    table = client.open_table("t").unwrap();
-                    tables += 1;
-                }
+            let version = table.write([key], "v").unwrap();
+            assert!(version > last, "{version} after {last}");
+            last = version;
+            if is_last {
+                return [first, table.id()];
             }
         }
     };
     thread::scope(|scope| {
         let writers = [0, 1].map(|key| scope.spawn(move || write(key)));
+        has_begun.wait();
         let restores = [(); 2].map(|()| place.run_on(&cluster, "restore --replace"));
         has_ended.store(true, Relaxed);
         for (restore, writer) in restores.iter().zip(writers) {
             assert_eq!((restore.code(), &*restore.stderr()), (0, ""));
-            assert!(writer.join().unwrap() > 1);
+            let [first, last] = writer.join().unwrap();
+            assert_ne!(first, last);
         }
     });
 }
