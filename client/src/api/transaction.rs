@@ -199,8 +199,9 @@ impl Transaction {
     }
 
     /// Adds to a counter at the commit, without reading it. So transactions that add to the same counter do
-    /// not conflict on one master. Across masters, they take turns. The rules are those of [`Table::increment`],
-    /// and its errors are those of the commit.
+    /// not conflict on one master. Across masters, they take turns, which may cost an [`Error::Conflict`] that
+    /// [`Client::transact`] hides. The rules are those of [`Table::increment`], and its errors are those of the
+    /// commit.
     ///
     /// A read of the key sees the sum, and makes the transaction conflict with other changes of the counter.
     /// So does a later write or removal of the key.

@@ -1,6 +1,7 @@
 //! Behaviours of real processes, named as sentences. Every cluster takes free ports and ends with
 //! its test.
 
+mod adds;
 mod backups;
 mod bystanders;
 mod certificates;
@@ -8,6 +9,7 @@ mod clocks;
 mod cluster;
 mod cold;
 mod command_line;
+mod counting;
 mod crowd;
 mod deadlines;
 mod deployment;
@@ -37,12 +39,14 @@ mod once;
 mod pages;
 mod panics;
 mod placement;
+mod prefixes;
 mod ranges;
 mod renewal;
 mod rescue;
 mod restoring;
 mod rights;
 mod room;
+mod scan_positions;
 mod serving;
 mod settings;
 mod smallest_drills;

@@ -347,3 +347,19 @@ fn a_watch_needs_the_right_to_read_and_ends_when_that_is_revoked() {
     await_that("the watch ends", || is_gone(watch.pid() as i32));
     guarded.may_not("alice", "watch t k");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_watch_of_a_prefix_needs_the_right_to_read_and_ends_when_that_is_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let guarded = Guarded::start(directory.path());
+    guarded.may("olga", "table create t");
+    guarded.may("olga", "grant write --user alice --table t");
+    let mut command = binary().against(&guarded.cluster.coordinators).command();
+    command.args(["watch", "t", "--prefix", "k", "--encrypt", "--certificate"]);
+    let watch = Supervised::start(command.arg(directory.path().join("alice"))).unwrap();
+    assert_eq!(watch.line().unwrap(), "reset");
+    guarded.may("olga", "revoke all --everyone --all-tables");
+    await_that("the watch ends", || is_gone(watch.pid() as i32));
+    guarded.may_not("alice", "watch t --prefix k");
+}
