@@ -113,6 +113,28 @@ fn a_free_name_is_taken_at_once_and_that_of_a_dropped_table_when_it_is_gone() {
     assert_eq!(named(&state, "a"), Some(x));
 }
 
+#[test]
+fn safety_146_a_table_has_a_successor_only_once_a_restore_has_taken_it_away() {
+    let (mut state, servers) = cluster();
+    let [first, second, third, other] = ["a", "x", "y", "z"].map(|name| made(&mut state, name));
+    for (old, new) in [(first, second), (second, third)] {
+        decide(&mut state, &replace(&[(new, "a")]));
+        for owner in servers {
+            assert_eq!(state.successor_of(old), None);
+            confirm(&mut state, owner, &[old]);
+        }
+        assert_eq!([first, old].map(|table| state.successor_of(table)), [Some(new); 2]);
+    }
+    assert_eq!(State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap(), state);
+
+    decide(&mut state, &drop_once("a", None));
+    decide(&mut state, &replace(&[(other, "a")]));
+    servers.into_iter().for_each(|owner| confirm(&mut state, owner, &[third]));
+    assert_eq!(named(&state, "a"), Some(other));
+    assert_eq!([first, second, third].map(|table| state.successor_of(table)), [None; 3]);
+}
+
 planted::caught! {
+    mutants::SUCCESSOR_BEFORE_DROP => safety_146_a_table_has_a_successor_only_once_a_restore_has_taken_it_away,
     mutants::REPLACE_BEFORE_DROP => safety_74_tables_get_their_names_only_when_no_master_serves_the_old_ones,
 }

@@ -1,5 +1,6 @@
 //! What a master's store promises, shown from outside.
 
+mod adds;
 mod calls;
 mod calls_model;
 mod cleaning;
@@ -14,6 +15,7 @@ mod direct;
 mod eviction;
 mod expiry;
 mod fairness;
+mod feeds;
 mod following;
 mod log;
 mod memory;

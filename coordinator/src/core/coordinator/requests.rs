@@ -10,7 +10,7 @@ use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::standby::Readiness;
 use ramkeep_wire::{
-    ClientId, ListVersion, MapVersion, Micros, Party, PeerId, ProtocolVersion, ServerId,
+    ClientId, ListVersion, MapVersion, Micros, Party, PeerId, ProtocolVersion, ServerId, TableId,
 };
 
 use super::Coordinator;
@@ -91,9 +91,7 @@ impl Coordinator {
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
             Request::Together => self.tables_together(token),
             Request::Placements => self.placements(token),
-            Request::Successor(table) => {
-                self.reply(token, Answer::Successor(self.state.successor_of(table)));
-            }
+            Request::Successor(table) => self.successor(token, table),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Checkups => self.answer_checkups(token, version),
             Request::Recheck => self.recheck(token),
@@ -371,6 +369,10 @@ impl Coordinator {
 
     fn placements(&mut self, token: u64) {
         self.reply(token, Answer::Placements(self.state.placements().iter().collect()));
+    }
+
+    fn successor(&mut self, token: u64, table: TableId) {
+        self.reply(token, Answer::Successor(self.state.successor_of(table)));
     }
 
     fn tables_together(&mut self, token: u64) {
