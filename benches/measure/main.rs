@@ -13,7 +13,9 @@ mod footprint;
 mod locks;
 mod members;
 mod network;
+mod prefixes;
 mod repair;
+mod sales;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -33,6 +35,10 @@ enum Benchmark {
     Machines,
     /// Commits with and without a lock
     Locks,
+    /// Sales from one stock, with frames in DATA on a disk. Needs redis-server
+    Sales { data: PathBuf },
+    /// Writes beside watchers of prefixes
+    Prefixes,
     /// How soon a group drops dead members. It starts itself with the number of each PROCESS
     Members { process: Option<u8> },
     /// Rates on one counter, hash or sorted set, with frames in DATA on a disk. Needs redis-benchmark
@@ -70,6 +76,8 @@ fn main() -> ExitCode {
         Benchmark::Recovery { folder } => drills::recovery(&folder),
         Benchmark::Machines => drills::machines(),
         Benchmark::Locks => locks::run(),
+        Benchmark::Sales { data } => sales::run(&data),
+        Benchmark::Prefixes => prefixes::run(),
         Benchmark::Members { process } => members::run(process),
         Benchmark::Collections { data } => collections::run(&data),
         Benchmark::Eviction => eviction::run(),
