@@ -12,6 +12,7 @@ mod model;
 pub(crate) mod progress;
 pub mod redis;
 pub mod serial;
+pub mod stock;
 mod sums;
 pub mod tails;
 pub mod waits;

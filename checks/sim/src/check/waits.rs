@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What became of a job or a message that was sent.
+use super::stock::StockLedger;
+
+/// What became of a job, a message or an add that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendingFate {
     /// It may arrive at any time.
@@ -66,6 +68,10 @@ pub struct WaitHistory {
     pub published: BTreeMap<u64, SendingFate>,
     /// Those that have ended.
     pub subscribers: Vec<SubscriberRecord>,
+    /// By their phases.
+    pub stocks: BTreeMap<u64, StockLedger>,
+    /// The keys of watched prefixes that have no time to live, and whose removal has not begun.
+    pub lasting_keys: BTreeSet<Vec<u8>>,
     /// What is wrong unless a power failure has taken writes back.
     pub stale: Vec<String>,
 }
@@ -81,6 +87,14 @@ pub struct WaitCounts {
     pub jobs: u64,
     /// Messages that subscribers have got.
     pub messages: u64,
+    /// Changes that watches of prefixes have shown.
+    pub items: u64,
+    /// Their resets, without each one's first.
+    pub resets: u64,
+    /// Adds to a stock that were applied.
+    pub adds: u64,
+    /// Those that would have left its bounds.
+    pub sold_out: u64,
 }
 
 impl WaitCounts {
@@ -90,15 +104,20 @@ impl WaitCounts {
         self.tenures += other.tenures;
         self.jobs += other.jobs;
         self.messages += other.messages;
+        self.items += other.items;
+        self.resets += other.resets;
+        self.adds += other.adds;
+        self.sold_out += other.sold_out;
     }
 }
 
 impl std::fmt::Display for WaitCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { changes, tenures, jobs, messages } = self;
+        let Self { changes, tenures, jobs, messages, items, resets, adds, sold_out } = self;
         write!(
             f,
-            "{changes} changes watched, {tenures} locks and {jobs} jobs taken, {messages} messages received"
+            "{changes} changes watched, {tenures} locks and {jobs} jobs taken, {messages} messages received, \
+             {items} items of prefixes with {resets} resets, {adds} adds and {sold_out} out of bounds"
         )
     }
 }
@@ -157,6 +176,9 @@ impl WaitHistory {
         }
         for (key, ledger) in &self.queues {
             ledger.check().map_err(|why| format!("{key}: {why}"))?;
+        }
+        for (phase, ledger) in &self.stocks {
+            ledger.check().map_err(|why| format!("the stock of phase {phase}: {why}"))?;
         }
         let mut successors = BTreeMap::new();
         self.subscribers.iter().try_for_each(|subscriber| {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ramkeep_client::internal::{Attempt, EncodedOperation, Ending, PendingChange, Stamp};
 use ramkeep_client::{Error, NewObject, Object, Outcome};
 use ramkeep_resp::core::{FrontHost, HostTransaction};
+use ramkeep_wire::data::Addition;
 use ramkeep_wire::{Micros, TableId};
 
 use super::SimHost;
@@ -35,12 +36,25 @@ impl SimTransaction {
         self.run(all, self.attempt.read_deadline(self.host.now())).await
     }
 
+    async fn fetch_all(&mut self, fetches: &[EncodedOperation]) -> Result<(), Error> {
+        let mut results = fetches.iter().zip(self.fetch(fetches).await);
+        results.try_for_each(|(fetch, result)| self.attempt.fetched(fetch, result))
+    }
+
+    /// As the client's `Transaction::add_within`.
+    pub fn add(&mut self, table: TableId, key: &str, addition: Addition) {
+        self.attempt.add(table, key.as_bytes(), addition);
+    }
+
     /// Ends an attempt, with or without its changes. Returns false if the next attempt has begun.
     pub(super) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
         if !commits {
             self.attempt.discard_changes();
         }
-        let ended = self.end().await;
+        let mut ended = self.end().await;
+        if self.attempt.needs_validation_after(&ended) {
+            ended = self.end().await.and(ended);
+        }
         if let Err(error) = &ended {
             self.host.log(format_args!("a try ends with {error:?}"));
         }
@@ -54,6 +68,10 @@ impl SimTransaction {
     }
 
     async fn end(&mut self) -> Result<(), Error> {
+        let fetches = self.attempt.read_overwritten_adds(self.host.now());
+        if !fetches.is_empty() {
+            self.fetch_all(&fetches).await?;
+        }
         match self.attempt.ending(self.host.now())? {
             Ending::Validate(checks) => {
                 let mut results =
@@ -96,9 +114,7 @@ impl HostTransaction for SimTransaction {
             if fetches.is_empty() {
                 return Ok(known);
             }
-            for (fetch, result) in fetches.iter().zip(self.fetch(&fetches).await) {
-                self.attempt.fetched(fetch, result)?;
-            }
+            self.fetch_all(&fetches).await?;
         }
     }
 

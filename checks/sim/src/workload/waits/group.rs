@@ -4,27 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_client::internal::{Contender, GroupKeys, Listing, MemberView, WaitingHost};
-use ramkeep_client::{Object, Operation, Outcome};
 
 use super::WaitingClient;
 use super::keys::SimWaitingTable;
 
 const MEMBER_TTL: Duration = Duration::from_millis(400);
 
-async fn read(table: &SimWaitingTable<'_>, key: &[u8]) -> Option<Option<Object>> {
-    match table.plain(Operation::Read { table: table.table(), key }).await? {
-        Outcome::Read(object) => Some(object),
-        _ => None,
-    }
-}
-
 async fn is_listed(table: &SimWaitingTable<'_>, listing: &Listing) -> Option<bool> {
     let mut view = MemberView::default();
-    view.handle_roster(read(table, &listing.keys.roster()).await?.as_ref());
+    view.handle_roster(table.read(&listing.keys.roster()).await?.as_ref());
     let asked = table.now();
     let mut objects = Vec::new();
     for id in view.due(asked) {
-        objects.push(read(table, &listing.keys.member(id)).await?);
+        objects.push(table.read(&listing.keys.member(id)).await?);
     }
     view.handle_reads(asked, objects);
     Some(view.members().iter().any(|member| member.id == listing.id))

@@ -24,6 +24,7 @@ const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a client watches.
 const WATCH_TIME: Duration = Duration::from_millis(700);
 
+#[derive(Clone, Copy)]
 pub(super) struct SimWaitingTable<'h> {
     host: &'h SimHost,
     id: TableId,
@@ -78,6 +79,14 @@ fn version_of(object: Option<Object>) -> u64 {
 impl SimWaitingTable<'_> {
     pub(super) async fn plain(&self, operation: Operation<'_>) -> Option<Outcome> {
         self.run(operation.into(), self.now() + self.operation_timeout()).await.ok()
+    }
+
+    /// `None` if the read fails.
+    pub(super) async fn read(&self, key: &[u8]) -> Option<Option<Object>> {
+        match self.plain(Operation::Read { table: self.id, key }).await? {
+            Outcome::Read(object) => Some(object),
+            _ => None,
+        }
     }
 
     /// Fails once the lock's key is unavailable. A waiter outlasts any outage, but a tablet that fits on
@@ -135,14 +144,8 @@ impl WaitingClient {
                     .push(format!("a watch shows version {seen} after {highest}"));
             }
             highest = highest.max(seen + 1);
-            let probe = async || match table
-                .plain(Operation::Read { table: table.id, key: WATCHED })
-                .await?
-            {
-                Outcome::Read(object) => {
-                    Some(version_of(object)).filter(|version| *version != seen)
-                }
-                _ => None,
+            let probe = async || {
+                Some(version_of(table.read(WATCHED).await?)).filter(|version| *version != seen)
             };
             seen =
                 version_of(self.woken("a watch", follower.next(&table, until), probe).await.ok()??);

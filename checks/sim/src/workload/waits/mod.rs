@@ -1,7 +1,8 @@
 //! Clients that wait for changes. They run in the processes of fronts, and die with them. For some time all
 //! of them do the same kind of work, so that they meet.
 //!
-//! With `--waits`, further clients watch a key, contend for a lock, block for jobs and subscribe.
+//! With `--waits`, further clients watch a key or a prefix, contend for a lock, add to a hot counter, block for
+//! jobs and subscribe.
 //! Tokens must rise, no job may be lost or taken twice, and all subscribers must see one order.
 //! While a client waits, it also reads its key. If twelve reads in a row show a change and nothing
 //! was retried, a wake-up was missed.
@@ -9,7 +10,9 @@
 mod channel;
 mod group;
 mod keys;
+mod prefix;
 mod queues;
+mod stock;
 
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
@@ -54,13 +57,16 @@ pub async fn work(
     let host = &client.front.host;
     while !plan.is_over.get() {
         client.sleep_up_to(30_000 * plan.max_idle_beats).await;
-        let mut choice = plan.beats.fork(u64::MAX - host.true_time().0 / PHASE);
+        let phase = host.true_time().0 / PHASE;
+        let mut choice = plan.beats.fork(u64::MAX - phase);
         // Faults make operations fail. What they leave is checked by those who go on.
-        match choice.below(0..6) {
+        match choice.below(0..10) {
             0 => drop(client.use_watch().await),
             1 => drop(client.use_lock().await),
             2 => client.use_channel().await,
             5 => drop(client.use_group().await),
+            6 | 7 => drop(client.use_prefix().await),
+            8 | 9 => drop(client.use_stock(phase).await),
             _ => client.use_queue(choice.choose(&queues::QUEUES)).await,
         }
     }
