@@ -77,7 +77,7 @@ impl Table {
     ///     match change {
     ///         Ok(Change::Written(key) | Change::Removed(key)) => drop(cache.remove(&key)),
     ///         Ok(_) => cache.clear(),
-    ///         Err(error) if error.is_safe_to_repeat() => println!("stale until a reset: {error}"),
+    ///         Err(error) if error.is_safe_to_repeat() => cache.clear(), // Add nothing until a reset.
     ///         Err(error) => return Err(error),
     ///     }
     /// }
