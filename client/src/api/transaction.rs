@@ -234,7 +234,7 @@ impl Transaction {
         bounds: impl RangeBounds<i64>,
     ) {
         self.change(table, |attempt, id| {
-            attempt.add(id, key.as_ref(), Addition::new(delta, bounds))
+            attempt.add(id, key.as_ref(), Addition::new(delta, bounds));
         });
     }
 

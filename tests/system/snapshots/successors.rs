@@ -53,8 +53,9 @@ fn value(object: Option<Object>) -> Bytes {
 
 #[test]
 fn each_kind_of_call_goes_on_with_the_restored_table() -> Result<(), Error> {
+    type Call = fn(&BlockingTable) -> Result<bool, Error>;
     let saved = SavedCluster::start(4, 0);
-    let calls: [fn(&BlockingTable) -> Result<bool, Error>; 11] = [
+    let calls: [Call; 11] = [
         |table| Ok(value(table.read("k0")?) == "saved"),
         |table| Ok(table.multi_read(&["k0", "k1"])?.into_iter().map(value).eq(["saved"; 2])),
         |table| Ok(value(table.scan().next().transpose()?.map(|entry| entry.1)) == "saved"),
