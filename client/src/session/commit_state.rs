@@ -390,8 +390,6 @@ impl OpenCommit {
                 self.round.is_in_doubt = true;
                 key.may_be_locked = true;
             }
-            // An earlier send may have locked the key before the table was dropped.
-            Err(Error::TableNotFound) if step.is_uncertain => self.round.is_in_doubt = true,
             Err(error) => {
                 self.result = Some(Err(error));
                 return Some(Decision::Abort);
@@ -510,11 +508,8 @@ mod tests {
 
     #[test]
     fn a_fast_commit_is_reported_after_unsynced_votes_and_decided_after_their_confirmation() {
-        let step = |index, result| EndedStep {
-            of: StepOwner { id: OpId::control(1), index },
-            is_uncertain: false,
-            result,
-        };
+        let step =
+            |index, result| EndedStep { of: StepOwner { id: OpId::control(1), index }, result };
         for (confirmation, decision) in
             [(Ok(Outcome::Removed(None)), Some(Decision::Commit)), (Err(Error::Conflict), None)]
         {

@@ -233,7 +233,7 @@ impl Dispatcher {
             self.rpcs.finish(slot.rpc);
         }
         if let Some(of) = slot.step {
-            self.ended_steps.push_back(EndedStep { of, is_uncertain: slot.uncertain, result });
+            self.ended_steps.push_back(EndedStep { of, result });
             // No caller takes a step's result, so its slot need not wait for one.
             return self.slots.abandon(op);
         }
@@ -379,6 +379,9 @@ impl Dispatcher {
             return self.complete(op, Err(Error::NeedsUpgrade { feature }), calls);
         }
         match cluster.routes().route(slot.table, slot.hash) {
+            // The table's successor may be restored from a snapshot that has this mutation, so the
+            // caller must not repeat it there (SAFETY 146).
+            Route::NoTable if slot.uncertain => self.complete(op, Err(MAYBE_APPLIED), calls),
             Route::NoTable => self.complete(op, Err(Error::TableNotFound), calls),
             // The map still names this server, which may not know yet that it owns the tablet.
             Route::Server(server) if slot.refused_by == Some(server) => {

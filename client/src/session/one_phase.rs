@@ -81,7 +81,6 @@ pub(super) fn result_of(prepares: &Prepares, step: EndedStep) -> Option<Result<O
         }
         Ok(_) => None,
         Err(Error::Protocol(_)) => Some(Err(MAYBE_APPLIED)),
-        Err(Error::TableNotFound) if step.is_uncertain => Some(Err(MAYBE_APPLIED)),
         Err(error) => Some(Err(error)),
     }
 }

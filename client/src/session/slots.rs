@@ -104,8 +104,6 @@ pub(super) struct StepOwner {
 pub(super) struct EndedStep {
     /// The commit, and the key's index in it.
     pub(super) of: StepOwner,
-    /// Whether an earlier attempt may have been applied.
-    pub(super) is_uncertain: bool,
     pub(super) result: Result<Outcome, Error>,
 }
 

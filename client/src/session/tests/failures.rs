@@ -219,6 +219,24 @@ fn a_retried_mutation_that_is_not_answered_in_time_may_have_been_applied() {
 }
 
 #[test]
+fn a_mutation_that_may_have_reached_a_replaced_table_is_not_left_to_its_successor() {
+    let mut bench = Bench::new();
+    let key = key(false, 0);
+    let mutation = bench.start(write(&key, b"v"));
+    let lookup = bench.start(read(&key));
+    bench.sent();
+    bench.break_link(Target::Server(ONE));
+    bench.hold(Target::Server(ONE));
+    bench.pass(Duration::from_millis(50));
+    let existing = Some(Vec::new());
+    bench.answer_map(TabletMap { tables: Vec::new(), existing, ..map(2, ONE, TWO) });
+    bench.pass(Duration::from_millis(50));
+    bench.answer(Answer::Map(None));
+    assert_eq!(bench.result(mutation), Some(Err(MAYBE_APPLIED)));
+    assert_eq!(bench.result(lookup), Some(Err(Error::TableNotFound)));
+}
+
+#[test]
 fn a_write_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run() {
     let mut bench = Bench::new();
     let low = key(false, 0);
