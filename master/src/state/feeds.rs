@@ -27,8 +27,11 @@ use ramkeep_wire::{Micros, ServerId, TableId};
 
 use crate::state::changes::{ChangeObserver, ChangeSource, KeyChange};
 
-/// A feed ends when no watcher has asked for it for this long. One that waits asks in [`MAX_WAIT_TIME`].
-const FEED_TIMEOUT: Duration = MAX_WAIT_TIME.saturating_mul(2);
+/// A feed ends when no watcher has asked for it for this long. A watcher asks for nothing while it reloads its data
+/// after a reset, and would reload for ever if that took longer.
+const FEED_TIMEOUT: Duration = Duration::from_mins(10);
+/// The timeout while the feeds take over half of their limit. A watcher that waits asks in [`MAX_WAIT_TIME`].
+const CROWDED_FEED_TIMEOUT: Duration = MAX_WAIT_TIME.saturating_mul(2);
 /// The memory of a feed without its prefix and its changes.
 const FEED_BYTES: usize = 2 * size_of::<(Box<[u8]>, Feed)>();
 
@@ -62,6 +65,20 @@ fn whole_changes(changes: &[u8], bytes: usize) -> usize {
         len += change.encoded_len();
     }
     len
+}
+
+/// The length to which the longest of `lengths` must be cut, so that all together have at most `total`. For 0, 10,
+/// 500 and 900 within 410, that is 200.
+fn fair_share(mut lengths: Vec<usize>, mut total: usize) -> usize {
+    lengths.sort_unstable();
+    for (shorter, &length) in lengths.iter().enumerate() {
+        let share = total / (lengths.len() - shorter);
+        if length > share {
+            return share;
+        }
+        total -= length;
+    }
+    usize::MAX
 }
 
 impl Feed {
@@ -179,11 +196,12 @@ impl Feeds {
 
     /// Ends the feeds that nobody asks for.
     pub(crate) fn end_idle(&mut self, now: Micros) {
+        let is_crowded = self.feed_bytes > self.max_bytes / 4;
+        let timeout = if is_crowded { CROWDED_FEED_TIMEOUT } else { FEED_TIMEOUT };
         let mut ended = Vec::new();
         self.tables.retain(|table, feeds| {
-            let is_idle = |_: &_, feed: &mut Feed| {
-                now.since(*feed.idle_since.get_or_insert(now)) >= FEED_TIMEOUT
-            };
+            let is_idle =
+                |_: &_, feed: &mut Feed| now.since(*feed.idle_since.get_or_insert(now)) >= timeout;
             ended.extend(feeds.extract_if(.., is_idle).map(|feed| (*table, feed)));
             !feeds.is_empty()
         });
@@ -230,11 +248,12 @@ impl Feeds {
         }
     }
 
-    /// Shortens the feeds to equal shares. Changes that no watcher has read yet go last.
+    /// Shortens the longest feeds to one length. Changes that no watcher has read yet go last.
     #[cold]
     fn halve_changes(&mut self) {
         let goal = self.max_bytes / 8;
-        let share = goal / self.tables.values().map(BTreeMap::len).sum::<usize>();
+        let feeds = self.tables.values().flat_map(BTreeMap::values);
+        let share = fair_share(feeds.map(|feed| feed.changes.len()).collect(), goal);
         for keeps_unread in [true, false] {
             if self.change_bytes <= goal {
                 return;
@@ -300,6 +319,20 @@ mod tests {
     }
 
     #[test]
+    fn idle_feeds_leave_their_share_to_a_busy_one() {
+        let mut feeds = Feeds::new(ServerId(1), 64 << 10);
+        assert!((0..100).all(|byte| feeds.follow(TABLE, &[0, byte]).is_some()));
+        let [mut quick, mut late] = [feeds.follow(TABLE, b"a").unwrap(); 2];
+        for _ in 0..100 {
+            for _ in 0..500 {
+                write(&mut feeds, b"a1");
+                assert!(read(&mut feeds, b"a", &mut quick).is_some());
+            }
+            assert_eq!(read(&mut feeds, b"a", &mut late).map(|keys| keys.len()), Some(500));
+        }
+    }
+
+    #[test]
     fn feeds_are_bounded_and_end_when_nobody_asks_for_them() {
         let mut feeds = Feeds::new(ServerId(1), 16 << 10);
         let all = Vec::from_iter((0..=u8::MAX).map_while(|byte| feeds.follow(TABLE, &[byte])));
@@ -308,10 +341,17 @@ mod tests {
         let [mut asked, mut idle] = [all[0], all[1]];
         feeds.end_idle(Micros(0));
         assert_eq!(read(&mut feeds, &[0], &mut asked), Some(Vec::new()));
-        feeds.end_idle(Micros(0) + FEED_TIMEOUT);
+        feeds.end_idle(Micros(0) + CROWDED_FEED_TIMEOUT);
         assert_eq!((feeds.feed_bytes, feeds.change_bytes), (FEED_BYTES + 1, 0));
         assert!(feeds.follow(TABLE, &[1]).is_some());
         assert_eq!(read(&mut feeds, &[1], &mut idle), None, "a new feed knows no earlier cursor");
+
+        let later = Micros(0) + CROWDED_FEED_TIMEOUT;
+        feeds.end_idle(later);
+        feeds.end_idle(later + FEED_TIMEOUT / 2);
+        assert_eq!(feeds.tables[&TABLE].len(), 2, "a watcher has time to reload");
+        feeds.end_idle(later + FEED_TIMEOUT);
+        assert_eq!(feeds.feed_bytes, 0);
     }
 
     planted::caught! {
