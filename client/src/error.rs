@@ -189,8 +189,8 @@ pub enum Error {
     /// `Client::open_table` has found no table of this name.
     #[error("there is no table \"{0}\"; `create_table` or `ramkeep table create` makes it")]
     UnknownTable(String),
-    /// The sum of an add or an increment would leave its bounds; nothing was changed.
-    #[error("the counter {} would leave its bounds; nothing was changed", quoted(.key))]
+    /// The sum of an add or an increment would be outside its bounds; nothing was changed.
+    #[error("the counter {} would be outside its bounds; nothing was changed", quoted(.key))]
     #[non_exhaustive]
     OutOfBounds {
         /// The [id](crate::Table::id) of the counter's table.
