@@ -10,12 +10,14 @@ use ramkeep_client::{Change, Client, Error, Table};
 use tokio::task::JoinSet;
 
 const WATCHERS: u32 = 100;
+/// The folder of the keys that are written.
+const BUSY: &str = "busy";
 const WRITERS: u32 = 256;
 const KEYS_PER_WRITER: u32 = 100;
 const ROUNDS: u32 = 5;
 const TURN: Duration = Duration::from_secs(1);
 const VALUE: [u8; 100] = [7; 100];
-/// Timed writes, and the pause after each.
+/// Timed writes, and the pause before each.
 const SAMPLES: usize = 1_000;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(3);
 
@@ -34,14 +36,14 @@ async fn watch_all(table: &Table, folder: &str) -> BenchResult<JoinSet<()>> {
     Ok(watchers)
 }
 
-/// The writes a second into the prefixes of `folder`.
-async fn write_all(table: &Table, folder: &str) -> Result<f64, Error> {
+/// The writes a second into the prefixes of [`BUSY`].
+async fn write_all(table: &Table) -> Result<f64, Error> {
     let began = Instant::now();
     let write = async |writer: u32| {
         let mut writes = 0;
         while began.elapsed() < TURN {
             let prefix = (writer + writes) % WATCHERS;
-            let key = format!("{folder}/{prefix}/{writer}-{}", writes % KEYS_PER_WRITER);
+            let key = format!("{BUSY}/{prefix}/{writer}-{}", writes % KEYS_PER_WRITER);
             table.write(key, VALUE).await?;
             writes += 1;
         }
@@ -57,11 +59,13 @@ async fn item_delays(written: &Table, watched: &Table) -> BenchResult<Vec<f64>> 
     changes.next().await.transpose()?;
     let mut delays = Vec::new();
     for sample in 0..SAMPLES {
-        written.write(format!("timed/{sample}"), VALUE).await?;
-        let replied = Instant::now();
-        changes.next().await.transpose()?;
-        delays.push(replied.elapsed().as_secs_f64() * 1e3);
-        tokio::time::sleep(SAMPLE_PAUSE).await;
+        let write = async {
+            tokio::time::sleep(SAMPLE_PAUSE).await;
+            written.write(format!("timed/{sample}"), VALUE).await.map(|_| Instant::now())
+        };
+        let item = async { changes.next().await.transpose().map(|_| Instant::now()) };
+        let (replied, seen) = tokio::try_join!(write, item)?;
+        delays.push(seen.saturating_duration_since(replied).as_secs_f64() * 1e3);
     }
     delays.sort_by(f64::total_cmp);
     Ok(delays)
@@ -77,31 +81,38 @@ pub(crate) fn run() -> BenchResult<()> {
         Client::builder().coordinators(&cluster.up.coordinators).transport("tcp".parse()?);
     let writer = writing.block_on(builder.clone().connect())?;
     let watcher = watching.block_on(builder.connect())?;
-    let written = writing.block_on(writer.create_table("written"))?;
-    let watched = watching.block_on(watcher.open_table("written"))?;
-    let other = watching.block_on(watcher.create_table("other"))?;
-
-    // A feed outlives its watcher for some seconds. So each case writes a folder of its own.
-    let cases = [
-        ("none", None, "first"),
-        ("100, of another table", Some((&other, "second")), "second"),
-        ("100, of other keys", Some((&watched, "idle")), "third"),
-        ("100, one for each write", Some((&watched, "fourth")), "fourth"),
-    ];
-    let all = in_turns(ROUNDS, &cases, |(_, watches, folder)| {
-        let watchers = watches.map(|(table, folder)| watching.block_on(watch_all(table, folder)));
+    // A feed outlives its watcher for some seconds, but not its table. So each turn has a new table.
+    let with_table = |folder: Option<&str>, turn: &dyn Fn(&Table, &Table) -> BenchResult<_>| {
+        let written = writing.block_on(writer.create_table("written"))?;
+        let watched = watching.block_on(watcher.open_table("written"))?;
+        let watchers = folder.map(|folder| watching.block_on(watch_all(&watched, folder)));
         let mut watchers = watchers.transpose()?.unwrap_or_default();
-        let rate = writing.block_on(write_all(&written, folder))?;
-        watchers.try_join_next().map_or(Ok(rate), |_| Err("a watcher has ended".into()))
+        let figures: Vec<f64> = turn(&written, &watched)?;
+        if watchers.try_join_next().is_some() {
+            return Err("a watcher has ended".into());
+        }
+        watching.block_on(watchers.shutdown());
+        writing.block_on(writer.drop_table("written"))?;
+        BenchResult::Ok(figures)
+    };
+
+    let cases = [
+        ("none", None),
+        ("100, of other keys", Some("idle")),
+        ("100, one for each write", Some(BUSY)),
+    ];
+    let all = in_turns(ROUNDS, &cases, |(_, folder)| {
+        with_table(*folder, &|written, _| Ok(vec![writing.block_on(write_all(written))?]))
     })?;
     print_head("watchers | writes, op/s | ratio");
-    let rates = Vec::from_iter(all.into_iter().map(median));
+    let rates = Vec::from_iter(all.iter().map(|turns| median(turns.concat())));
     for ((name, ..), rate) in cases.iter().zip(&rates) {
         println!("| {name} | {} | {:.2} |", short(*rate), rate / rates[0]);
     }
 
-    let _watchers = watching.block_on(watch_all(&watched, "idle"))?;
-    let delays = writing.block_on(item_delays(&written, &watched))?;
+    let delays = with_table(Some("idle"), &|written, watched| {
+        writing.block_on(item_delays(written, watched))
+    })?;
     let [median, p99] = [SAMPLES / 2, SAMPLES * 99 / 100].map(|rank| delays[rank]);
     println!(
         "\nAn item comes {median:.2} ms after its write's reply at the median, and {p99:.2} ms at the p99."

@@ -103,9 +103,10 @@ pub(crate) fn run(data: &Path) -> BenchResult<()> {
     let (primary, _processes) = redis::start()?;
     let folder = on_disk(data)?;
     let flags = format!("--servers 3 --transport tcp --data {}/data", as_word(folder.path())?);
-    let cluster = BenchCluster::start(&flags)?.without_balancing()?;
+    let cluster = BenchCluster::start(&flags)?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let client = runtime.block_on(builder.transport("tcp".parse()?).connect())?;
+    runtime.block_on(client.keep_together("whole", true))?;
     let whole = runtime.block_on(client.create_table("whole"))?;
     let spread = runtime.block_on(client.create_spread_table("spread"))?;
     print_head("sale | one stock, op/s | a stock each, op/s | ratio | conflicts");
