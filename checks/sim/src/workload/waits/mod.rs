@@ -21,8 +21,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use ramkeep_resp::core::{Caller, FrontCore, FrontHost, Pipeline, Step, User};
+use ramkeep_resp::core::{Caller, FrontCore, FrontHost, Pipeline, Step, User, table_name};
 use ramkeep_resp::protocol::{Reply, Request};
+use ramkeep_wire::coordinator::Request as CoordinatorRequest;
 
 pub use self::queues::audit;
 use super::redis::RedisPlan;
@@ -34,6 +35,8 @@ use crate::rng::Rng;
 
 /// The database of their keys.
 const WAITS_DB: u8 = 3;
+/// Forks the draw of whether that database is spread.
+const SPREAD_PURPOSE: u64 = 1 << 63;
 /// The microseconds for which they stay with one kind of work.
 const PHASE: u64 = 500_000;
 /// A wake-up is missed if this many probes in a row show a change, with this pause and without any retry.
@@ -55,6 +58,11 @@ pub async fn work(
 ) {
     let client = WaitingClient { front, history, rng: rng.into() };
     let host = &client.front.host;
+    // A new table is on one master. In half of the runs, transactions and prefixes span masters.
+    if plan.beats.fork(SPREAD_PURPOSE).percent(50) {
+        let name = table_name(WAITS_DB);
+        drop(host.ask(CoordinatorRequest::SetTogether { name, is_together: false }).await);
+    }
     while !plan.is_over.get() {
         client.sleep_up_to(30_000 * plan.max_idle_beats).await;
         let phase = host.true_time().0 / PHASE;
