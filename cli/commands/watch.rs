@@ -23,7 +23,7 @@ pub(crate) struct WatchArgs {
     #[arg(required_unless_present = "prefix")]
     key: Option<OsString>,
     /// Follow all keys that begin with this text instead; '' is the whole table
-    #[arg(long, conflicts_with = "key")]
+    #[arg(long, conflicts_with = "key", env = "RAMKEEP_WATCH_PREFIX")]
     prefix: Option<OsString>,
     #[command(flatten)]
     connect: ConnectArgs,

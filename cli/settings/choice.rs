@@ -84,25 +84,21 @@ impl Choices {
         let all = common.chain(own.map(|arg| (arg, prefix.as_str())));
         let flags = all.filter_map(|(arg, prefix)| Choice::make(arg, prefix, matches, file));
         let mut choices = Self { flags: flags.collect(), path };
-        choices.resolve_conflicts(command.clone(), matches);
+        choices.resolve_conflicts(command.clone());
         choices
     }
 
-    /// Drops each setting that conflicts with one of higher precedence, or with a positional argument.
-    fn resolve_conflicts(&mut self, mut command: Command, typed: &ArgMatches) {
+    /// Drops each setting that conflicts with one of higher precedence.
+    fn resolve_conflicts(&mut self, mut command: Command) {
         // Only a built command knows the members of its groups.
         command.build();
-        let positionals =
-            Vec::from_iter(command.get_positionals().filter(|arg| is_typed(arg, typed)));
         let mut order: Vec<usize> = (0..self.flags.len()).collect();
         // The highest precedence comes first, so that a dropped setting overrides nothing.
         order.sort_by_key(|at| std::cmp::Reverse(self.flags[*at].precedence));
         for at in order {
             let weak = &self.flags[at];
             let wins = |flag: &Choice| flag.outranks(weak) && flag.excludes(weak, &command);
-            let is_replaced = weak.precedence < Precedence::CommandLine
-                && positionals.iter().any(|arg| are_in_conflict(&weak.arg, arg, &command));
-            if is_replaced || self.flags.iter().any(wins) {
+            if self.flags.iter().any(wins) {
                 let lost = &mut self.flags[at];
                 lost.source = SettingSource::Default;
                 lost.precedence = Precedence::Unset;
@@ -162,8 +158,9 @@ impl Choice {
     fn make(arg: &Arg, prefix: &str, typed: &ArgMatches, file: &ConfigFile) -> Option<Self> {
         let name = arg.get_long()?;
         let from_line = || {
+            let source = typed.value_source(arg.get_id().as_str());
             let found = (Precedence::CommandLine, SettingSource::Flag, Vec::new());
-            is_typed(arg, typed).then_some(found)
+            (source == Some(ValueSource::CommandLine)).then_some(found)
         };
         let from_variable = || {
             let variable = variable(arg)?;
@@ -208,10 +205,19 @@ impl Choice {
     }
 
     fn excludes(&self, other: &Self, command: &Command) -> bool {
-        let is_listed = |flag: &Self, other: &Self| EXCLUDED.contains(&[&flag.name, &other.name]);
-        are_in_conflict(&self.arg, &other.arg, command)
-            || is_listed(self, other)
-            || is_listed(other, self)
+        let names = |flag: &Self, other: &Self| {
+            let mut own = command.get_arguments();
+            let own = own.find(|arg| arg.get_id() == flag.arg.get_id());
+            let conflicts = own.map(|arg| command.get_arg_conflicts_with(arg));
+            let mut conflicts = conflicts.into_iter().flatten();
+            conflicts.any(|arg| arg.get_id() == other.arg.get_id())
+                || EXCLUDED.contains(&[&flag.name, &other.name])
+        };
+        let share_group = command.get_groups().any(|group| {
+            let has = |flag: &Self| group.get_args().any(|id| id == flag.arg.get_id());
+            has(self) && has(other) && !group.clone().is_multiple()
+        });
+        share_group || names(self, other) || names(other, self)
     }
 
     /// Converts the values of a variable or the file into command-line arguments.
@@ -236,22 +242,4 @@ impl Choice {
             ))),
         }
     }
-}
-
-fn is_typed(arg: &Arg, typed: &ArgMatches) -> bool {
-    typed.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-}
-
-/// Whether the parser refuses these arguments together. `command` must be built.
-fn are_in_conflict(first: &Arg, second: &Arg, command: &Command) -> bool {
-    let names = |arg: &Arg, other: &Arg| {
-        let own = command.get_arguments().find(|own| own.get_id() == arg.get_id());
-        let conflicts = own.map(|own| command.get_arg_conflicts_with(own));
-        conflicts.into_iter().flatten().any(|conflict| conflict.get_id() == other.get_id())
-    };
-    let share_group = command.get_groups().any(|group| {
-        let has = |arg: &Arg| group.get_args().any(|id| id == arg.get_id());
-        has(first) && has(second) && !group.clone().is_multiple()
-    });
-    share_group || names(first, second) || names(second, first)
 }

@@ -77,6 +77,7 @@ fn calls_of_table(table: &Table) -> Vec<Call<'_>> {
         table.remove_with("k", Reject::absent()).await,
         table.increment("k", 1).await,
         table.increment_for("k", 1, TTL).await,
+        table.increment_within("k", 1, 0..).await,
         table.read_json::<u8>("k").await,
         table.write_json("k", &1).await,
         table.multi_read(&["k"]).await,
@@ -87,6 +88,7 @@ fn calls_of_table(table: &Table) -> Vec<Call<'_>> {
         table.multi_increment(&[("k", 1)]).await.remove(0),
         table.scan().next().await.unwrap(),
         table.prefix("k").next().await.unwrap(),
+        table.prefix("k").count_objects().await,
         table.find("i", "v").next().await.unwrap(),
         table.create_index("i", "f").await,
         table.create_numeric_index("i", "f").await,
@@ -94,6 +96,7 @@ fn calls_of_table(table: &Table) -> Vec<Call<'_>> {
         table.indexes().await,
         table.is_ordered().await,
         table.watch("k").next().await.unwrap(),
+        table.watch_prefix("k").next().await.unwrap(),
         table.lock("k", TTL).await,
         table.try_lock("k", TTL).await,
         table.election("k").campaign("v", TTL).await,
@@ -178,6 +181,6 @@ async fn every_call_ends_by_its_deadline_in_a_paused_cluster() {
     let wrong = Vec::from_iter(join_all(ends).await.into_iter().flatten());
     cluster.members.iter().for_each(|member| send(member.pid, Signal::CONT));
     assert_eq!(wrong, [""; 0]);
-    // `connect` has another client, and the three watches have connections of their own.
-    assert_eq!(client.counters().timeouts, count - 4);
+    // `connect` has another client, and the four watches have connections of their own.
+    assert_eq!(client.counters().timeouts, count - 5);
 }

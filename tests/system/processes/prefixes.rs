@@ -198,13 +198,13 @@ fn the_command_prints_the_changes_of_a_prefix_as_text_and_as_json() -> Result<()
 }
 
 #[test]
-fn a_key_on_the_command_line_wins_over_a_prefix_from_a_variable_or_a_file() {
+fn a_prefix_that_is_set_for_other_commands_does_not_change_a_watch() {
     let (cluster, _table) = add_table(single_server());
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "prefix = \"a/\"\n").unwrap();
     let path = file.path().to_str().unwrap();
     for (variable, value) in [("RAMKEEP_PREFIX", "a/"), ("RAMKEEP_CONFIG", path)] {
-        for (line, first) in [("watch t k", "absent"), ("watch t", "reset")] {
+        for (line, first) in [("watch t k", "absent"), ("watch t --prefix b/", "reset")] {
             let mut command = binary().against(&cluster.coordinators).command();
             command.args(line.split(' ')).env(variable, value);
             assert_eq!(Supervised::start(&mut command).unwrap().line().unwrap(), first);
