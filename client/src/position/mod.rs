@@ -106,7 +106,7 @@ impl ScanPosition {
     pub(crate) fn request(&self) -> Vec<u8> {
         let mut value = Vec::new();
         let bounds = ScanBounds { end: self.end(), ..self.bounds.unwrap_or(ScanBounds::WIDEST) };
-        if bounds != ScanBounds::WIDEST {
+        if self.bounds.is_some() || bounds != ScanBounds::WIDEST {
             bounds.write(&mut value);
         }
         self.cursor().write(&mut value);
