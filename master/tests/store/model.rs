@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use ramkeep_master::store::Store;
-use ramkeep_wire::data::{Op, RejectRules, Status};
+use ramkeep_wire::data::{Addition, Op, RejectRules, Status};
 use ramkeep_wire::{LogPosition, Version};
 
 use crate::rig::{Ask, Connection, Objects, Reply, make_durable, replay, store};
@@ -173,6 +173,9 @@ impl Run {
     }
 
     fn operate(&mut self, number: usize, op: Op, key: &[u8], value: &[u8], rules: RejectRules) {
+        // An operand of this length has bounds, which the model lacks and `adds.rs` tests.
+        let has_bounds = op == Op::Increment && value.len() == Addition::LEN;
+        let value = if has_bounds { &value[1..] } else { value };
         let before = self.store.writer().log().appended_position();
         let connection = &mut self.connections[number];
         let id = connection.send(&self.store, &[Ask { op, key, value, rules }])[0];

@@ -98,8 +98,7 @@ impl Coordinator {
             Request::Moves => self.answer_moves(token),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => self.hold_crashes(token),
-            // Answered already.
-            Request::Counters => {}
+            Request::Counters => {} // Answered already.
             Request::ReplaceCoordinator { lost, by } => self.replace(token, lost, by),
             Request::Enlist(request) => self.enlist(Enlisting { token, request, version }),
             Request::EnlistAfter { request, published } => {
