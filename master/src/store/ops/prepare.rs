@@ -85,6 +85,7 @@ impl Mutation<'_> {
         let location = self.owned.location();
         let transactions = &mut self.writer.transactions;
         if prepare.is_add && prepare.commits && adds_wait(prepare.priority) {
+            planted::hook!(ADD_IGNORES_LOCK => return Ok(true));
             return transactions.admit_plain(location, wall.now()).map(|()| true);
         }
         Ok(transactions.takes_turn(location, prepare.intent.change, prepare.priority, wall))

@@ -16,11 +16,11 @@ use crate::node::SimHost;
 type Transaction = <SimHost as FrontHost>::Transaction;
 
 /// The operations of a client in one turn.
-const OPERATIONS: usize = 6;
+const OPERATIONS: usize = 20;
 /// Two counters that count the same transactions.
 const TWINS: [&str; 2] = ["sales", "receipts"];
-/// The requests of a phase that several clients repeat.
-const REQUESTS: u64 = 12;
+/// The microseconds for which all clients repeat the same request.
+const REQUEST_TIME: u64 = 30_000;
 
 struct Shop<'s> {
     client: &'s WaitingClient,
@@ -146,7 +146,7 @@ impl Shop<'_> {
 
     /// Takes the only seat, unless the order for it exists. Both change together, so the seat is never "sold out".
     async fn repeat_request(&self) -> Option<()> {
-        let request = self.client.below(REQUESTS);
+        let request = self.client.front.host.true_time().0 / REQUEST_TIME;
         let [order, seat] = ["order", "seat"].map(|kind| self.key(&format!("{kind}/{request}")));
         let book = async |transaction: &mut Transaction| {
             if transaction.read(&self.id(), order.as_bytes()).await?.is_none() {
