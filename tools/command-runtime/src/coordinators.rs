@@ -158,19 +158,29 @@ impl CoordinatorClient {
     /// All tables by id, from all pages of the tablet map.
     pub async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
         let mut tables = Vec::new();
-        let mut known = MapVersion(0);
+        self.update_tables(&mut MapVersion(0), &mut tables).await?;
+        Ok(tables)
+    }
+
+    /// Applies the changes of the tablet map to `tables`, a copy of its version `known`.
+    pub async fn update_tables(
+        &self,
+        known: &mut MapVersion,
+        tables: &mut Vec<MappedTable>,
+    ) -> Result<(), Failure> {
         let mut more = true;
         while more {
-            match self.ask(&Request::Map { known }).await?.answer {
-                Answer::Map(Some(page)) if page.version > known => {
-                    known = page.version;
+            match self.ask(&Request::Map { known: *known }).await?.answer {
+                Answer::Map(Some(page)) if page.version > *known => {
+                    *known = page.version;
                     more = page.more;
-                    page.apply_to(&mut tables);
+                    page.apply_to(tables);
                 }
+                Answer::Map(None) => break,
                 other => return Err(Failure::unexpected(&other)),
             }
         }
-        Ok(tables)
+        Ok(())
     }
 
     /// Returns the leader's answer, which may be a refusal.
