@@ -3,7 +3,11 @@
 //! `--memory` holds the log and its indexes. All else that grows with clients or data has a limit in
 //! [`RamLimits`], and [`ServerRam::bound`] is their sum.
 
-use crate::limits::{MAX_CONNECTIONS, MAX_RECOVERY_SEGMENTS, SNAPSHOT_ASIDE_PART};
+use crate::certificate::Certificate;
+use crate::limits::{
+    MAX_CONNECTIONS, MAX_GROUP, MAX_RECOVERY_SEGMENTS, MAX_SEGMENTS_PER_LOG, OVERHEAD_SEGMENTS,
+    SNAPSHOT_ASIDE_PART,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -22,6 +26,14 @@ const RESULTS_DIVISOR: u64 = 16;
 const MAX_RESULTS: u64 = 128 * MIB;
 /// The page tables for all that a server maps.
 const PAGE_TABLE_DIVISOR: u64 = 512;
+/// The bytes with which the digest in each head lists one segment of the log.
+pub const DIGEST_ITEM_LEN: usize = 8 + 4 + Certificate::LEN;
+/// A digest takes at most `1 / DIGEST_DIVISOR` of a segment, which limits the number of segments.
+const DIGEST_DIVISOR: usize = 2;
+/// An upper bound on the other entries at the front of a head.
+const HEAD_FRONT_LEN: usize = 1 << 10;
+/// `1 / FREE_MARGIN_DIVISOR` of a log's capacity stays free, because cleaning a full log costs too much.
+pub const FREE_MARGIN_DIVISOR: u64 = 32;
 
 /// The bytes that a process may hold beside `--memory`, by their use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,4 +173,29 @@ impl ServerRam {
 #[must_use]
 pub fn coordinator_bound(has_tls: bool) -> u64 {
     PROGRAM + EACH_WORKER + RamLimits::COORDINATOR.of_listener(has_tls)
+}
+
+/// Maximum number of segments of `size` bytes in a log. One digest must list them all.
+#[must_use]
+#[inline]
+pub fn segment_limit(size: usize) -> usize {
+    MAX_SEGMENTS_PER_LOG.min(size / DIGEST_DIVISOR / DIGEST_ITEM_LEN)
+}
+
+/// The largest `--memory` whose heads have room for the digest and for the largest object.
+#[must_use]
+pub fn largest_memory(segment_size: u64) -> u64 {
+    let size = segment_size as usize;
+    let beside_object = size.saturating_sub(MAX_GROUP + HEAD_FRONT_LEN) / DIGEST_ITEM_LEN;
+    segment_limit(size).min(beside_object) as u64 * segment_size
+}
+
+/// The part of `--memory` that objects and their indexes can fill. The rest is the cleaner's reserve, a free
+/// margin, and the digest in each segment. A digest grows with the log, so large logs need large segments.
+#[must_use]
+pub fn usable_memory(memory: u64, segment_size: u64) -> u64 {
+    let segments = (memory / segment_size).min(segment_limit(segment_size as usize) as u64);
+    let each = segment_size - segments * DIGEST_ITEM_LEN as u64;
+    let usable = segments.saturating_sub(OVERHEAD_SEGMENTS as u64) * each;
+    usable - usable / FREE_MARGIN_DIVISOR
 }

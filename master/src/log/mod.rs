@@ -52,7 +52,8 @@ use parking_lot::Mutex;
 use ramkeep_memory::{Guard, SegmentMemory, Slot};
 use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::entry::{DigestItem, NewEntry};
-use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
+use ramkeep_wire::limits::SEGMENT_SIZE;
+use ramkeep_wire::ram::{DIGEST_ITEM_LEN, segment_limit};
 use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, Version};
 
 use crate::index::Reference;
@@ -136,11 +137,6 @@ pub struct Log {
     leaving: CleaningState,
     export: Export,
     pub(crate) frames: FrameBudget,
-}
-
-/// Maximum number of segments of `size` bytes in a log. One digest must list them all.
-pub(crate) fn segment_limit(size: usize) -> usize {
-    MAX_SEGMENTS_PER_LOG.min(size / DIGEST_DIVISOR / DIGEST_ITEM_LEN)
 }
 
 impl Log {
@@ -577,12 +573,6 @@ const ACTIVE_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 8;
 
 /// The digest of a new head names at least that head and the one before it.
 const SEGMENTS_OF_A_ROLL: usize = 2;
-
-/// Bytes of a segment in a digest.
-const DIGEST_ITEM_LEN: usize = 8 + 4 + Certificate::LEN;
-
-/// A digest takes at most `1 / DIGEST_DIVISOR` of a segment, which limits the number of segments.
-const DIGEST_DIVISOR: usize = 2;
 
 /// Bytes of a digest that names `segments` segments.
 fn digest_len(segments: usize) -> usize {

@@ -21,15 +21,13 @@ use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
 use ramkeep_wire::large::LargeObjects;
 use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
+use ramkeep_wire::ram::FREE_MARGIN_DIVISOR;
 
 use crate::log::Log;
 
 /// Maximum bytes that one insert adds to the index: two splits, their overflow buckets, and one
 /// more.
 const INDEX_GROWTH: u64 = 4 << 10;
-
-/// `1 / HEADROOM_DIVISOR` of the capacity stays free, because cleaning a full log costs too much.
-const HEADROOM_DIVISOR: u64 = 32;
 
 /// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
 #[inline]
@@ -79,7 +77,7 @@ impl Account {
     pub(crate) fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let segments = self.segments(log, index_bytes + self.kept);
         let usable = segments.saturating_sub(OVERHEAD_SEGMENTS) * log.new_head_capacity(segments);
-        let usable = usable as u64 - usable as u64 / HEADROOM_DIVISOR;
+        let usable = usable as u64 - usable as u64 / FREE_MARGIN_DIVISOR;
         let MemoryNeed { large, small, .. } = &self.promised;
         usable.saturating_sub(log.usage.waste_with(segments, large, *small, next))
     }
@@ -93,7 +91,7 @@ impl Account {
 
     /// How many results may be saved. Their completions fill three quarters of the free margin.
     pub(crate) fn results(&self) -> usize {
-        let part = self.budget / HEADROOM_DIVISOR * 3 / 4;
+        let part = self.budget / FREE_MARGIN_DIVISOR * 3 / 4;
         usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
     }
 

@@ -37,7 +37,7 @@ use ramkeep_wire::data::{DataError, Status};
 use ramkeep_wire::inspect::HotKeys;
 use ramkeep_wire::limits::{MAX_WORK, SEGMENT_SIZE};
 use ramkeep_wire::order::LastReport;
-use ramkeep_wire::ram::RamLimits;
+use ramkeep_wire::ram::{RamLimits, segment_limit};
 use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{
     ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
@@ -46,7 +46,7 @@ use ramkeep_wire::{
 
 use crate::index::{Index, IndexWriter};
 use crate::locks::spin_then_lock;
-use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS, segment_limit};
+use crate::log::{Durability, Log, LogConfig, LogError, MIN_SEGMENTS};
 use crate::state::{
     AccessTimes, Account, Adoptions, CleanerPace, Completions, Deadlines, Departures, Entries,
     Evictor, Feeds, LockFilter, OperationCounts, OutgoingMoves, ParkedWaits, Quotas, RedisGarbage,
