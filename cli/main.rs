@@ -13,6 +13,7 @@ mod http;
 mod instances;
 mod process;
 mod settings;
+mod sizing;
 mod terminal;
 
 use std::process::ExitCode;

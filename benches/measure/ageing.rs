@@ -40,7 +40,7 @@ async fn measure(data: &Path) -> BenchResult<()> {
     let directory = on_disk(data)?;
     let data = Some(directory.path().join("cluster"));
     let mut up = UpArgs { servers: 4, port: PORT, data, ..UpArgs::default() };
-    up.resources.memory = MEMORY;
+    up.memory = MEMORY;
     let mut plan = plan_cluster(&up, &Global::default(), &[])?;
     for process in plan.coordinators.iter_mut().chain(&mut plan.servers) {
         process.program = Some(program()?);

@@ -59,7 +59,7 @@ async fn print_row(args: &ColdStartArgs, machines: u32) -> BenchResult<()> {
         transport: Transport::Tcp,
         ..UpArgs::default()
     };
-    up.resources.memory = args.memory;
+    up.memory = args.memory;
     let mut plan = plan_cluster(&up, &Global::default(), &[])?;
     for coordinator in &mut plan.coordinators {
         coordinator.program = Some(program()?);

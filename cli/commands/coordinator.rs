@@ -30,6 +30,7 @@ use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch};
 use crate::settings::cluster;
+use crate::sizing::claims::{self, Claimant};
 
 /// `coordinator`: run one, or replace one.
 #[derive(Clone, Debug, Args)]
@@ -210,6 +211,7 @@ impl RunArgs {
         let identity = credentials.watched_identity()?;
         let bound = Size(coordinator_bound(identity.has_tls()));
         process::report_machine(1, bound);
+        let _claim = claims::claim(Claimant::Coordinator, bound.0, bound.0, data);
         // A parent warns for all its children.
         if self.parent.is_none() {
             machine::check_memory(bound, "give it more");
@@ -312,7 +314,8 @@ fn serve_http(
     let id = config.peer;
     let group = running.reporter();
     let identity = config.identity.clone();
-    port.serve(move || CoordinatorSite::new(id, address, group, identity, client_identity))
+    let fixed = port.is_fixed;
+    port.serve(move || CoordinatorSite::new(id, address, group, identity, client_identity, fixed))
 }
 
 /// Starts a coordinator, once a dying one has released the port and the directory.

@@ -17,7 +17,7 @@ pub(crate) fn of_instance(data: &Path, number: u16) -> PathBuf {
 }
 
 /// Frames that have never joined a cluster, as after a failed first start, have no replicas.
-fn has_frames(directory: &Path) -> bool {
+pub(crate) fn has_frames(directory: &Path) -> bool {
     let is_new =
         || superblock(directory).is_some_and(|found| found.cluster == ClusterId::default());
     // A file that cannot be examined counts too.

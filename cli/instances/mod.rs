@@ -1,7 +1,7 @@
 //! `ramkeep server --instances`: several servers on one machine, as children of one process.
 //!
-//! A child has the arguments of its parent, and a hidden flag that names its [`Instance`]. From those it works
-//! out its own ports, directory and memory. So flags, variables and files of settings all apply as they are.
+//! A child has the arguments of its parent, and hidden flags with its [`Instance`] and the size of all. From those it
+//! works out its own ports, directory and memory. So flags, variables and files of settings all apply as they are.
 
 pub(crate) mod directories;
 pub(crate) mod supervisor;

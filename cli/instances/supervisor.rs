@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use super::Instance;
 use crate::process;
 use crate::process::systemd::{self, ChildNews};
+use crate::sizing::Budget;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failed start. It is longer, because each try logs the same error until an operator acts.
@@ -62,12 +63,19 @@ struct InstanceState {
 struct Supervisor {
     ending: watch::Sender<Option<Ending>>,
     instances: Vec<InstanceState>,
+    /// The flag with the size that the instances share.
+    budget: String,
 }
 
 /// Runs `count` instances. Call this on the main thread: children die with the thread that starts them.
-pub(crate) async fn run(count: u16, signals: &mut StopSignals) -> Result<(), Failure> {
+pub(crate) async fn run(
+    count: u16,
+    budget: &Budget,
+    signals: &mut StopSignals,
+) -> Result<(), Failure> {
     let instances = (0..count).map(|_| InstanceState::default()).collect();
-    let supervisor = Supervisor { ending: watch::Sender::new(None), instances };
+    let budget = format!("--budget={}", serde_json::json!(budget));
+    let supervisor = Supervisor { ending: watch::Sender::new(None), instances, budget };
     let children = Instance::all(count).map(|instance| supervisor.keep(instance));
     let forward = async {
         loop {
@@ -142,6 +150,7 @@ impl Supervisor {
         let mut news = BufReader::new(tokio::net::UnixStream::from_std(ours)?).lines();
         let mut child = Command::from(process::same_command())
             .arg(format!("--instance={instance}"))
+            .arg(&self.budget)
             .stdin(OwnedFd::from(theirs))
             .spawn()?;
         loop {

@@ -11,12 +11,12 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 /// The filter without `--trace` and `--verbose`.
-const QUIET: &str = "warn,audit=info";
+const QUIET: &str = "warn,audit=info,ramkeep::size=info";
 /// How the targets of this program begin.
 const OWN_TARGETS: [&str; 3] = ["ramkeep", "paxos", "audit"];
 
 /// Starts tracing with `--trace` (as in `info,ramkeep_master=debug`). The default is `debug` with
-/// `--verbose`, else warnings and audit events.
+/// `--verbose`, else warnings, audit events and the size that a server chooses.
 pub(crate) fn start(global: &Global) {
     let fallback = if global.verbose { "debug" } else { QUIET };
     let lines = tracing_subscriber::fmt::layer().with_writer(TraceWriter { is_audit: false });

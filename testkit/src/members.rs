@@ -146,6 +146,7 @@ impl Members {
         let directory = self.directory.directory(&format!("server-{}", self.started));
         let directory = directory.map_err(failed("its directory"))?;
         let options = ServerOptions {
+            assumed: Default::default(),
             domain: None,
             roles: Roles::BOTH,
             coordinators: vec![self.coordinator()],

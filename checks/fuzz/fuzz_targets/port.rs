@@ -76,6 +76,7 @@ fn start() -> FuzzedServer {
         BackupService::open(&frames, geometry, clock::now(), Stock::ByUse, DiskOptions::default())
             .expect("new frames");
     let options = ServerOptions {
+        assumed: Default::default(),
         domain: None,
         roles: Roles { master: true, backup: true },
         coordinators: vec![at_leader.to_string()],

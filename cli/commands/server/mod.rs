@@ -9,33 +9,36 @@
 //!    while it still listens, so that it does not count as crashed meanwhile.
 //! 5. A server that cannot save its log fails, however it has ended, unless an operator discards the data.
 
+mod sized;
+
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
+use ramkeep_backup::FramesError;
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
-use ramkeep_backup::{DiskOptions, FramesError};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_command_runtime::{
-    CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, StopSignals, machine, runtime,
-    units,
+    CredentialArgs, DiskArgs, Failure, Printer, ReplicaMemory, ResourceArgs, Size, StopSignals,
+    machine, runtime, units,
 };
 use ramkeep_rpc::{
     Address, BindError, Identity, ProcessHealth, Router, Serving, StopRequests, WorkerPool, clock,
 };
 use ramkeep_server::core::ServerEnd;
-use ramkeep_server::shell::{ServerOptions, ServerShell};
-use ramkeep_wire::coordinator::{Domain, Refused, Roles};
-use ramkeep_wire::ram::{RamLimits, ServerRam};
+use ramkeep_server::shell::ServerShell;
+use ramkeep_wire::coordinator::{Domain, Refused, Roles, Settings};
+use ramkeep_wire::limits::MIN_SEGMENT_SIZE;
+use ramkeep_wire::ram::RamLimits;
 use ramkeep_wire::stop::{StopTerms, Storage};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
+use self::sized::SizedServer;
 use crate::http::{HttpArgs, Leader, ServerSite};
 use crate::instances::{self, Instance, directories, supervisor};
 use crate::process::sealing::Sealer;
@@ -43,10 +46,7 @@ use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::systemd::{self, ChildNews};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
-
-/// The default number of frames for each segment of `--memory`. That is enough for two unevenly
-/// spread replicas, or for three, plus the quarter that is kept for recoveries.
-const FRAMES_PER_SEGMENT: u64 = 4;
+use crate::sizing::{Budget, RamSetting};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServerArgs {
@@ -63,28 +63,43 @@ pub(crate) struct ServerArgs {
     /// Directory of the frames; its replicas outlive the process
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
+    /// All the RAM that this process and its instances may take, their replicas included. The other sizes follow from
+    /// it. auto: the cgroup's limit, or most of the machine [default: auto for a new --data directory, which keeps that size]
+    #[arg(long, value_name = "SIZE")]
+    ram: Option<RamSetting>,
+    /// Memory of the master, for its log and index [default: what --ram leaves]
+    #[arg(long)]
+    memory: Option<Size>,
     #[command(flatten)]
     resources: ResourceArgs,
-    /// Run this many servers, which share --memory, --replica-memory and --frames. Their ports count up.
-    /// auto: one for every four cores
+    /// Run this many servers, which share --ram, --memory, --replica-memory and --frames. Their ports
+    /// count up. auto: one for every four cores
     #[arg(long, value_name = "N", default_value = "1", value_parser = instances::count)]
     instances: u16,
     /// Be this one of the servers of --instances
     #[arg(long, hide = true)]
     instance: Option<Instance>,
+    /// The size that the instances share
+    #[arg(long, hide = true)]
+    budget: Option<Budget>,
+    /// The cluster's --segment-size and --replicas, which an earlier start has learned
+    #[arg(long, hide = true, overrides_with = "learned_segment_size")]
+    learned_segment_size: Option<u32>,
+    #[arg(long, hide = true, overrides_with = "learned_replicas")]
+    learned_replicas: Option<u8>,
     /// Run only a backup
     #[arg(long, conflicts_with = "no_backup")]
     no_master: bool,
     /// Run only a master
     #[arg(long)]
     no_backup: bool,
-    /// How many replicas of segments the backup can hold [default: four for each segment of
-    /// --memory]
+    /// How many replicas of segments the backup can hold [default: for each segment of --memory, two for
+    /// each replica; four with --memory alone]
     #[arg(long)]
     frames: Option<u32>,
-    /// The cluster's segment size; used only when the --data directory is empty
-    #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
-    segment_size: u32,
+    /// The segment size of a new --data directory [default: the cluster's]
+    #[arg(long, value_parser = units::segment_size)]
+    segment_size: Option<u32>,
     /// Servers that may fail together, such as a rack or a zone. Copies go to different domains
     /// [default: this machine]
     #[arg(long, value_name = "NAME", value_parser = domain)]
@@ -114,16 +129,16 @@ impl ServerArgs {
         })
     }
 
-    /// The flags of one of several servers.
+    /// The flags of one of several servers. Its share of `--ram` and `--memory` comes from the [`Budget`].
     fn of_instance(&self, instance: Instance) -> Result<Self, Failure> {
-        let share = |size: Size| Size(size.0 / u64::from(instance.count));
         let mut own = self.clone();
         own.listen = self.listen.iter().map(|it| instance.address(it)).collect::<Result<_, _>>()?;
         own.advertise = self.advertise.as_ref().map(|it| instance.address(it)).transpose()?;
         own.http.count_up(instance)?;
         own.data = directories::of_instance(&self.data, instance.number);
-        own.resources.memory = share(self.resources.memory);
-        own.disk.replica_memory = self.disk.replica_memory.map(share);
+        if let Some(ReplicaMemory::Size(size)) = &mut own.disk.replica_memory {
+            size.0 /= u64::from(instance.count);
+        }
         own.frames = self.frames.map(|frames| frames / u32::from(instance.count));
         Ok(Self { instances: 1, parent: Some(instance.parent), ..own })
     }
@@ -132,32 +147,8 @@ impl ServerArgs {
         Roles { master: !self.no_master, backup: !self.no_backup }
     }
 
-    fn master_memory(&self) -> u64 {
-        if self.no_master { 0 } else { self.resources.memory.0 }
-    }
-
     fn role(&self) -> ProcessRole {
         if self.no_master { ProcessRole::Backup } else { ProcessRole::Server }
-    }
-
-    /// Computes the geometry of the frames. An existing directory keeps its segment size and all
-    /// its frames, because any may hold a replica.
-    fn geometry(&self) -> Result<Geometry, LayoutError> {
-        let segment_size = self.own_segment_size();
-        let stored = geometry(&self.data).map_or(0, |found| found.frames());
-        if let Some(requested) = self.frames.filter(|requested| *requested < stored) {
-            let data = self.data.display();
-            tracing::warn!(
-                "{data} keeps its {stored} frames, not {requested}: frames are never removed"
-            );
-        }
-        Geometry::new(self.wanted_frames(segment_size).max(stored), segment_size)
-    }
-
-    /// The frames that the flags ask for. The disk needs no room for further ones of an earlier start.
-    fn wanted_frames(&self, segment_size: u32) -> u32 {
-        let segments = self.resources.memory.0.div_ceil(segment_size.into());
-        self.frames.unwrap_or(u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX))
     }
 
     /// The addresses that this server advertises for these listeners.
@@ -187,56 +178,13 @@ impl ServerArgs {
         connect::parse(&self.coordinators.clone().unwrap_or_else(usual))
     }
 
-    /// The size of this server's segments: that of its directory, or else that of the flag.
+    /// The size of this server's segments: that of its directory, of the flag, or of its cluster.
     fn own_segment_size(&self) -> u32 {
-        geometry(&self.data).map_or(self.segment_size, |found| found.segment_size())
-    }
-
-    /// The size of a file with the wanted frames.
-    fn wanted_frame_bytes(&self) -> u64 {
-        let size = self.own_segment_size();
-        let wanted = Geometry::new(self.wanted_frames(size), size).ok().filter(|_| !self.no_backup);
-        wanted.map_or(0, |wanted| wanted.file_len() as u64)
-    }
-
-    /// The most RAM that this server takes, in whole MiB.
-    fn ram_bound(&self, has_tls: bool) -> Size {
-        // The backup uses all frames of its directory, also those that an earlier start has asked for.
-        let stored = geometry(&self.data).filter(|_| !self.no_backup);
-        let stored = stored.map_or(0, |stored| stored.file_len() as u64);
-        let ram = ServerRam {
-            memory: self.master_memory(),
-            segment_size: self.own_segment_size().into(),
-            frames: self.wanted_frame_bytes().max(stored),
-            frames_place: machine::frames_place(&self.place_of_data(), self.disk.replica_memory),
-            workers: self.resources.workers.into(),
-            listeners: self.listen.len() as u64,
-            has_tls,
-        };
-        Size(ram.bound().div_ceil(1 << 20).saturating_mul(1 << 20))
-    }
-
-    /// `--data`, or the nearest directory above it while it does not exist. Both share a file system.
-    fn place_of_data(&self) -> PathBuf {
-        let existing = self.data.ancestors().find(|directory| directory.exists());
-        existing.unwrap_or(Path::new(".")).to_owned()
-    }
-
-    /// Warns if the `servers` of these flags would not fit when they are full, or have no disk.
-    fn check_machine(&self, servers: &[Self], has_tls: bool) {
-        let bounds = servers.iter().map(|server| server.ram_bound(has_tls).0);
-        let bound = Size(bounds.fold(0, u64::saturating_add));
-        let frames = Size(servers.iter().map(Self::wanted_frame_bytes).sum());
-        // The folder of an instance may be a mount point.
-        let directory = servers.first().unwrap_or(self).place_of_data();
-        let place = machine::frames_place(&directory, self.disk.replica_memory);
-        tracing::info!("these settings take at most {}MiB of RAM", bound.0 >> 20);
-        machine::check_capacity(bound, frames, place, &directory);
-        if self.no_backup {
-            self.disk.warn_of_no_effect("this server has --no-backup");
-        } else {
-            self.disk.warn_if_in_memory(&directory);
-        }
+        let stored = geometry(&self.data).map(|found| found.segment_size());
+        stored
+            .or(self.segment_size)
+            .or(self.learned_segment_size)
+            .unwrap_or(MIN_SEGMENT_SIZE as u32)
     }
 
     /// Creates the sealer, and registers the disk report and the handler of stop requests.
@@ -252,27 +200,6 @@ impl ServerArgs {
             longest_seal_us: u64::try_from(longest_seal).unwrap_or(u64::MAX),
         });
         Ok(Sealer { backup, storage, requests, coordinators: self.coordinators()?, identity })
-    }
-
-    fn disk_options(&self) -> DiskOptions {
-        DiskOptions {
-            sync_every: self.disk.sync_every,
-            battery: self.disk.battery,
-            replica_memory: self.disk.replica_memory.map(|size| size.0),
-        }
-    }
-
-    fn options(&self) -> Result<ServerOptions, Failure> {
-        let coordinators = self.coordinators()?;
-        Ok(ServerOptions {
-            domain: self.domain.clone(),
-            roles: self.roles(),
-            coordinators: coordinators.iter().map(Address::to_string).collect(),
-            memory: self.resources.memory.0,
-            prefault: self.resources.prefault,
-            scrub_every: self.resources.scrub_every,
-            standby_from: self.resources.standby_from.0,
-        })
     }
 }
 
@@ -294,16 +221,20 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         return run_server(&ServerArgs { data, ..args.clone() }, output);
     }
     args.check()?;
-    if !args.no_master {
-        instances::warn_of_reserves(args.instances, args.master_memory(), args.segment_size);
-    }
     let all = Instance::all(args.instances).map(|instance| args.of_instance(instance));
     let all = all.collect::<Result<Vec<_>, _>>()?;
-    args.check_machine(&all, args.credentials.identity()?.has_tls());
+    let (budget, _claim) = args.decide_budget(&all)?;
+    let all = all.iter().map(|own| SizedServer::new(own, budget)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(memory) = args.memory.filter(|_| !args.no_master) {
+        instances::warn_of_reserves(args.instances, memory.0, all[0].args.own_segment_size());
+    }
+    sized::check_machine(args, &all);
     if let Some(parent) = args.parent {
         process::die_with(parent, Signal::KILL)?;
     }
-    runtime::block_on(async { supervisor::run(args.instances, &mut StopSignals::listen()?).await })
+    runtime::block_on(async {
+        supervisor::run(args.instances, &budget, &mut StopSignals::listen()?).await
+    })
 }
 
 /// Runs a server until it is stopped. A server that is declared crashed restarts.
@@ -321,23 +252,48 @@ fn run_server(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         ));
     }
     args.check()?;
+    let (budget, _claim) = match args.budget {
+        Some(budget) => (budget, None),
+        None => {
+            args.decide_budget(std::slice::from_ref(args)).map(|(it, claim)| (it, Some(claim)))?
+        }
+    };
+    let server = &SizedServer::new(args, budget)?;
+    server.log_size();
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::release_large_buffers_on_free();
     let pool = WorkerPool::start(args.resources.workers.into(), args.resources.poll)
         .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?
-        .with_limits(RamLimits::for_memory(args.master_memory()));
-    let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
+        .with_limits(RamLimits::for_memory(server.master_memory()));
+    let ended = runtime.block_on(serve_and_seal(server, &pool, &mut signals, output));
     if stopping::is_requested() {
         stopping::leave_to_exit(pool);
         systemd::tell_parent(&ChildNews::Shutdown);
         return runtime.block_on(args.stop.after_shutdown(ended.map(drop), &mut signals));
     }
     pool.shutdown();
-    let ServerExit::Crashed { end, sealed } = ended? else {
-        return Ok(());
-    };
-    let why = format!("{end}; joining again as a new one");
-    runtime.block_on(process::reexec(&mut signals, &why, &[])).and(sealed)
+    match ended? {
+        ServerExit::Stopped(_) => Ok(()),
+        ServerExit::Crashed { end, sealed } => {
+            let why = format!("{end}; joining again as a new one");
+            runtime.block_on(process::reexec(&mut signals, &why, &[])).and(sealed)
+        }
+        ServerExit::WrongSize(Settings { segment_size, replicas, .. }) => {
+            let segment = Size(segment_size.into());
+            let why = format!(
+                "the cluster has --segment-size {segment} and --replicas {replicas}; starting again with sizes for those"
+            );
+            let learned = [
+                format!("--learned-segment-size={segment_size}"),
+                format!("--learned-replicas={replicas}"),
+            ];
+            runtime.block_on(process::reexec(
+                &mut signals,
+                &why,
+                &learned.each_ref().map(String::as_str),
+            ))
+        }
+    }
 }
 
 /// Why a server has ended.
@@ -347,6 +303,8 @@ enum ServerExit {
     /// The coordinators declared the server crashed. It joins again also if the seal has failed, because
     /// its frames may still be read.
     Crashed { end: ServerEnd, sealed: Result<(), Failure> },
+    /// The server was sized for other settings than these of its cluster, and has not joined.
+    WrongSize(Settings),
 }
 
 #[derive(Default)]
@@ -357,13 +315,14 @@ struct StartProgress {
 }
 
 async fn serve_and_seal(
-    args: &ServerArgs,
+    server: &SizedServer<'_>,
     pool: &WorkerPool,
     signals: &mut StopSignals,
     output: Printer,
 ) -> Result<ServerExit, Failure> {
+    let args = server.args;
     let identity = args.credentials.watched_identity()?;
-    let (backup, early) = open_backup(args, signals).await?;
+    let (backup, early) = open_backup(server, signals).await?;
     let sealer = args.sealer(backup, identity)?;
     let mut progress = StartProgress::default();
     let ended = match early {
@@ -371,7 +330,7 @@ async fn serve_and_seal(
         None => tokio::select! {
             biased;
             cause = StopCause::next(signals, sealer.requests) => Ok(ServerExit::Stopped(cause)),
-            ended = serve(args, pool, &sealer, &mut progress, output) => ended,
+            ended = serve(server, pool, &sealer, &mut progress, output) => ended,
         },
     };
     let (cause, ended) = match ended {
@@ -413,7 +372,7 @@ async fn seal_after_end(
             let sealed = sealed.inspect_err(|failure| tracing::error!("{failure}"));
             ended.map(|exit| match exit {
                 ServerExit::Crashed { end, .. } => ServerExit::Crashed { end, sealed },
-                stopped @ ServerExit::Stopped(_) => stopped,
+                other @ (ServerExit::Stopped(_) | ServerExit::WrongSize(_)) => other,
             })
         }
     }
@@ -463,15 +422,16 @@ async fn close(listening: &mut Vec<Serving>) {
 
 /// Joins the cluster, and waits until the server ends by itself. It runs on if this is dropped.
 async fn serve(
-    args: &ServerArgs,
+    server: &SizedServer<'_>,
     pool: &WorkerPool,
     sealer: &Sealer,
     progress: &mut StartProgress,
     output: Printer,
 ) -> Result<ServerExit, Failure> {
+    let args = server.args;
     let backup = sealer.backup.clone();
     let identity = &sealer.identity;
-    let shell = ServerShell::new(args.options()?, backup, identity.clone(), pool.first_worker())
+    let shell = ServerShell::new(server.options()?, backup, identity.clone(), pool.first_worker())
         .map_err(Failure::new)?;
     progress.shell = Some(shell.clone());
     progress.listening = listen(args, pool, identity, &shell.router())?;
@@ -480,34 +440,34 @@ async fn serve(
         addresses::warn_of_other_family(first.address(), advertised);
     }
     let http = serve_http(args, &shell, identity)?;
-    process::report_machine(args.listen.len() as u64, args.ram_bound(identity.has_tls()));
+    process::report_machine(args.listen.len() as u64, server.ram_bound());
     // A parent checks the machine once for all its children.
     if args.parent.is_none() {
-        args.check_machine(std::slice::from_ref(args), identity.has_tls());
+        sized::check_machine(args, std::slice::from_ref(server));
     }
     // Ready before it joins, so that the start does not time out while no coordinator leads.
     systemd::ready("waiting for the coordinators");
     let mut running = pool.runtime().spawn(shell.clone().run(addresses.clone()));
-    let server = tokio::select! {
-        server = shell.joined() => server,
-        ended = end_of(args, &mut running) => return ended,
+    let id = tokio::select! {
+        id = shell.joined() => id,
+        ended = end_of(server, &mut running) => return ended,
     };
     progress.has_joined = true;
     systemd::tell_parent(&ChildNews::Joined);
     if !args.no_backup {
         known_coordinators::keep(&args.data, args.given_coordinators()?, Arc::downgrade(&shell));
     }
-    systemd::status(&format!("serving as server {}", server.0));
+    systemd::status(&format!("serving as server {}", id.0));
     let announcement = Announcement {
         role: args.role(),
-        id: server.0,
+        id: id.0,
         pid: std::process::id(),
         address: addresses.into_iter().next().unwrap_or_default(),
         http,
     };
     // The server has already joined, so a closed standard output must not end it.
     drop(output.line(announcement.text(), &announcement.json()));
-    end_of(args, &mut running).await
+    end_of(server, &mut running).await
 }
 
 /// Adds the master's traffic to the reports, and serves `--http`. Returns the bound address.
@@ -523,7 +483,7 @@ fn serve_http(
     };
     let shell = shell.clone();
     let identity = identity.clone();
-    let coordinators = args.options()?.coordinators;
+    let coordinators = Vec::from_iter(args.coordinators()?.iter().map(Address::to_string));
     let client_identity = args.credentials.identity()?;
     let site = move || ServerSite {
         started_as: Default::default(),
@@ -536,13 +496,17 @@ fn serve_http(
 
 /// Waits until the server ends by itself, and returns why.
 async fn end_of(
-    args: &ServerArgs,
+    server: &SizedServer<'_>,
     running: &mut JoinHandle<ServerEnd>,
 ) -> Result<ServerExit, Failure> {
     match running.await {
         Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed { end, sealed: Ok(()) }),
+        Ok(ServerEnd::OtherSettings(settings)) => {
+            server.remove_unused_frames()?;
+            Ok(ServerExit::WrongSize(settings))
+        }
         Ok(ServerEnd::Memory(error)) => {
-            let memory = args.resources.memory;
+            let memory = Size(server.sizes.memory);
             Err(Failure::usage(format_args!("--memory {memory}: {error}")))
         }
         Ok(end) => {
@@ -572,22 +536,14 @@ fn is_about_directory(end: &ServerEnd) -> bool {
 /// Opens the frames. If a signal ends the wait for their growth, opens them as they are, and returns
 /// the signal too.
 async fn open_backup(
-    args: &ServerArgs,
+    server: &SizedServer<'_>,
     signals: &mut StopSignals,
 ) -> Result<(Option<BackupService>, Option<StopCause>), Failure> {
+    let args = server.args;
     if args.no_backup {
         return Ok((None, None));
     }
-    let mut geometry = args.geometry().map_err(|_| {
-        let flag = match args.frames {
-            Some(frames) => format!("--frames {frames}"),
-            None => format!("--memory {}", args.resources.memory),
-        };
-        Failure::usage(format_args!(
-            "{flag} is out of range: a backup has 1 to {MAX_FRAMES} frames, by default \
-             {FRAMES_PER_SEGMENT} for each segment of --memory; leave the flag out for its default"
-        ))
-    })?;
+    let mut geometry = server.geometry()?;
     let size = Size(geometry.file_len() as u64);
     if let Some(limit) = machine::file_limit().filter(|limit| *limit < size) {
         return Err(Failure::usage(format_args!(
@@ -606,15 +562,16 @@ async fn open_backup(
             }
         }
     }
-    let stock = if args.resources.prefault { Stock::AtOnce } else { Stock::ByUse };
+    let stock = if server.prefaults() { Stock::AtOnce } else { Stock::ByUse };
     let open =
-        || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
+        || BackupService::open(&args.data, geometry, clock::now(), stock, server.disk_options());
     let backup = machine::retry_until_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| {
             systemd::tell_parent(&ChildNews::UnusableDirectory);
             open_failure(args, &error)
         })?;
-    backup.want_frames(args.wanted_frames(geometry.segment_size()));
+    backup.want_frames(server.wanted_frames());
+    server.record_size();
     data_watch::of_server(&args.data);
     Ok((Some(backup), early))
 }

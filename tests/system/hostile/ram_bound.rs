@@ -2,6 +2,7 @@
 //!
 //! `RAM_BOUND_MIB=2048` runs this with larger servers, and with the optimised binary.
 
+mod derived;
 mod front;
 mod indexes;
 
@@ -261,8 +262,6 @@ fn the_manual_and_the_manifests_have_the_bound() {
     let [plain, tls] = [false, true].map(|has_tls| coordinator_bound(has_tls) / MIB);
     assert!(manual.contains(&format!("| {plain} MiB; {tls} MiB with TLS |")), "{plain} {tls}");
     let manifest = include_str!("../../../packaging/kubernetes/cluster.yaml");
-    let server = bound(1_024, 2, FramesPlace::Memory, true).next_multiple_of(100);
-    assert!(manifest.contains(&format!("limits: {{memory: {server}Mi}}")), "{server}");
     assert!(manifest.contains(&format!("memory: {}Mi", tls.next_multiple_of(64))));
 }
 

@@ -49,6 +49,7 @@ mod room;
 mod scan_positions;
 mod serving;
 mod settings;
+mod sizes;
 mod smallest_drills;
 mod standbys;
 mod starting;

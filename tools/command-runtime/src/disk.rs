@@ -1,6 +1,7 @@
 //! The flags that say how a backup uses its disk. `server` and `up` share them.
 
 use std::path::Path;
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
@@ -17,7 +18,37 @@ const MIN_BATTERY: Duration = Duration::from_millis(1);
 /// Grace period after `--battery`, in which a late server finishes sealing and exits.
 const SEAL_GRACE: Duration = Duration::from_secs(15);
 /// Minimum of `--replica-memory`, in segments. It covers open replicas and those being written.
-const MIN_REPLICA_SEGMENTS: u64 = 8;
+pub(crate) const MIN_REPLICA_SEGMENTS: u64 = 8;
+
+/// The value of `--replica-memory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaMemory {
+    /// What a standby needs for one log of its own server's size.
+    Auto,
+    Size(Size),
+}
+
+impl ReplicaMemory {
+    /// The limit of a server with this `--memory`. An eighth of a borrowed log, and the minimum, stay free for
+    /// the replicas that are being written.
+    pub fn bytes(self, memory: u64, segment_size: u64) -> u64 {
+        match self {
+            Self::Auto => memory.saturating_add(memory / 8 + MIN_REPLICA_SEGMENTS * segment_size),
+            Self::Size(size) => size.0,
+        }
+    }
+}
+
+impl FromStr for ReplicaMemory {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            _ => text.parse().map(Self::Size).map_err(|why| format!("{why}; or write auto")),
+        }
+    }
+}
 
 /// How a backup uses the disk under `--data`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -30,10 +61,10 @@ pub struct DiskArgs {
     /// disk can write what is unwritten in this time
     #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = battery)]
     pub battery: Duration,
-    /// RAM for each backup's replicas; beyond it, replicas that are on the disk leave RAM [default:
-    /// no limit]
+    /// RAM for each backup's replicas; beyond it, replicas that are on the disk leave RAM. auto: what a
+    /// standby needs [default: no limit]
     #[arg(long, value_name = "SIZE")]
-    pub replica_memory: Option<Size>,
+    pub replica_memory: Option<ReplicaMemory>,
 }
 
 impl Default for DiskArgs {
@@ -50,7 +81,7 @@ impl DiskArgs {
         let segment = Size(segment_size.into());
         let min = Size(MIN_REPLICA_SEGMENTS * segment.0);
         match self.replica_memory {
-            Some(given) if given < min => Err(Failure::usage(format_args!(
+            Some(ReplicaMemory::Size(given)) if given < min => Err(Failure::usage(format_args!(
                 "--replica-memory {given} is too small: a backup needs {MIN_REPLICA_SEGMENTS} \
                  segments of {segment} in RAM; give {min} or more, or leave the flag out"
             ))),
@@ -67,7 +98,10 @@ impl DiskArgs {
     pub fn changed(&self) -> Vec<(&'static str, String)> {
         let usual = Self::default();
         let time = |own: Duration, usual| (own != usual).then(|| format_duration(own).to_string());
-        let memory = self.replica_memory.map(|size| size.0.to_string());
+        let memory = self.replica_memory.map(|limit| match limit {
+            ReplicaMemory::Auto => "auto".to_owned(),
+            ReplicaMemory::Size(size) => size.0.to_string(),
+        });
         let all = [
             ("--sync-every", time(self.sync_every, usual.sync_every)),
             ("--battery", time(self.battery, usual.battery)),
@@ -131,7 +165,7 @@ mod tests {
         let mut args = DiskArgs::default();
         assert_eq!(args.changed(), []);
         args.sync_every = Duration::ZERO;
-        args.replica_memory = Some(Size(16 << 20));
+        args.replica_memory = Some(ReplicaMemory::Size(Size(16 << 20)));
         let wanted = [("--sync-every", "0s"), ("--replica-memory", "16777216")];
         let wanted = wanted.map(|(flag, value)| (flag, value.to_owned()));
         assert_eq!(args.changed(), wanted);

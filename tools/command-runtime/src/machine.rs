@@ -67,6 +67,17 @@ pub fn raise_file_limit() -> Result<u64, Failure> {
     Ok(max)
 }
 
+/// A directory, or the nearest one above it while it does not exist. Both share a file system.
+pub fn nearest_existing(directory: &Path) -> &Path {
+    directory.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("."))
+}
+
+/// The space that files in `directory` can still take, if its file system has a limit.
+pub fn free_space(directory: &Path) -> Option<Size> {
+    let found = statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
+    Some(Size(found.f_bavail.saturating_mul(found.f_frsize)))
+}
+
 /// Whether `directory` is in tmpfs or ramfs.
 pub fn is_in_memory(directory: &Path) -> bool {
     statfs(directory).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)))
@@ -124,10 +135,10 @@ pub(crate) fn memory_limit() -> Option<(Size, &'static str)> {
 }
 
 /// Where the frames in `directory` are.
-pub fn frames_place(directory: &Path, replica_memory: Option<Size>) -> FramesPlace {
+pub fn frames_place(directory: &Path, replica_memory: Option<u64>) -> FramesPlace {
     match is_in_memory(directory) {
         true => FramesPlace::Memory,
-        false => FramesPlace::Disk(replica_memory.map(|size| size.0)),
+        false => FramesPlace::Disk(replica_memory),
     }
 }
 
@@ -156,6 +167,8 @@ pub struct CgroupLimit {
     pub inode: u64,
     /// The memory that the cgroup's processes may take together.
     pub size: Size,
+    /// Whether the process is in this very cgroup, and not in one below it.
+    pub is_own: bool,
     /// The words that go before the size in a message.
     whose: &'static str,
 }
@@ -177,18 +190,27 @@ pub fn cgroup_limits() -> Vec<CgroupLimit> {
             _ => return None,
         };
         let root = Path::new("/sys/fs/cgroup").join(controller);
-        let limit = |group| lowest_limit(&root.join(group), files);
-        Some(Vec::from_iter(Path::new(group).ancestors().filter_map(limit)))
+        let limit = |(depth, group)| lowest_limit(&root.join(group), files, depth == 0);
+        Some(Vec::from_iter(Path::new(group).ancestors().enumerate().filter_map(limit)))
     });
     limits.flatten().collect()
 }
 
-fn lowest_limit(group: &Path, files: &[(&str, &'static str)]) -> Option<CgroupLimit> {
+/// The limits of cgroups that are below the machine's memory, the lowest first.
+pub fn binding_cgroups() -> Vec<CgroupLimit> {
+    let installed = installed();
+    let mut limits = cgroup_limits();
+    limits.retain(|limit| installed.is_none_or(|installed| limit.size < installed));
+    limits.sort_by_key(|limit| limit.size);
+    limits
+}
+
+fn lowest_limit(group: &Path, files: &[(&str, &'static str)], is_own: bool) -> Option<CgroupLimit> {
     let inode = group.metadata().ok()?.ino();
     let limits = files.iter().filter_map(|&(file, whose)| {
         // A file without a limit has the word `max`.
         let size = read_to_string(group.join(file)).ok()?.parse().ok()?;
-        Some(CgroupLimit { inode, size, whose })
+        Some(CgroupLimit { inode, size, is_own, whose })
     });
     limits.min_by_key(|limit| limit.size)
 }

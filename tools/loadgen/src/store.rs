@@ -161,7 +161,7 @@ async fn start_cluster(args: &BenchStoreArgs, global: &Global) -> Result<Cluster
         ..UpArgs::default()
     };
     up.settings.replicas = args.replicas.unwrap_or(DEFAULT_REPLICAS);
-    up.resources.memory = args.memory.unwrap_or(DEFAULT_MEMORY);
+    up.memory = args.memory.unwrap_or(DEFAULT_MEMORY);
     if !global.json {
         spool::log_line(format_args!(
             "starting a cluster: {} servers, {} backups",

@@ -11,7 +11,7 @@ use ramkeep_master::recovery::{RecoveryId, Replayer};
 use ramkeep_master::store::StoreError;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundId};
 use ramkeep_wire::ProtocolVersion;
-use ramkeep_wire::coordinator::{Refused, Roles};
+use ramkeep_wire::coordinator::{Refused, Roles, Settings};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{BootId, ClusterId, ServerId};
 
@@ -142,6 +142,20 @@ pub enum ServerOutput {
     End(ServerEnd),
 }
 
+/// The settings of its cluster for which a server has sized its frames and its memory. `None` fits any cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AssumedSettings {
+    pub segment_size: Option<u32>,
+    pub replicas: Option<u8>,
+}
+
+impl AssumedSettings {
+    pub(super) fn fit(self, settings: &Settings) -> bool {
+        self.segment_size.is_none_or(|size| size == settings.segment_size)
+            && self.replicas.is_none_or(|replicas| replicas == settings.replicas)
+    }
+}
+
 /// Why a server ends.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerEnd {
@@ -163,6 +177,9 @@ pub enum ServerEnd {
     /// The coordinator's answer does not match the request.
     #[error("the coordinator neither accepted nor refused the enlistment: check its version")]
     UnexpectedAnswer,
+    /// The cluster's settings are not the [`AssumedSettings`]. The server has not enlisted.
+    #[error("the cluster has --segment-size {} and --replicas {}", .0.segment_size, .0.replicas)]
+    OtherSettings(Settings),
     /// The frames cannot be assigned to this server.
     #[error("cannot use the frames: {0}")]
     Frames(FramesError),

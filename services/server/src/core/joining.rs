@@ -1,4 +1,7 @@
 //! Enlistment: the server asks for an id until the coordinators give one or refuse.
+//!
+//! A server that has assumed settings of its cluster asks for the status first. If it learned of other settings only
+//! from its enlistment, its next start would leave a crashed server behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +13,9 @@ use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, Response};
 use ramkeep_wire::mirror::DecisionId;
 
 use super::enlisted::Enlisted;
-use super::interface::{Outbox, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
+use super::interface::{
+    AssumedSettings, Outbox, RequestPurpose, ServerConfig, ServerEnd, SharedBackup,
+};
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 
@@ -24,8 +29,11 @@ const ELECTION_GRACE: Duration = Duration::from_secs(1);
 /// The state of a server that waits for its id.
 #[derive(Debug)]
 pub(super) struct Joining {
-    /// The request; `None` once it is sent.
-    request: Option<Box<Request>>,
+    request: Box<Request>,
+    /// What must be compared with the cluster's status before `request` is sent.
+    unconfirmed: Option<AssumedSettings>,
+    /// Whether an answer is awaited.
+    has_asked: bool,
     next_check: Micros,
     /// The reasons for waiting that were logged.
     logged: Vec<String>,
@@ -38,6 +46,7 @@ impl Joining {
         addresses: Vec<String>,
         name: Option<&str>,
         published: DecisionId,
+        assumed: AssumedSettings,
     ) -> Self {
         let request = Enlist {
             nonce: config.nonce,
@@ -55,14 +64,36 @@ impl Joining {
         } else {
             Request::EnlistAfter { request, published }
         };
-        Self { request: Some(Box::new(request)), next_check: Micros(0), logged: Vec::new() }
+        Self {
+            request: Box::new(request),
+            unconfirmed: Some(assumed).filter(|assumed| *assumed != AssumedSettings::default()),
+            has_asked: false,
+            next_check: Micros(0),
+            logged: Vec::new(),
+        }
+    }
+
+    /// Handles an answer if it is that to the question for the status, and returns whether it is. A refusal is
+    /// left to the enlistment, which gets it too and explains it.
+    pub(super) fn handle_status(&mut self, answer: &Answer) -> Result<bool, ServerEnd> {
+        let Some(assumed) = self.unconfirmed.take() else { return Ok(false) };
+        if let Answer::Status(status) = answer
+            && !assumed.fit(&status.settings)
+        {
+            return Err(ServerEnd::OtherSettings(status.settings.clone()));
+        }
+        self.has_asked = false;
+        self.next_check = Micros(0);
+        Ok(true)
     }
 
     /// Sends the request, and logs each reason for waiting once.
     pub(super) fn handle_tick(&mut self, now: Micros, outbox: &mut Outbox) {
-        if let Some(request) = self.request.take() {
-            // Cannot fail: this is the first request in the queue.
-            let _ = outbox.leader.ask(now, RequestPurpose::Enlistment, *request, None);
+        if !std::mem::replace(&mut self.has_asked, true) {
+            let request =
+                self.unconfirmed.map_or_else(|| *self.request.clone(), |_| Request::Status);
+            // Cannot fail: this is the only request in the queue.
+            let _ = outbox.leader.ask(now, RequestPurpose::Enlistment, request, None);
             self.next_check = now + ELECTION_GRACE;
         }
         if now < self.next_check {

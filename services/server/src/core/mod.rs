@@ -42,8 +42,8 @@ mod traffic;
 pub use cluster_time::ClusterTime;
 pub use data::DataConnection;
 pub use interface::{
-    CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT_DELAY, SCRUB_INTERVAL, STANDBY_FROM,
-    ServerConfig, ServerEnd, ServerOutput,
+    AssumedSettings, CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT_DELAY, SCRUB_INTERVAL,
+    STANDBY_FROM, ServerConfig, ServerEnd, ServerOutput,
 };
 pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use mirror::MirrorWrite;

@@ -19,7 +19,8 @@ use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 use super::data::DataConnection;
 use super::enlisted::Enlisted;
 use super::interface::{
-    OutboundPurpose, Outbox, RequestPurpose, ServerConfig, ServerEnd, ServerOutput, SharedBackup,
+    AssumedSettings, OutboundPurpose, Outbox, RequestPurpose, ServerConfig, ServerEnd,
+    ServerOutput, SharedBackup,
 };
 use super::joining::{self, Joining};
 use super::links::LinkCarrier;
@@ -48,6 +49,7 @@ pub struct ServerCore<S, C> {
     pub(super) phase: ServerPhase<S, C>,
     pub(super) outbox: Outbox,
     mirror: Mirror,
+    assumed: AssumedSettings,
     /// The resident memory of this process, in bytes.
     resident: u64,
     pub(super) busy_percent: u8,
@@ -77,6 +79,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             backup,
             phase: ServerPhase::NotStarted,
             mirror: Mirror::default(),
+            assumed: AssumedSettings::default(),
             resident: 0,
             busy_percent: 0,
             known: ListVersion(0),
@@ -92,6 +95,12 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             self.mirror = Mirror::from_file(file);
         }
         self
+    }
+
+    /// Lets a new server end before it enlists, unless its cluster has these settings.
+    #[must_use]
+    pub fn with_assumed(self, assumed: AssumedSettings) -> Self {
+        Self { assumed, ..self }
     }
 
     /// The next change of the mirror's file, after [`ServerOutput::SaveMirror`]. Report its result before
@@ -145,7 +154,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let backup = self.backup.as_ref().map(|backup| backup.lock());
         let name = self.identity.name();
         let published = self.mirror.published();
-        let joining = Joining::new(&self.config, backup.as_deref(), addresses, name, published);
+        let joining =
+            Joining::new(&self.config, backup.as_deref(), addresses, name, published, self.assumed);
         drop(backup);
         self.phase = ServerPhase::Joining(joining);
         self.handle_tick(now);
@@ -437,6 +447,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let Ok(response) = &answered.outcome else {
             return;
         };
+        if let ServerPhase::Joining(joining) = &mut self.phase {
+            match joining.handle_status(&response.answer) {
+                Ok(true) => return joining.handle_tick(now, &mut self.outbox),
+                Ok(false) => {}
+                Err(end) => return self.end(end),
+            }
+        }
         match joining::enlist(now, &self.config, self.backup.clone(), response) {
             Err(end) => self.end(end),
             Ok(enlisted) => {

@@ -11,7 +11,7 @@ use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    Identity, Link, OutboundDriver, OutboundHandler, Peer, Wake, WorkerHandle, clock,
+    Identity, Link, OutboundDriver, OutboundHandler, Peer, ProcessHealth, Wake, WorkerHandle, clock,
 };
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
@@ -27,8 +27,8 @@ use super::stalls::Stalls;
 use super::threads::{Background, ParkedThreads};
 use super::{cleaning, memory, mirroring, populating, standing_by};
 use crate::core::{
-    DataConnection, DataPlane, LastHoldings, LinkCarrier, OutboundPurpose, RECONNECT_DELAY,
-    ServerConfig, ServerCore, ServerEnd, ServerOutput,
+    AssumedSettings, DataConnection, DataPlane, LastHoldings, LinkCarrier, OutboundPurpose,
+    RECONNECT_DELAY, ServerConfig, ServerCore, ServerEnd, ServerOutput,
 };
 
 /// How often the resident memory and the load of the workers are measured.
@@ -50,6 +50,8 @@ pub struct ServerOptions {
     pub scrub_every: Duration,
     /// As in [`ServerConfig`].
     pub standby_from: Option<u64>,
+    /// What the server checks of its cluster before it enlists.
+    pub assumed: AssumedSettings,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -147,6 +149,7 @@ impl ServerShell {
         let shared = backup.as_ref().map(BackupService::core);
         let mirror = backup.as_ref().map(|backup| mirroring::read(backup.directory()));
         let core = ServerCore::new(config, identity.clone(), shared)
+            .with_assumed(options.assumed)
             .with_mirror(&mirror.unwrap_or_default());
         Ok(Arc::new_cyclic(|me| Self {
             me: me.clone(),
@@ -214,6 +217,7 @@ impl ServerShell {
                 let percent =
                     busy.measure(now, self.worker.busy_us_of_pool(), self.stalls.bulk_us());
                 core.set_busy_percent(percent);
+                ProcessHealth::report_busy_percent(percent);
             }
             core.handle_tick(now);
             let due = core.next_timeout().unwrap_or(Micros::NEVER);

@@ -115,6 +115,7 @@ impl Running {
         let anywhere = "127.0.0.1:0".parse().unwrap();
         let leader = pool.serve(&anywhere, &identity, router).unwrap();
         let options = ServerOptions {
+            assumed: Default::default(),
             domain: None,
             roles: Roles { master: true, backup: false },
             coordinators: vec![leader.address().to_string()],

@@ -7,6 +7,7 @@ use ramkeep_rpc::Transport;
 
 use super::settings::{ClusterSettingArgs, ResourceArgs};
 use crate::disk::DiskArgs;
+use crate::units::Size;
 
 /// Flags of `up`.
 #[derive(Clone, Debug, Args)]
@@ -21,10 +22,14 @@ pub struct UpArgs {
     /// Further processes with only a backup
     #[arg(long, default_value_t = 0)]
     pub backups: u32,
-    /// The flags of each server.
+    /// Memory of each master, for its log and index
+    #[arg(long, default_value = "256MiB")]
+    pub memory: Size,
+    /// The further flags of each server.
     #[command(flatten)]
     pub resources: ResourceArgs,
-    /// The first coordinator's port; servers listen from ten above it up. 0: any free ports
+    /// The first coordinator's port; dashboards listen from five above it, servers from ten above
+    /// it. 0: any free ports
     #[arg(long, default_value_t = 7100)]
     pub port: u16,
     /// Directory for frames and journals [default: a directory in memory, removed when `up` ends]

@@ -130,6 +130,7 @@ pub fn plan_front(
 fn add_server_flags(args: &UpArgs, server: &mut Planned) {
     server
         .flag("--transport", args.transport.to_string())
+        .flag("--memory", args.memory.0.to_string())
         .flag("--frames", frames_per_backup(args).to_string());
     args.resources.pass_to(server);
     for (flag, value) in args.disk.changed() {
@@ -144,11 +145,13 @@ fn add_server_flags(args: &UpArgs, server: &mut Planned) {
 fn warn_about_resources(args: &UpArgs, frames: &Path) {
     let backups = u64::from(args.servers + args.backups);
     let has_tls = args.encrypt;
+    let limit = args.disk.replica_memory;
+    let replica_memory = limit.map(|it| it.bytes(args.memory.0, segment_size(args).into()));
     let server = ServerRam {
-        memory: args.resources.memory.0,
+        memory: args.memory.0,
         segment_size: segment_size(args).into(),
         frames: bytes_of_frames(args) / backups.max(1),
-        frames_place: machine::frames_place(frames, args.disk.replica_memory),
+        frames_place: machine::frames_place(frames, replica_memory),
         workers: args.resources.workers.into(),
         listeners: 1,
         has_tls,
@@ -303,13 +306,13 @@ fn segment_size(args: &UpArgs) -> u32 {
         shell::geometry(&directory)
     });
     let size = known.next().map(|found| found.segment_size());
-    size.unwrap_or(segment_size_for(args.resources.memory.0))
+    size.unwrap_or(segment_size_for(args.memory.0))
 }
 
 /// Frames per backup. A quarter is reserved for recoveries. The rest holds 1.5 times an even share
 /// of all copies.
 fn frames_per_backup(args: &UpArgs) -> u64 {
-    let segments = args.resources.memory.0.div_ceil(segment_size(args).into());
+    let segments = args.memory.0.div_ceil(segment_size(args).into());
     let copies = segments * u64::from(args.settings.replicas) * u64::from(args.servers);
     let even = copies.div_ceil(u64::from((args.servers + args.backups).max(1)));
     2 * even + SPARE_FRAMES
@@ -356,8 +359,7 @@ fn is_new_cluster(args: &UpArgs) -> Result<bool, Failure> {
 
 /// Bytes that the frames take when all masters are full.
 fn bytes_of_frames(args: &UpArgs) -> u64 {
-    let copies =
-        args.resources.memory.0 * u64::from(args.settings.replicas) * u64::from(args.servers);
+    let copies = args.memory.0 * u64::from(args.settings.replicas) * u64::from(args.servers);
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
 }
 

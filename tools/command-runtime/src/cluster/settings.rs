@@ -111,12 +111,9 @@ pub struct SuspicionArgs {
     pub suspect_after: Duration,
 }
 
-/// How a server uses memory, cores and the network. `server` and `up` share these flags.
+/// How a server uses its memory, cores and the network. `server` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ResourceArgs {
-    /// Memory of a master, for its log and index
-    #[arg(long, default_value = "256MiB")]
-    pub memory: Size,
     /// Allocate all of --memory and a quarter of the frames at the start, and give none back
     #[arg(long)]
     pub prefault: bool,
@@ -139,7 +136,6 @@ impl ResourceArgs {
     /// Gives these flags to a server.
     pub(super) fn pass_to(&self, server: &mut Planned) {
         server
-            .flag("--memory", self.memory.0.to_string())
             .flag("--workers", self.workers.to_string())
             .flag("--poll", self.poll.to_string())
             .switch("--prefault", self.prefault);

@@ -235,7 +235,7 @@ impl CrashArgs {
         setup.data.amount = Amount::Bytes(self.common.size.0 * servers);
         if let Some(share) = self.fill {
             setup.data.amount = Amount::Fill(share);
-            setup.cluster.resources.memory = self.common.memory.unwrap_or(Size(MIN_MEMORY));
+            setup.cluster.memory = self.common.memory.unwrap_or(Size(MIN_MEMORY));
         }
         Ok(setup)
     }

@@ -75,8 +75,8 @@ pub(crate) struct DrillSetup {
 impl DrillSetup {
     /// Refuses data that cannot fit. It counts only the load, so a drill that could pass is not refused.
     fn check_memory(&self, frames: &Path) -> Result<(), Failure> {
-        let UpArgs { servers, resources, settings, .. } = &self.cluster;
-        let masters = Size(resources.memory.0.saturating_mul((*servers).into()));
+        let UpArgs { servers, memory, settings, .. } = &self.cluster;
+        let masters = Size(memory.0.saturating_mul((*servers).into()));
         let data = Size(match self.data.amount {
             Amount::Bytes(bytes) => bytes,
             Amount::Fill(share) => (masters.0 as f64 * share) as u64,
@@ -149,7 +149,7 @@ impl CommonFlags {
         };
         cluster.settings.replicas = self.cluster.replicas;
         cluster.settings.suspicion = self.cluster.suspicion;
-        cluster.resources.memory = self.memory.unwrap_or(Size(usual));
+        cluster.memory = self.memory.unwrap_or(Size(usual));
         cluster.resources.prefault = self.cluster.prefault;
         Ok(DrillSetup {
             cluster,

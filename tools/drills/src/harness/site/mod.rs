@@ -93,7 +93,7 @@ impl Site {
         global: &Global,
     ) -> Result<Self, Failure> {
         let mut up = UpArgs { servers: flags.servers, port: free_ports()?, ..UpArgs::default() };
-        up.resources.memory = flags.memory;
+        up.memory = flags.memory;
         up.settings.suspicion = flags.suspicion;
         let mut access = ClusterAccess::default();
         (up.authority, access.credentials.certificate) = setup.certificates.clone().unzip();
@@ -108,7 +108,7 @@ impl Site {
             planned.arguments.extend(more.map(Into::into));
             machines.push(DrillMachine::make(planned, SPARE_DISK)?);
         }
-        let bytes = SPARE_DISK + 3 * u64::from(up.settings.replicas) * up.resources.memory.0;
+        let bytes = SPARE_DISK + 3 * u64::from(up.settings.replicas) * up.memory.0;
         for planned in &mut plan.servers {
             let more = setup.server_flags.iter();
             planned.arguments.extend(more.map(Into::into));

@@ -1,0 +1,177 @@
+//! A server's flags together with the sizes that were chosen for it.
+
+use ramkeep_backup::DiskOptions;
+use ramkeep_backup::layout::{FRAME_FILE, Geometry, MAX_FRAMES};
+use ramkeep_backup::shell::geometry;
+use ramkeep_command_runtime::sizing::{FRAMES_PER_SEGMENT, ServerShape, ServerSizes};
+use ramkeep_command_runtime::{Failure, Size, machine};
+use ramkeep_rpc::Address;
+use ramkeep_server::core::AssumedSettings;
+use ramkeep_server::shell::ServerOptions;
+
+use super::ServerArgs;
+use crate::instances::directories::has_frames;
+use crate::sizing::claims::HeldName;
+use crate::sizing::{Budget, SizeRequest, record};
+
+impl ServerArgs {
+    /// Decides the size of these `servers` together, and claims their RAM.
+    pub(super) fn decide_budget(&self, servers: &[Self]) -> Result<(Budget, HeldName), Failure> {
+        let servers = servers.iter().map(|own| Ok((own.data.clone(), own.shape()?)));
+        Budget::decide(&SizeRequest {
+            data: &self.data,
+            ram: self.ram,
+            memory: self.memory,
+            prefault: self.resources.prefault,
+            servers: servers.collect::<Result<_, Failure>>()?,
+        })
+    }
+
+    fn shape(&self) -> Result<ServerShape, Failure> {
+        Ok(ServerShape {
+            has_master: !self.no_master,
+            has_backup: !self.no_backup,
+            segment_size: self.own_segment_size().into(),
+            replicas: self.learned_replicas,
+            frames: self.frames.map(u64::from),
+            stored_frames: geometry(&self.data).map_or(0, |found| found.frames().into()),
+            replica_memory: self.disk.replica_memory,
+            is_in_memory: machine::is_in_memory(machine::nearest_existing(&self.data)),
+            workers: self.resources.workers.into(),
+            listeners: self.listen.len() as u64,
+            has_tls: self.credentials.identity()?.has_tls(),
+        })
+    }
+}
+
+pub(super) struct SizedServer<'a> {
+    pub(super) args: &'a ServerArgs,
+    pub(super) sizes: ServerSizes,
+    shape: ServerShape,
+    budget: Budget,
+}
+
+impl<'a> SizedServer<'a> {
+    pub(super) fn new(args: &'a ServerArgs, budget: Budget) -> Result<Self, Failure> {
+        let (shape, sizes) = budget.size(&args.shape()?)?;
+        Ok(Self { args, sizes, shape, budget })
+    }
+
+    pub(super) fn log_size(&self) {
+        self.budget.log(&self.shape, &self.sizes);
+        if self.args.resources.prefault && !self.prefaults() {
+            tracing::warn!("--prefault has no effect, because it needs --ram SIZE or --memory");
+        }
+    }
+
+    /// Call this with the directory's lock.
+    pub(super) fn record_size(&self) {
+        record::keep(&self.args.data, self.budget.record(&self.shape));
+    }
+
+    pub(super) fn master_memory(&self) -> u64 {
+        if self.args.no_master { 0 } else { self.sizes.memory }
+    }
+
+    pub(super) fn prefaults(&self) -> bool {
+        self.args.resources.prefault && !self.budget.is_default
+    }
+
+    /// The frames that this start asks for. The disk needs no room for further ones of an earlier start.
+    pub(super) fn wanted_frames(&self) -> u32 {
+        u32::try_from(self.sizes.frames).unwrap_or(u32::MAX)
+    }
+
+    /// Computes the geometry of the frames. An existing directory keeps its segment size and all
+    /// its frames, because any may hold a replica.
+    pub(super) fn geometry(&self) -> Result<Geometry, Failure> {
+        let stored = self.shape.stored_frames as u32;
+        if let Some(requested) = self.args.frames.filter(|requested| *requested < stored) {
+            let data = self.args.data.display();
+            tracing::warn!(
+                "{data} keeps its {stored} frames, not {requested}: frames are never removed"
+            );
+        }
+        Geometry::new(self.wanted_frames().max(stored), self.shape.segment_size as u32).map_err(|_| {
+            let flag = match self.args.frames {
+                Some(frames) => format!("--frames {frames}"),
+                None => format!("--memory {}", Size(self.sizes.memory)),
+            };
+            Failure::usage(format_args!(
+                "{flag} is out of range: a backup has 1 to {MAX_FRAMES} frames, by default \
+                 {FRAMES_PER_SEGMENT} for each segment of --memory; leave the flag out for its default"
+            ))
+        })
+    }
+
+    /// Removes frames that have never joined a cluster, so that the next start can make others. Call this with
+    /// the directory's lock.
+    pub(super) fn remove_unused_frames(&self) -> Result<(), Failure> {
+        if self.args.no_backup || has_frames(&self.args.data) {
+            return Ok(());
+        }
+        let path = self.args.data.join(FRAME_FILE);
+        std::fs::remove_file(&path).map_err(|error| {
+            Failure::new(format_args!(
+                "cannot replace the empty frames {}: {error}",
+                path.display()
+            ))
+        })
+    }
+
+    /// The most RAM that this server takes, in whole MiB.
+    pub(super) fn ram_bound(&self) -> Size {
+        Size(self.shape.bound(&self.sizes).div_ceil(1 << 20).saturating_mul(1 << 20))
+    }
+
+    pub(super) fn disk_options(&self) -> DiskOptions {
+        DiskOptions {
+            sync_every: self.args.disk.sync_every,
+            battery: self.args.disk.battery,
+            replica_memory: self.sizes.replica_memory,
+        }
+    }
+
+    pub(super) fn options(&self) -> Result<ServerOptions, Failure> {
+        let args = self.args;
+        Ok(ServerOptions {
+            domain: args.domain.clone(),
+            roles: args.roles(),
+            coordinators: args.coordinators()?.iter().map(Address::to_string).collect(),
+            memory: self.sizes.memory,
+            prefault: self.prefaults(),
+            scrub_every: args.resources.scrub_every,
+            standby_from: args.resources.standby_from.0,
+            assumed: self.assumed(),
+        })
+    }
+
+    /// The settings of the cluster that the sizes depend on, and that neither a flag nor the directory has told.
+    fn assumed(&self) -> AssumedSettings {
+        let is_told = self.args.segment_size.is_some() || has_frames(&self.args.data);
+        let matters = self.shape.has_backup || self.shape.replicas.is_some();
+        AssumedSettings {
+            segment_size: (matters && !is_told).then_some(self.shape.segment_size as u32),
+            replicas: self.shape.replicas.filter(|_| self.budget.replicas.is_none()),
+        }
+    }
+}
+
+/// Warns if the `servers` of the flags `args` would not fit when they are full, or have no disk.
+pub(super) fn check_machine(args: &ServerArgs, servers: &[SizedServer<'_>]) {
+    let sum = |bytes: fn(&SizedServer<'_>) -> u64| {
+        Size(servers.iter().map(bytes).fold(0, u64::saturating_add))
+    };
+    let bound = sum(|server| server.ram_bound().0);
+    let frames = sum(|it| ServerShape { stored_frames: 0, ..it.shape }.frame_bytes(&it.sizes));
+    // The folder of an instance may be a mount point.
+    let first = &servers[0];
+    let directory = machine::nearest_existing(&first.args.data);
+    tracing::info!("these settings take at most {}MiB of RAM", bound.0 >> 20);
+    machine::check_capacity(bound, frames, first.shape.frames_place(&first.sizes), directory);
+    if args.no_backup {
+        args.disk.warn_of_no_effect("this server has --no-backup");
+    } else {
+        args.disk.warn_if_in_memory(directory);
+    }
+}

@@ -1,0 +1,274 @@
+//! Decides how much RAM a server and its instances take (`docs/sizing.md`).
+//!
+//! | flags | directory | size |
+//! |---|---|---|
+//! | `--memory` alone | any | that memory |
+//! | `--ram SIZE` | any | that RAM |
+//! | `--ram auto` | any | its share of the cgroup or the machine |
+//! | none | new | the same |
+//! | none | has a record | the recorded RAM, or less if the limit has fallen |
+//! | none | used, without a record | the memory for which its frames were made |
+//!
+//! # Invariants
+//! 1. A used directory is never refused for its size, because others may need its replicas.
+//! 2. A lower limit does not change the record, so the size comes back with the limit.
+
+pub(crate) mod claims;
+pub(crate) mod record;
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::Duration;
+
+use ramkeep_backup::layout::FRAME_FILE;
+use ramkeep_command_runtime::sizing::{FRAMES_PER_SEGMENT, ServerShape, ServerSizes};
+use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, machine};
+use ramkeep_wire::ram::coordinator_bound;
+use serde::{Deserialize, Serialize};
+
+use self::claims::{Claimant, HeldName, RamSupply};
+use self::record::SizeRecord;
+use crate::instances::directories::has_frames;
+
+const MIB: u64 = 1 << 20;
+/// The target of the line that says what a server has chosen. It is logged by default.
+const LOG_TARGET: &str = "ramkeep::size";
+/// The `--memory` of a used directory without a record, unless its frames were made for more.
+const UNRECORDED_MEMORY: u64 = 256 * MIB;
+/// Servers that start within this time of each other get equal shares.
+const START_WINDOW: Duration = Duration::from_millis(300);
+/// The frames leave `1 / DISK_RESERVE_DIVISOR` of the free space of their disk to other files.
+const DISK_RESERVE_DIVISOR: u64 = 8;
+
+/// The value of `--ram`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RamSetting {
+    Auto,
+    Size(Size),
+}
+
+impl FromStr for RamSetting {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            _ => text.parse().map(Self::Size).map_err(|why| format!("{why}; or write auto")),
+        }
+    }
+}
+
+/// What a process knows when it chooses its size.
+pub(crate) struct SizeRequest<'a> {
+    pub(crate) data: &'a Path,
+    pub(crate) ram: Option<RamSetting>,
+    pub(crate) memory: Option<Size>,
+    pub(crate) prefault: bool,
+    /// The directory and the shape of each instance.
+    pub(crate) servers: Vec<(PathBuf, ServerShape)>,
+}
+
+/// The size of all instances together. Their parent decides it, and passes it on as JSON.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Budget {
+    count: u64,
+    /// At least one of these two is set.
+    ram: Option<u64>,
+    memory: Option<u64>,
+    /// The highest bound that is safe, if that is less than the recorded RAM.
+    lower_limit: Option<u64>,
+    /// The cluster's replicas, if a record has them.
+    pub(crate) replicas: Option<u8>,
+    /// Whether nobody has given this size. All of it may then be far more than the data will ever need.
+    pub(crate) is_default: bool,
+    is_used: bool,
+}
+
+impl FromStr for Budget {
+    type Err = serde_json::Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        serde_json::from_str(text)
+    }
+}
+
+impl Budget {
+    /// Decides the size, and claims its RAM for as long as the second result lives.
+    pub(crate) fn decide(request: &SizeRequest<'_>) -> Result<(Self, HeldName), Failure> {
+        let used = Vec::from_iter(request.servers.iter().filter(|(data, _)| has_frames(data)));
+        let recorded = used.iter().find_map(|(data, _)| record::read(data));
+        let mut budget = Self {
+            count: request.servers.len() as u64,
+            ram: None,
+            memory: request.memory.map(|size| size.0),
+            lower_limit: None,
+            replicas: recorded.map(|record| record.replicas),
+            is_default: false,
+            is_used: !used.is_empty(),
+        };
+        let mut _lock = None;
+        match (request.ram, request.memory, recorded) {
+            (Some(RamSetting::Size(ram)), ..) => budget.ram = Some(ram.0),
+            (None, Some(_), _) => {}
+            (None, None, Some(SizeRecord { ram, .. })) => {
+                _lock = Some(claims::lock());
+                budget.ram = Some(ram);
+                budget.lower_limit =
+                    Some(request.supply()?.safe_bound()).filter(|left| *left < ram);
+                budget.is_default = true;
+            }
+            (None, None, None) if budget.is_used => budget.memory = Some(memory_of_frames(&used)),
+            (None | Some(RamSetting::Auto), ..) => {
+                budget.is_default = request.memory.is_none();
+                if request.prefault && budget.is_default && !budget.is_used {
+                    return Err(Failure::usage(
+                        "--prefault takes all of a server's memory at once, so it needs a size: give --ram SIZE or --memory",
+                    ));
+                }
+                let _starting = claims::claim(Claimant::Starting, 0, 0, request.data);
+                std::thread::sleep(START_WINDOW);
+                _lock = Some(claims::lock());
+                budget.ram = Some(budget.share(request)?);
+            }
+        }
+        let bounds = request.servers.iter().map(|(_, shape)| shape.bound(&budget.fit(shape).1));
+        let bound = bounds.fold(0, u64::saturating_add);
+        let claimed = budget.lower_limit.or(budget.ram).unwrap_or(0).max(bound);
+        Ok((budget, claims::claim(Claimant::Server, claimed, bound, request.data)))
+    }
+
+    /// This process's share of the RAM, lowered to what its disks have frames for.
+    fn share(&self, request: &SizeRequest<'_>) -> Result<u64, Failure> {
+        let mut least = 0;
+        let mut useful = u64::MAX;
+        for (data, shape) in &request.servers {
+            let shape = self.with_replicas(shape);
+            let disk = request.disk_for(data);
+            // A directory keeps the frames that it has, so those always fit.
+            let fits = |sizes: &ServerSizes| {
+                sizes.frames <= shape.stored_frames || shape.frame_bytes(sizes) <= disk
+            };
+            let given = self.memory.map(|memory| shape.with_memory(memory / self.count));
+            least = least.max(shape.need(&shape.least()));
+            useful = useful.min(shape.need(&given.unwrap_or_else(|| shape.largest(fits))));
+        }
+        let supply = request.supply()?;
+        if supply.claimed_by_servers() > 0 {
+            tracing::warn!(
+                "other servers here have claimed {} of the RAM, so this one takes a part of the rest: for sizes \
+                 that do not depend on the order of their starts, give each --ram, or use --instances",
+                Size(supply.claimed_by_servers())
+            );
+        }
+        // Claims are in whole MiB.
+        let [least, useful] =
+            [least, useful.max(least)].map(|ram| ram.next_multiple_of(MIB) * self.count);
+        Ok(supply.share(least).min(useful) / MIB * MIB)
+    }
+
+    /// The shape with the replicas that the sizes depend on. Those of `--memory` alone suit most clusters.
+    fn with_replicas(&self, shape: &ServerShape) -> ServerShape {
+        let replicas = shape.replicas.or(self.replicas).unwrap_or(DEFAULT_REPLICAS);
+        let is_derived = self.ram.is_some() || self.memory.is_none();
+        ServerShape { replicas: is_derived.then_some(replicas), ..*shape }
+    }
+
+    /// The complete shape of one instance, and its sizes.
+    fn fit(&self, shape: &ServerShape) -> (ServerShape, ServerSizes) {
+        let shape = self.with_replicas(shape);
+        let memory = self.memory.map(|memory| memory / self.count);
+        let wanted = match self.ram {
+            Some(ram) => shape.within(ram / self.count, memory),
+            None => shape.with_memory(memory.expect("a budget has a size")),
+        };
+        // The kernel takes copies out of RAM by itself. So the memory falls only as far as the bound demands,
+        // and as much data as possible still fits.
+        let sizes = self.lower_limit.map_or(wanted, |left| {
+            shape.largest(|it| it.memory <= wanted.memory && shape.bound(it) <= left / self.count)
+        });
+        (shape, sizes)
+    }
+
+    /// The same. Refuses a new directory for which the RAM is too little.
+    pub(crate) fn size(&self, shape: &ServerShape) -> Result<(ServerShape, ServerSizes), Failure> {
+        let (shape, sizes) = self.fit(shape);
+        let least = shape.need(&sizes).div_ceil(MIB).saturating_mul(self.count);
+        let Some(ram) = self.ram.filter(|ram| shape.need(&sizes) > ram / self.count) else {
+            return Ok((shape, sizes));
+        };
+        let ram = ram >> 20;
+        let has = match self.is_default {
+            true => format!("its limit and the other processes here leave it {ram}MiB"),
+            false => format!("--ram is {ram}MiB"),
+        };
+        let why =
+            format!("with these settings, a server needs at least {least}MiB of RAM, but {has}");
+        if self.is_used {
+            tracing::warn!("{why}: it starts for the sake of its replicas, and may take more");
+            return Ok((shape, sizes));
+        }
+        Err(Failure::usage(format_args!(
+            "{why}: give it more, or give each server here a smaller --ram. With --memory alone, a server starts anyway"
+        )))
+    }
+
+    /// Says what was chosen for one instance.
+    pub(crate) fn log(&self, shape: &ServerShape, sizes: &ServerSizes) {
+        let Some(ram) = self.ram else { return };
+        let [memory, share] = [sizes.memory, ram / self.count].map(|bytes| bytes >> 20);
+        let mut flags = format!("--memory {memory}MiB --frames {}", sizes.frames);
+        if let Some(limit) = sizes.replica_memory {
+            flags += &format!(" --replica-memory {}MiB", limit >> 20);
+        }
+        let segment = Size(shape.segment_size);
+        tracing::info!(target: LOG_TARGET, "sized for {share}MiB of RAM and segments of {segment}: {flags}");
+        if let Some(left) = self.lower_limit {
+            tracing::warn!(
+                "this directory was sized for {}MiB of RAM, but only {}MiB are left for it. So fewer copies stay in \
+                 RAM, and less data may fit: raise the limit again, or start once with --ram auto",
+                ram >> 20,
+                left >> 20
+            );
+        }
+    }
+
+    /// What a directory records. After a start with `--memory`, an earlier record would be too old.
+    pub(crate) fn record(&self, shape: &ServerShape) -> Option<SizeRecord> {
+        let record = SizeRecord { ram: self.ram?, replicas: shape.replicas? };
+        self.memory.is_none().then_some(record)
+    }
+}
+
+/// The `--memory` of all instances, for which the frames of these directories were made. An instance keeps its
+/// frames when further ones join it, so the smallest directory counts.
+fn memory_of_frames(used: &[&(PathBuf, ServerShape)]) -> u64 {
+    let memories = used.iter().map(|(_, shape)| match shape.frames {
+        None => shape.stored_frames / FRAMES_PER_SEGMENT * shape.segment_size,
+        Some(_) => 0,
+    });
+    (memories.min().unwrap_or(0) * used.len() as u64).max(UNRECORDED_MEMORY)
+}
+
+impl SizeRequest<'_> {
+    fn supply(&self) -> Result<RamSupply, Failure> {
+        let has_tls = self.servers.iter().any(|(_, shape)| shape.has_tls);
+        RamSupply::read(self.data, coordinator_bound(has_tls)).map_err(|error| {
+            Failure::new(format_args!(
+                "cannot read in /proc how much RAM is left: {error}; give --ram SIZE"
+            ))
+        })
+    }
+
+    /// The bytes that the frames in one instance's directory may take. Instances may have disks of their own.
+    fn disk_for(&self, data: &Path) -> u64 {
+        let device = |data: &Path| Some(machine::nearest_existing(data).metadata().ok()?.dev());
+        let sharing =
+            self.servers.iter().filter(|(other, _)| device(other) == device(data)).count();
+        let free =
+            machine::free_space(machine::nearest_existing(data)).map_or(u64::MAX, |free| free.0);
+        let allocated = data.join(FRAME_FILE).metadata().map_or(0, |file| file.blocks() * 512);
+        let share = (free - free / DISK_RESERVE_DIVISOR) / sharing as u64;
+        share.saturating_add(allocated).min(machine::file_limit().map_or(u64::MAX, |limit| limit.0))
+    }
+}
