@@ -39,6 +39,10 @@ const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKLOG: i32 = 4_096;
 /// The part of a front's bound of RAM that does not depend on `--work-memory`: the program and its caches.
 const FIXED_RAM: u64 = 256 << 20;
+/// The most `--work-memory` that a front takes of a machine, which it shares with other programs.
+const WORK_MEMORY_WITHOUT_LIMIT: u64 = 2 << 30;
+/// The default of `--work-memory` leaves `1 / CONNECTIONS_DIVISOR` of the RAM to the connections.
+const CONNECTIONS_DIVISOR: u64 = 8;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct FrontArgs {
@@ -76,13 +80,26 @@ pub(super) struct FrontArgs {
     #[arg(long, default_value = "256MiB")]
     script_memory: Size,
     /// The memory for the requests, running commands and replies of all clients. One command may take half
-    #[arg(long, default_value = "2GiB", value_parser = work_memory)]
-    work_memory: Size,
+    /// [default: what the cgroup's limit allows; without one, 2GiB, or less on a small machine]
+    #[arg(long, value_parser = work_memory)]
+    work_memory: Option<Size>,
     #[command(flatten)]
     http: HttpArgs,
     /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
+}
+
+/// The largest `--work-memory` whose bound fits the cgroup's limit, or three quarters of the machine.
+fn default_work_memory() -> u64 {
+    let within = |ram: u64| (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM) / 2;
+    let size = match machine::binding_cgroups().first() {
+        Some(limit) => within(limit.size.0),
+        None => machine::installed()
+            .map_or(u64::MAX, |ram| within(ram.0 / 4 * 3))
+            .min(WORK_MEMORY_WITHOUT_LIMIT),
+    };
+    size.max(MIN_WORK_MEMORY as u64)
 }
 
 fn work_memory(text: &str) -> Result<Size, String> {
@@ -276,9 +293,13 @@ impl FrontArgs {
         }
     }
 
+    fn work_memory(&self) -> u64 {
+        self.work_memory.map_or_else(default_work_memory, |size| size.0)
+    }
+
     /// Warns if the front's bound of RAM (`docs/sizing.md`) would not fit even before its first connection.
     fn check_memory(&self) {
-        let bound = self.work_memory.0.saturating_mul(2).saturating_add(FIXED_RAM);
+        let bound = self.work_memory().saturating_mul(2).saturating_add(FIXED_RAM);
         let remedy = "run `ramkeep resp` with a lower --work-memory, or give it more, and allow 200KiB \
                       more for each connection";
         machine::check_memory(Size(bound), remedy);
@@ -296,7 +317,7 @@ impl FrontArgs {
                 string_pieces: self.string_pieces && !self.whole_strings,
             },
             scripts,
-            limits: FrontLimits { deadline, work_memory: self.work_memory.0 as usize },
+            limits: FrontLimits { deadline, work_memory: self.work_memory() as usize },
             report: site.report.clone(),
         }
     }
