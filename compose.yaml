@@ -5,13 +5,14 @@ x-process: &process
   restart: on-failure
   # 30 s above the time that a server has to seal its replicas.
   stop_grace_period: 150s
+  # Servers and the front size themselves for this.
+  mem_limit: 1536m
   ulimits: {nofile: 65536}
   depends_on: {certificates: {condition: service_completed_successfully}}
   environment:
     RAMKEEP_COORDINATORS: c1:7100,c2:7100,c3:7100
     RAMKEEP_PEERS: 1=c1:7100,2=c2:7100,3=c3:7100
     RAMKEEP_NEW_CLUSTER: ${NEW_CLUSTER:-false}
-    RAMKEEP_MEMORY: 256MiB
     RAMKEEP_HTTP: 0.0.0.0:7180
     RAMKEEP_HTTP_OPEN: "true"
 

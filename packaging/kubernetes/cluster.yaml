@@ -4,7 +4,6 @@ kind: ConfigMap
 metadata: {name: ramkeep}
 data:
   RAMKEEP_COORDINATORS: ramkeep-1.ramkeep:7100,ramkeep-2.ramkeep:7100,ramkeep-3.ramkeep:7100
-  RAMKEEP_MEMORY: 1GiB
 ---
 apiVersion: v1
 kind: Service
@@ -108,8 +107,8 @@ spec:
           startupProbe: {httpGet: {path: /healthz, port: 7190}, periodSeconds: 2, failureThreshold: 300}
           livenessProbe: {httpGet: {path: /healthz, port: 7190}, timeoutSeconds: 5, failureThreshold: 6}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-          # The bound of docs/sizing.md, and all frames. A CPU limit would stall the server beyond its lease.
-          resources: {requests: {cpu: "1", memory: 6200Mi}, limits: {memory: 6200Mi}}
+          # A new server sizes itself for this limit. A CPU limit would stall the server beyond its lease.
+          resources: {requests: {cpu: "1", memory: 4Gi}, limits: {memory: 4Gi}}
           volumeMounts:
             - {name: server, mountPath: /etc/ramkeep, readOnly: true}
             - {name: frames, mountPath: /var/lib/ramkeep}

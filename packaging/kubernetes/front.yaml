@@ -40,7 +40,7 @@ spec:
         - name: front
           image: ramkeep
           imagePullPolicy: IfNotPresent
-          args: [resp, "--listen=0.0.0.0:6379", "--http=0.0.0.0:7170", --work-memory=512MiB]
+          args: [resp, "--listen=0.0.0.0:6379", "--http=0.0.0.0:7170"]
           # As a variable, the certificate also serves the commands of `kubectl exec`.
           env: [{name: RAMKEEP_CERTIFICATE, value: /etc/ramkeep}]
           envFrom: [{configMapRef: {name: ramkeep}}]
@@ -49,7 +49,7 @@ spec:
           startupProbe: {httpGet: {path: /healthz, port: 7170}, periodSeconds: 2, failureThreshold: 300}
           livenessProbe: {httpGet: {path: /healthz, port: 7170}, timeoutSeconds: 5, failureThreshold: 6}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-          resources: {requests: {cpu: 500m, memory: 1536Mi}}
+          resources: {requests: {cpu: 500m, memory: 1536Mi}, limits: {memory: 1536Mi}}
           volumeMounts: [{name: front, mountPath: /etc/ramkeep, readOnly: true}]
       # 288 is the mode 0440.
       volumes: [{name: front, secret: {secretName: ramkeep-front, defaultMode: 288}}]

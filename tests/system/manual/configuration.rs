@@ -57,7 +57,7 @@ fn the_example_file_has_all_that_a_server_and_a_coordinator_need() {
     for command in ["server", "coordinator"] {
         let shown = run(&["--json", "--config", path, "config", "show", command]).json();
         let settings = shown["settings"].as_array().unwrap();
-        for name in ["listen", "data", "certificate", "segment-size"] {
+        for name in ["listen", "data", "certificate"] {
             let setting = settings.iter().find(|setting| setting["name"] == name).unwrap();
             assert_eq!(setting["source"], "file", "{command} --{name}");
         }

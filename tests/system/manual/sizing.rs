@@ -1,8 +1,10 @@
-//! The formulas of `docs/sizing.md` describe a real master, and its example follows from them.
+//! The figures of `docs/sizing.md` are those of the code, and describe a real master.
 
+use ramkeep_command_runtime::ReplicaMemory;
+use ramkeep_command_runtime::sizing::ServerShape;
 use ramkeep_wire::entry::object_len;
-use ramkeep_wire::limits::{self, FRAME_RESERVE_DIVISOR, segment_size_for};
-use ramkeep_wire::ram::{FramesPlace, ServerRam};
+use ramkeep_wire::limits::{self, segment_size_for};
+use ramkeep_wire::ram::usable_memory;
 
 use super::page;
 use crate::harness::{MEMORY, await_that};
@@ -11,14 +13,6 @@ use crate::support::single_server;
 const GIB: u64 = 1 << 30;
 /// Bytes of the index for each object.
 const INDEX: usize = 16;
-const USABLE: &str = "usable = (M - 6 S) × 31/32 × (1 - 45 M / S²)";
-
-/// The formula [`USABLE`].
-fn usable(memory: u64) -> f64 {
-    let m = memory as f64;
-    let s = f64::from(segment_size_for(memory));
-    (m - 6.0 * s) * 31.0 / 32.0 * (1.0 - 45.0 * m / (s * s))
-}
 
 #[test]
 #[ignore = "long"]
@@ -26,7 +20,6 @@ fn a_real_master_has_the_room_that_the_formulas_give() {
     const OBJECTS: usize = 50_000;
     let text = page::read("sizing");
     let overhead = object_len(0, 0) + INDEX;
-    assert!(text.contains(USABLE));
     assert!(text.contains(&format!("An object takes {overhead} bytes beside")));
 
     let cluster = single_server();
@@ -39,47 +32,39 @@ fn a_real_master_has_the_room_that_the_formulas_give() {
     assert!((figure("overhead_per_object") - overhead as f64).abs() < 2.0);
     // The log grows by whole segments.
     let taken = figure("payload") + (OBJECTS * overhead) as f64;
-    let error = figure("room") - (usable(MEMORY) - taken);
+    let error =
+        figure("room") - (usable_memory(MEMORY, segment_size_for(MEMORY).into()) as f64 - taken);
     assert!(error.abs() < segment_size_for(MEMORY).into(), "{error}");
 }
 
 #[test]
-fn the_example_follows_from_the_formulas() {
-    const MEMORY: u64 = 14 * GIB;
-    const COPIES: u64 = 2;
-    let text = page::read("sizing");
-    let example = page::section(&text, "Example: 100 GB");
-    let objects = |value: usize| 100e9 / (20 + value) as f64;
-    let data = |value| objects(value) * (object_len(20, value) + INDEX) as f64;
-    let servers = |value| (1.0 + data(value) / (0.8 * usable(MEMORY))).ceil();
-    let segment = u64::from(segment_size_for(MEMORY));
-    let copies = COPIES * MEMORY / segment;
-    let frames = copies * 3 / 2;
-    assert!(frames - frames / FRAME_RESERVE_DIVISOR as u64 > copies);
-
-    let server = ServerRam {
-        memory: MEMORY,
-        segment_size: segment,
-        frames: frames * segment,
-        frames_place: FramesPlace::Memory,
-        workers: 4,
-        listeners: 1,
-        has_tls: true,
-    };
-    let results = [
-        "result".to_owned(),
-        format!("{:.0} million", objects(100) / 1e6),
-        format!("{:.1} GiB", data(100) / GIB as f64),
-        format!("{:.1} GiB", usable(MEMORY) / GIB as f64),
-        servers(100).to_string(),
-        frames.to_string(),
-        format!("{} GiB", server.bound() / GIB),
-    ];
-    let listed = page::rows(example).map(|row| row[2]);
-    assert_eq!(Vec::from_iter(listed), results);
-    let flags = format!("--segment-size {}MiB --frames {frames}", segment >> 20);
-    assert!(example.contains(&format!("--memory {}GiB {flags}", MEMORY / GIB)));
-    assert!(example.contains(&format!("need {} servers", servers(1_000))));
+fn the_table_of_machines_has_the_sizes_that_servers_derive() {
+    let rows =
+        [(4, 2), (8, 2), (16, 4), (32, 8), (64, 8), (256, 8)].map(|(ram, segment): (u64, u64)| {
+            let data = |(machines, replica_memory): (u32, _)| {
+                let shape = ServerShape {
+                    has_master: true,
+                    has_backup: true,
+                    segment_size: segment << 20,
+                    replicas: Some(2),
+                    frames: None,
+                    stored_frames: 0,
+                    replica_memory,
+                    is_in_memory: false,
+                    workers: 1,
+                    listeners: 1,
+                    has_tls: true,
+                };
+                let usable =
+                    usable_memory(shape.within(ram * GIB / 4 * 3, None).memory, segment << 20);
+                let data = 0.8 * f64::from(machines - 1) * usable as f64 / GIB as f64;
+                format!("{data:.*} GiB", usize::from(data < 10.0))
+            };
+            let cells =
+                [(3, None), (4, None), (10, None), (3, Some(ReplicaMemory::Auto))].map(data);
+            format!("| {ram} GiB | {segment}MiB | {} |\n", cells.join(" | "))
+        });
+    assert!(page::read("sizing").contains(&rows.concat()), "\n{}", rows.concat());
 }
 
 #[test]
