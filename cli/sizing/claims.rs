@@ -144,6 +144,10 @@ impl RamSupply {
         self.0.iter().map(beside_bounds).min().unwrap_or(0)
     }
 
+    pub(super) fn lowest_limit(&self) -> u64 {
+        self.0[0].bytes
+    }
+
     /// What other servers have claimed within the lowest limit.
     pub(super) fn claimed_by_servers(&self) -> u64 {
         self.0[0].servers

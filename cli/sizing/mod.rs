@@ -76,6 +76,8 @@ pub(crate) struct Budget {
     /// At least one of these two is set.
     ram: Option<u64>,
     memory: Option<u64>,
+    /// As in the [`SizeRecord`].
+    share_of: Option<u64>,
     /// The highest bound that is safe, if that is less than the recorded RAM.
     lower_limit: Option<u64>,
     /// The cluster's replicas, if a record has them.
@@ -102,6 +104,7 @@ impl Budget {
             count: request.servers.len() as u64,
             ram: None,
             memory: request.memory.map(|size| size.0),
+            share_of: None,
             lower_limit: None,
             replicas: recorded.map(|record| record.replicas),
             is_default: false,
@@ -111,12 +114,9 @@ impl Budget {
         match (request.ram, request.memory, recorded) {
             (Some(RamSetting::Size(ram)), ..) => budget.ram = Some(ram.0),
             (None, Some(_), _) => {}
-            (None, None, Some(SizeRecord { ram, .. })) => {
+            (None, None, Some(record)) => {
                 _lock = Some(claims::lock());
-                budget.ram = Some(ram);
-                budget.lower_limit =
-                    Some(request.supply()?.safe_bound()).filter(|left| *left < ram);
-                budget.is_default = true;
+                budget.keep_size(record, &request.supply()?);
             }
             (None, None, None) if budget.is_used => budget.memory = Some(memory_of_frames(&used)),
             (None | Some(RamSetting::Auto), ..) => {
@@ -129,7 +129,7 @@ impl Budget {
                 let _starting = claims::claim(Claimant::Starting, 0, 0, request.data);
                 std::thread::sleep(START_WINDOW);
                 _lock = Some(claims::lock());
-                budget.ram = Some(budget.share(request)?);
+                budget.take_share(request, &request.supply()?);
             }
         }
         let bounds = request.servers.iter().map(|(_, shape)| shape.bound(&budget.fit(shape).1));
@@ -138,8 +138,16 @@ impl Budget {
         Ok((budget, claims::claim(Claimant::Server, claimed, bound, request.data)))
     }
 
-    /// This process's share of the RAM, lowered to what its disks have frames for.
-    fn share(&self, request: &SizeRequest<'_>) -> Result<u64, Failure> {
+    fn keep_size(&mut self, record: SizeRecord, supply: &RamSupply) {
+        let share = record.share_within(supply.lowest_limit()).unwrap_or(u64::MAX);
+        self.lower_limit = Some(supply.safe_bound().min(share)).filter(|left| *left < record.ram);
+        self.ram = Some(record.ram);
+        self.share_of = record.share_of;
+        self.is_default = true;
+    }
+
+    /// Takes this process's share of the RAM, or only as much as its disks have frames for.
+    fn take_share(&mut self, request: &SizeRequest<'_>, supply: &RamSupply) {
         let mut least = 0;
         let mut useful = u64::MAX;
         for (data, shape) in &request.servers {
@@ -153,10 +161,9 @@ impl Budget {
             least = least.max(shape.need(&shape.least()));
             useful = useful.min(shape.need(&given.unwrap_or_else(|| shape.largest(fits))));
         }
-        let supply = request.supply()?;
         if supply.claimed_by_servers() > 0 {
             tracing::warn!(
-                "other servers here have claimed {} of the RAM, so this one takes a part of the rest: for sizes \
+                "other servers here have claimed {} of the RAM, so this one takes a part of the rest. For sizes \
                  that do not depend on the order of their starts, give each --ram, or use --instances",
                 Size(supply.claimed_by_servers())
             );
@@ -164,7 +171,9 @@ impl Budget {
         // Claims are in whole MiB.
         let [least, useful] =
             [least, useful.max(least)].map(|ram| ram.next_multiple_of(MIB) * self.count);
-        Ok(supply.share(least).min(useful) / MIB * MIB)
+        let share = supply.share(least) / MIB * MIB;
+        self.ram = Some(share.min(useful));
+        self.share_of = (share <= useful).then(|| supply.lowest_limit());
     }
 
     /// The shape with the replicas that the sizes depend on. Those of `--memory` alone suit most clusters.
@@ -235,7 +244,8 @@ impl Budget {
 
     /// What a directory records. After a start with `--memory`, an earlier record would be too old.
     pub(crate) fn record(&self, shape: &ServerShape) -> Option<SizeRecord> {
-        let record = SizeRecord { ram: self.ram?, replicas: shape.replicas? };
+        let record =
+            SizeRecord { ram: self.ram?, share_of: self.share_of, replicas: shape.replicas? };
         self.memory.is_none().then_some(record)
     }
 }

@@ -13,8 +13,20 @@ const FILE: &str = "size";
 pub(crate) struct SizeRecord {
     /// The RAM of all instances together, so that their number can change.
     pub(super) ram: u64,
+    /// The limit of the cgroup or the machine, if `ram` is a share of that.
+    pub(super) share_of: Option<u64>,
     /// The cluster's `--replicas`.
     pub(super) replicas: u8,
+}
+
+impl SizeRecord {
+    /// The same share of the present limit. So servers that have shared a limit all fit a lower one, in whatever
+    /// order they start.
+    pub(super) fn share_within(&self, limit: u64) -> Option<u64> {
+        let share =
+            (u128::from(self.ram) * u128::from(limit)).checked_div(self.share_of?.into())?;
+        share.try_into().ok()
+    }
 }
 
 /// A file that cannot be read counts as none. The frames then tell the size.

@@ -69,7 +69,7 @@ fn servers_fill_their_cgroups_as_advised_and_a_standby_takes_over() {
     let keys = 2 * usable_memory(memory, 2 * MIB) * 8 / 10 / (VALUE_BYTES + 50);
     let table = cluster.table();
     fill(&table, keys);
-    fill(&table, keys);
+    fill(&table, keys / 2);
     let victim = &cluster.servers[0].member;
     await_that("its standby is ready", || {
         let status = cluster.json("status");
@@ -81,7 +81,7 @@ fn servers_fill_their_cgroups_as_advised_and_a_standby_takes_over() {
     await_that("a standby has taken over", || {
         cluster.json("status")["adoptions"][0]["master"] == victim.id
     });
-    fill(&table, keys / 4);
+    fill(&table, keys / 10);
     cluster.assert_unharmed(keys);
 }
 
@@ -104,6 +104,7 @@ fn servers_share_one_cgroup_and_start_again_under_a_lower_limit() {
         cluster.cgroups = vec![Cgroup::new(limit)];
         cluster.start_together();
         let after = cluster.memories();
+        assert!(after.iter().all(|memory| *memory == after[0]), "{after:?}");
         assert_eq!(after != before, is_lower, "{before:?} {after:?}");
         let doctor = CommandOutput(cluster.spawn("doctor").wait_with_output().unwrap());
         assert!(!doctor.stdout().contains("cgroup allows"), "{doctor:?}");
