@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::limits::FRAME_RESERVE_DIVISOR;
+use ramkeep_wire::limits::{FRAME_RESERVE_DIVISOR, LOW_WATERMARK_DIVISOR};
 use ramkeep_wire::{Micros, SegmentKind};
 
 use crate::disk::Disk;
@@ -22,9 +22,6 @@ use crate::frames::{FrameId, Frames, ReplicaIdentity};
 use crate::layout::CertificateSlot;
 use crate::replica::ReplicaName;
 use crate::store::FrameStore;
-
-/// Frames are scarce when the free ones exceed the reserve by at most `reserve` divided by this.
-const LOW_WATERMARK_DIVISOR: usize = 4;
 
 /// How often the backup checks whether a full file system has space again.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);

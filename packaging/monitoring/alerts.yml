@@ -88,6 +88,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "If server {{ $labels.server }} or its domain fails, the others lack {{ $labels.kind }}. Add a server."
+      - alert: RamkeepHeadroomLow
+        expr: max(ramkeep_headroom_bytes) < sum(ramkeep_payload_bytes) / 4
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The data can grow by less than a quarter before a crash finds too little room. Add a server."
+      - alert: RamkeepMasterBusy
+        expr: avg_over_time(ramkeep_busy_ratio[10m]) > 0.75
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Server {{ $labels.server }} is busy three quarters of the time. Spread its tables, or add a server."
       - alert: RamkeepCoordinatorSilent
         expr: ramkeep_coordinator_down == 1
         for: 1m

@@ -29,6 +29,10 @@ tests:
       - { series: 'ramkeep_link_failing_seconds{from="leader",to="4"}', values: _x5 10+60x44 }
       - { series: 'ramkeep_resp_ready{instance="f1:7170"}', values: 1x4 0x44 }
       - { series: 'ramkeep_servers_backed_off', values: 0x4 1x44 }
+      - { series: 'ramkeep_payload_bytes{server="1"}', values: 500x49 }
+      - { series: 'ramkeep_payload_bytes{server="2"}', values: 500x49 }
+      - { series: 'ramkeep_headroom_bytes', values: 260x4 240x44 }
+      - { series: 'ramkeep_busy_ratio{server="1"}', values: 0.7x4 0.8x44 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 4m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -48,6 +52,8 @@ tests:
           - { labels: '{alertname="RamkeepFrontNotReady"}', value: 1 }
           - { labels: '{alertname="RamkeepServerKeepsFailing"}', value: 1 }
           - { labels: '{alertname="RamkeepNextCrashNotRecoverable"}', value: 1 }
+          - { labels: '{alertname="RamkeepHeadroomLow"}', value: 1 }
+          - { labels: '{alertname="RamkeepMasterBusy"}', value: 1 }
           - { labels: '{alertname="RamkeepCoordinatorSilent"}', value: 1 }
           - { labels: '{alertname="RamkeepServerGone"}', value: 1 }
           - { labels: '{alertname="RamkeepMemoryLow"}', value: 1 }
@@ -68,3 +74,12 @@ tests:
       - { series: 'ramkeep_resp_ready{instance="f1:7170"}', values: 0 0 1x22 }
     promql_expr_test:
       - { expr: 'max_over_time(ALERTS{alertstate="firing"}[6m])', eval_time: 6m, exp_samples: [] }
+  - name: a peak of load of five minutes, and an empty cluster without headroom, wake nobody
+    interval: 1m
+    input_series:
+      - { series: 'ramkeep_paxos_leads{coordinator="1"}', values: 1x30 }
+      - { series: 'ramkeep_busy_ratio{server="1"}', values: 0.4x9 1x4 0.4x15 }
+      - { series: 'ramkeep_payload_bytes{server="1"}', values: 0x30 }
+      - { series: 'ramkeep_headroom_bytes', values: 0x30 }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m, exp_samples: [] }

@@ -95,6 +95,16 @@ impl LargeObjects {
         self
     }
 
+    /// The histogram of `factor` times as many objects.
+    #[must_use]
+    pub fn scaled(&self, factor: f64) -> Self {
+        Self {
+            count: (self.count as f64 * factor).ceil() as u64,
+            counts: self.counts.map(|count| (f64::from(count) * factor).ceil() as u32),
+            bytes: self.bytes.map(|bytes| (bytes as f64 * factor) as u64),
+        }
+    }
+
     /// Bounds the unused bytes at the ends of `segments` segments, given the longest `small`
     /// object.
     #[inline]

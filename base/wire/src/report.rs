@@ -85,6 +85,15 @@ pub struct MachineReport {
     pub cores: u32,
 }
 
+/// How hard a process works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessLoad {
+    /// The CPU time of all its threads since the start, in microseconds.
+    pub cpu_us: u64,
+    /// The part of the last second that a server's busiest worker has spent on requests.
+    pub busy_percent: u8,
+}
+
 /// The faults of a process that do not keep it from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessReport {
@@ -102,24 +111,28 @@ pub struct ProcessReport {
     pub traffic: Option<TrafficReport>,
     /// Its machine, if the request asked for it.
     pub machine: Option<MachineReport>,
+    /// Its load. This follows the rest of the report, and only peers of version 19 get it.
+    #[serde(skip)]
+    pub load: Option<ProcessLoad>,
 }
 
 impl ProcessReport {
-    /// The payload. An [`IndexReport`] and a [`FailoverReport`] follow the report, unless both are empty, and a
-    /// master's cores follow those.
+    /// The payload. Three parts can follow the report: an [`IndexReport`] with a [`FailoverReport`], a master's
+    /// cores, and the load. Empty parts at the end are left out.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
-        let cores = self.machine.as_ref().map(|machine| machine.cores);
-        let cores = cores.filter(|cores| *cores > 0);
-        if let Some(traffic) = &self.traffic
-            && (cores.is_some()
-                || traffic.indexes != IndexReport::default()
-                || traffic.failover != FailoverReport::default())
-        {
-            bytes.extend(postcards::encode(&(&traffic.indexes, &traffic.failover)));
-            bytes.extend(cores.iter().flat_map(postcards::encode));
+        let no_traffic = TrafficReport::default();
+        let TrafficReport { indexes, failover, .. } = self.traffic.as_ref().unwrap_or(&no_traffic);
+        let cores = self.traffic.as_ref().and(self.machine.as_ref()).map_or(0, |it| it.cores);
+        let has_cores = cores > 0 || self.load.is_some();
+        if has_cores || *indexes != no_traffic.indexes || *failover != no_traffic.failover {
+            bytes.extend(postcards::encode(&(indexes, failover)));
         }
+        if has_cores {
+            bytes.extend(postcards::encode(&cores));
+        }
+        bytes.extend(self.load.iter().flat_map(postcards::encode));
         bytes
     }
 
@@ -128,15 +141,19 @@ impl ProcessReport {
     /// # Errors
     /// If it is malformed.
     pub fn read(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (mut report, rest) = postcards::decode_front::<Self>(bytes)?;
+        let (mut report, mut rest) = postcards::decode_front::<Self>(bytes)?;
         if !rest.is_empty() {
-            let traffic = report.traffic.get_or_insert_default();
+            let mut no_traffic = TrafficReport::default();
+            let traffic = report.traffic.as_mut().unwrap_or(&mut no_traffic);
+            ((traffic.indexes, traffic.failover), rest) = postcards::decode_front(rest)?;
+        }
+        if !rest.is_empty() {
             let cores;
-            ((traffic.indexes, traffic.failover), cores) = postcards::decode_front(rest)?;
-            match report.machine.as_mut().filter(|_| !cores.is_empty()) {
-                Some(machine) => machine.cores = postcards::decode(cores)?,
-                None => postcards::decode::<()>(cores)?,
-            }
+            (cores, rest) = postcards::decode_front(rest)?;
+            report.machine.iter_mut().for_each(|machine| machine.cores = cores);
+        }
+        if !rest.is_empty() {
+            report.load = Some(postcards::decode(rest)?);
         }
         Ok(report)
     }
@@ -214,5 +231,14 @@ mod tests {
         report.traffic.get_or_insert_default().indexes =
             IndexReport { bytes: 7, waiting: vec![(TableId(3), "by name".to_owned())] };
         assert_eq!(ProcessReport::read(&report.to_bytes()), Ok(report));
+    }
+
+    #[test]
+    fn the_load_follows_the_report_with_or_without_a_master() {
+        let load = Some(ProcessLoad { cpu_us: 9_000, busy_percent: 40 });
+        for traffic in [None, Some(TrafficReport::default())] {
+            let report = ProcessReport { traffic, load, ..ProcessReport::default() };
+            assert_eq!(ProcessReport::read(&report.to_bytes()), Ok(report));
+        }
     }
 }

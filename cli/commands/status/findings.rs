@@ -27,6 +27,7 @@ pub(super) const TOP_CONCERNS: &[Concern] = &[
     Concern::DroppedLines,
     Concern::UnfinishedUpgrade,
     Concern::WaitingIndex,
+    Concern::SegmentSize,
 ];
 
 /// A line for each finding of these kinds, in their order.
@@ -65,6 +66,7 @@ fn marked(finding: &Finding) -> String {
         Concern::Insecure => finding.text.clone(),
         Concern::ReplicasInMemory | Concern::NoStandby => format!("note: {}", finding.text),
         Concern::UnfinishedUpgrade | Concern::LimitingDisk => finding.to_string(),
+        Concern::SegmentSize => format!("note: {finding}"),
         Concern::Shortage => format!("LACKING: {finding}"),
         _ => format!("warning: {finding}"),
     }

@@ -21,7 +21,7 @@ use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::standbys::Failover;
 use ramkeep_monitor::work_left::WorkLeft;
-use ramkeep_monitor::{ClusterView, Process, failures, json, prometheus};
+use ramkeep_monitor::{ClusterView, Process, failures, headroom, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::MappedTable;
@@ -152,7 +152,8 @@ fn cluster_json(
 ) -> Value {
     let ClusterView { status, domains, moves, .. } = &seen.view;
     let availability = Availability::of_view(&seen.view, &seen.processes);
-    let mut json = json::status(status, tables, seen.view.ballot, &availability);
+    let mut json = json::status(status, tables, seen.view.ballot, &availability, &seen.processes);
+    json["headroom"] = headroom::json(seen.view.headroom);
     json["whole"] = is_whole.into();
     json["min_replicas"] = seen.view.redundancy.min_replicas.into();
     json["degraded"] = seen.view.is_degraded().into();

@@ -8,7 +8,7 @@ use ramkeep_monitor::availability::{Availability, MasterService};
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
 use ramkeep_monitor::health::{Concern, Health, is_silent};
 use ramkeep_monitor::json::{roles, server_state, tablet_state};
-use ramkeep_monitor::{ClusterView, Process};
+use ramkeep_monitor::{ClusterView, Process, headroom};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{
     ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, Tablet, TabletState,
@@ -43,7 +43,7 @@ pub(super) fn status(
     let settings = crate::settings::cluster::text(&status.settings);
     let _ = writeln!(text, "{settings}\nmin-replicas is {}\n", view.redundancy.min_replicas);
     let _ = writeln!(text, "Coordinators\n{}", coordinators(view));
-    let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    let _ = writeln!(text, "Servers\n{}", servers(status, processes, all));
     text += &super::standbys::text(view, processes, health);
     text += &super::domains::text(domains, status.settings.replicas, all);
     let moves = progress::text(status, moves);
@@ -77,6 +77,7 @@ pub(super) fn status(
         notes => drop(writeln!(text, "{notes}")),
     }
     let _ = writeln!(text, "{}", summary(status, availability));
+    text.extend(headroom::text(view).map(|headroom| format!("Headroom: {headroom}\n")));
     text
 }
 
@@ -114,7 +115,7 @@ fn coordinators(view: &ClusterView) -> Columns<5> {
     columns
 }
 
-fn servers(status: &ClusterStatus, all: bool) -> String {
+fn servers(status: &ClusterStatus, processes: &[Process], all: bool) -> String {
     let mut columns = Columns::new([
         ">id",
         "address",
@@ -126,13 +127,14 @@ fn servers(status: &ClusterStatus, all: bool) -> String {
         ">of",
         ">resident",
         ">frames",
+        ">busy",
     ]);
     let mut hidden = 0;
     for report in &status.servers {
         if report.entry.recovered && !all {
             hidden += 1;
         } else {
-            columns.row(server(report));
+            columns.row(server(report, processes));
         }
     }
     match hidden {
@@ -141,7 +143,7 @@ fn servers(status: &ClusterStatus, all: bool) -> String {
     }
 }
 
-fn server(report: &ServerReport) -> [String; 10] {
+fn server(report: &ServerReport, processes: &[Process]) -> [String; 11] {
     let heartbeat = report.heartbeat.as_ref();
     let master = heartbeat.and_then(|heartbeat| heartbeat.master);
     let backup = heartbeat.and_then(|heartbeat| heartbeat.backup);
@@ -157,6 +159,7 @@ fn server(report: &ServerReport) -> [String; 10] {
         size(master.map(|stats| stats.memory)),
         size(heartbeat.map(|heartbeat| heartbeat.resident)),
         shown(backup.map(|stats| format!("{}/{}", stats.used, stats.frames))),
+        shown(headroom::busy_percent(processes, report.entry.server).map(|it| format!("{it} %"))),
     ]
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_command_runtime::survey::survey_servers;
 use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, Size};
+use ramkeep_monitor::headroom;
 use ramkeep_monitor::traffic::Rates;
 use ramkeep_monitor::verdict::{Level, Verdict, server_state, verdict};
 use ramkeep_rpc::Identity;
@@ -13,11 +14,12 @@ use ramkeep_wire::report::TrafficReport;
 use serde_json::{Value, json};
 
 /// The column headings, in the syntax of [`Columns`].
-const HEADINGS: [&str; 10] = [
+const HEADINGS: [&str; 11] = [
     ">id",
     "state",
     ">live",
     ">full",
+    ">busy",
     ">clients",
     ">reads/s",
     ">writes/s",
@@ -33,6 +35,7 @@ pub(super) struct ServerLoad {
     memory: Option<MasterStats>,
     /// The bytes of its sorted indexes, which its `room` counts as free.
     sorted: u64,
+    busy_percent: Option<u8>,
     connections: Option<u64>,
     /// `None` until the server has answered twice in a row.
     rates: Option<Rates>,
@@ -40,7 +43,7 @@ pub(super) struct ServerLoad {
 
 impl ServerLoad {
     /// Returns one cell for each of [`HEADINGS`].
-    fn cells(&self) -> [String; 10] {
+    fn cells(&self) -> [String; 11] {
         let percent = |stats: MasterStats| {
             100 * (stats.live + self.sorted.min(stats.room)) / (stats.live + stats.room).max(1)
         };
@@ -51,6 +54,7 @@ impl ServerLoad {
             Some(self.state.to_owned()),
             self.memory.map(|stats| Size(stats.live).to_string()),
             self.memory.map(|stats| format!("{} %", percent(stats))),
+            self.busy_percent.map(|percent| format!("{percent} %")),
             self.connections.map(|count| count.to_string()),
             rate(|rates| rates.reads),
             rate(|rates| rates.writes),
@@ -67,6 +71,7 @@ impl ServerLoad {
             "state": self.state,
             "live_bytes": self.memory.map(|stats| stats.live),
             "room_bytes": self.memory.map(|stats| stats.room),
+            "busy": self.busy_percent.map(headroom::ratio),
             "connections": self.connections,
             "reads_per_second": self.rates.map(|rates| rates.reads),
             "writes_per_second": self.rates.map(|rates| rates.writes),
@@ -93,7 +98,7 @@ impl ClusterLoad {
         format!("Is the data safe? {}", self.verdict.title)
     }
 
-    pub(super) fn columns(&self) -> Columns<10> {
+    pub(super) fn columns(&self) -> Columns<11> {
         let mut columns = Columns::new(HEADINGS);
         self.servers.iter().for_each(|server| columns.row(server.cells()));
         columns
@@ -159,6 +164,7 @@ impl Sampler {
                 level,
                 memory: report.heartbeat.as_ref().and_then(|heartbeat| heartbeat.master),
                 sorted: traffic.map_or(0, |traffic| traffic.indexes.bytes),
+                busy_percent: headroom::busy_percent(&processes, report.entry.server),
                 connections: traffic.map(|traffic| traffic.connections),
                 rates: both.map(|(old, new)| Rates::between(old, new, now - then)),
             }

@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::time::Instant;
 
+use ramkeep_rpc::Transport;
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{Request, Tablet};
+use ramkeep_wire::coordinator::{Answer, Headroom, Request, Tablet};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
@@ -14,6 +15,7 @@ use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
 use crate::runtime::call::{ask, run_batch, run_single};
+use crate::session::Target;
 use crate::transaction::{Attempt, Stamp};
 use crate::types::Outcome;
 use crate::usage::UsageOfMasters;
@@ -58,6 +60,33 @@ pub async fn table_usage(table: &Table) -> Result<UsageOfMasters, Error> {
         run_single(&table.shard, query.into(), table.deadline).await
     };
     UsageOfMasters::ask(table.id(), |_| None, run).await
+}
+
+/// Asks the leader how much more data the cluster takes. `None` if it cannot tell.
+///
+/// # Errors
+/// Those of a request to the coordinators.
+pub async fn headroom(client: &Client) -> Result<Option<Headroom>, Error> {
+    let shard = &client.shards.all[0];
+    if !shard.lock_own()?.session.can_ask(&Request::Headroom) {
+        return Ok(None);
+    }
+    match ask(shard, Request::Headroom, client.deadline).await? {
+        Answer::Headroom(headroom) => Ok(headroom),
+        _ => Err(Error::unexpected("the cluster's headroom")),
+    }
+}
+
+/// The transport of each open connection to a server, and whether it uses TLS.
+#[must_use]
+pub fn server_transports(client: &Client) -> Vec<(Transport, bool)> {
+    let mut all = Vec::new();
+    for shard in &client.shards.all {
+        let state = shard.lock();
+        let servers = state.session.connections().filter(|(to, _)| matches!(to, Target::Server(_)));
+        all.extend(servers.map(|(_, open)| (open.link.transport(), open.link.is_encrypted())));
+    }
+    all
 }
 
 /// Sets a table's eviction policy. Only operators may do that.

@@ -56,14 +56,15 @@ impl Shards {
             return Ok(false);
         }
         let shard = &self.all[0];
-        if !shard.lock_own()?.session.knows_successors() {
+        let request = Request::Successor(table);
+        if !shard.lock_own()?.session.can_ask(&request) {
             // This shard may not have heard of the upgrade yet.
             Box::pin(refresh_map(shard, deadline.since(clock::now()))).await?;
-            if !shard.lock_own()?.session.knows_successors() {
+            if !shard.lock_own()?.session.can_ask(&request) {
                 return Ok(false);
             }
         }
-        let asking = ask(shard, Request::Successor(table), deadline.since(clock::now()));
+        let asking = ask(shard, request, deadline.since(clock::now()));
         let Answer::Successor(Some(successor)) = Box::pin(asking).await? else { return Ok(false) };
         // A later answer may have overtaken this one.
         let successor = self.current_table(successor);

@@ -395,6 +395,7 @@ fn matches_request(request: &Request, answer: Answer) -> Result<Outcome, Error> 
             )
             | (Request::Indexes, Answer::Indexes(_))
             | (Request::Successor(_), Answer::Successor(_))
+            | (Request::Headroom, Answer::Headroom(_))
             | (Request::Status, Answer::Status(_))
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)
     );

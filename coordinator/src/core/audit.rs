@@ -126,6 +126,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Together
         | Request::Placements
         | Request::Successor(_)
+        | Request::Headroom
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }
         | Request::Leaving { .. }

@@ -13,6 +13,7 @@ use crate::Process;
 use crate::availability::Availability;
 use crate::disks::disk;
 use crate::figures::{frames_bound, masters, overhead_per_object, total, write_cost};
+use crate::headroom::{busy_percent, ratio};
 use crate::recoveries::{losses, recovery};
 
 /// The status of the cluster. `ballot` holds only the round; `leader` completes the ballot.
@@ -21,6 +22,7 @@ pub fn status(
     tables: &[MappedTable],
     ballot: Ballot,
     availability: &Availability,
+    processes: &[Process],
 ) -> Value {
     let mut json = json!({
         "cluster": status.cluster.to_string(),
@@ -38,7 +40,7 @@ pub fn status(
             "silent_ms": coordinator.silent_us.map(|us| us / 1_000),
         })).collect::<Vec<_>>(),
         "servers": status.servers.iter()
-            .map(|report| server(report, &status.damaged)).collect::<Vec<_>>(),
+            .map(|report| server(report, &status.damaged, processes)).collect::<Vec<_>>(),
         "memory": memory(&total(masters(status))),
         "frames_bound": frames_bound(status),
         "shortages": status.shortages.iter().map(shortage).collect::<Vec<_>>(),
@@ -146,7 +148,7 @@ pub fn tablet_state(state: TabletState) -> &'static str {
     }
 }
 
-fn server(report: &ServerReport, damaged: &[DamagedReplica]) -> Value {
+fn server(report: &ServerReport, damaged: &[DamagedReplica], processes: &[Process]) -> Value {
     let heartbeat = report.heartbeat.as_ref();
     let own = damaged.iter();
     let own = own.filter(|replica| replica.backup == report.entry.server);
@@ -158,6 +160,7 @@ fn server(report: &ServerReport, damaged: &[DamagedReplica]) -> Value {
         "addresses": report.entry.addresses,
         "replaces": report.entry.replaces.map(|server| server.0),
         "recovered": report.entry.recovered,
+        "busy": busy_percent(processes, report.entry.server).map(ratio),
         "resident": heartbeat.map(|heartbeat| heartbeat.resident),
         "memory": heartbeat.and_then(|heartbeat| heartbeat.master.as_ref()).map(memory),
         "frames": heartbeat.and_then(|heartbeat| heartbeat.backup.as_ref()).map(frames),

@@ -13,6 +13,7 @@ pub mod domains;
 pub mod failures;
 pub mod figures;
 mod front;
+pub mod headroom;
 pub mod health;
 pub mod indexes;
 pub mod json;

@@ -38,6 +38,11 @@ impl Process {
     pub fn traffic(&self) -> Option<&TrafficReport> {
         self.report.as_ref()?.traffic.as_ref()
     }
+
+    /// The part of the last second that the busiest worker has spent on requests, if it has a master and has reported.
+    pub fn busy_percent(&self) -> Option<u8> {
+        self.traffic().and(self.report.as_ref()?.load).map(|load| load.busy_percent)
+    }
 }
 
 impl fmt::Display for Process {

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
-    ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState,
+    ClusterStatus, FailureReport, Headroom, PowerLoss, ServerReport, ServerState,
 };
 use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
@@ -30,6 +30,8 @@ pub struct ClusterView {
     pub redundancy: Redundancy,
     /// The disks, journals and clocks that fail.
     pub checkups: CheckupReport,
+    /// How much more data the cluster takes, if the leader can tell.
+    pub headroom: Option<Headroom>,
 }
 
 impl ClusterView {

@@ -119,6 +119,9 @@ async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     assert_eq!(singles.map(|name| of(&[&format!("ramkeep_{name}")])), [40.0, 2.0, 1.0, 2.0]);
     assert_eq!(of(&["coordinator_down{"]), 0.0);
     assert_eq!(of(&["memory_nearly_full{"]), 0.0);
+    assert!(each.iter().all(|own| sum(own, &["process_cpu_seconds_total{"]) > 0.0));
+    assert_eq!(text.matches("\nramkeep_busy_ratio{").count(), 2);
+    assert!(of(&["ramkeep_headroom_bytes "]) > 0.0);
     assert_names_agree(&text);
 }
 

@@ -1,4 +1,4 @@
-//! The planner and the forecast of a crash count all that data takes: its entries, its indexes, and the ends of
+//! The planner, the forecast of a crash and the headroom count all that data takes: its entries, its indexes, and the ends of
 //! segments that it leaves unused.
 
 use std::ops::Range;
@@ -23,20 +23,22 @@ enum Shape {
     Values(usize),
     /// Rows with keys of so many bytes, in an ordered table with seven indexes. Each index has the key again.
     Indexed(usize),
+    /// Such rows in a table with two indexes and no order.
+    TwoIndexes(usize),
 }
 
 impl Shape {
     fn key(self, number: usize) -> String {
         match self {
             Self::Values(_) => number.to_string(),
-            Self::Indexed(len) => format!("{number:0len$}"),
+            Self::Indexed(len) | Self::TwoIndexes(len) => format!("{number:0len$}"),
         }
     }
 
     fn value(self, number: usize) -> Vec<u8> {
         match self {
             Self::Values(len) => vec![number as u8; len],
-            Self::Indexed(_) => {
+            Self::Indexed(_) | Self::TwoIndexes(_) => {
                 let fields = FIELDS.map(|field| format!(r#""{field}":{}"#, number % 1_000));
                 format!("{{{}}}", fields.join(",")).into_bytes()
             }
@@ -44,14 +46,15 @@ impl Shape {
     }
 
     fn create(self, cluster: &Cluster, client: &BlockingClient) -> BlockingTable {
-        if let Self::Values(_) = self {
-            return client.create_table("t").unwrap();
-        }
-        let table = client.create_ordered_table("t").unwrap();
-        for field in FIELDS {
+        let (table, fields) = match self {
+            Self::Values(_) => (client.create_table("t"), &[][..]),
+            Self::Indexed(_) => (client.create_ordered_table("t"), &FIELDS[..]),
+            Self::TwoIndexes(_) => (client.create_table("t"), &FIELDS[..2]),
+        };
+        for field in fields {
             cluster.json(&["index", "create", "t", field]);
         }
-        table
+        table.unwrap()
     }
 
     fn write(self, table: &BlockingTable, numbers: Range<usize>) {
@@ -151,6 +154,87 @@ fn values_of_a_mebibyte_up_to_the_first_warning_survive_a_kill() {
 #[ignore = "long"]
 fn indexed_rows_up_to_the_first_warning_survive_a_kill() {
     survives_a_kill_just_below_the_first_warning(Shape::Indexed(600), 64 * MIB, 2_000);
+}
+
+/// Fills a cluster up to the first warning. The headroom is read when it is empty, after `sample` objects, and
+/// when it is half full. Each reading must be within a tenth of what the cluster takes after it.
+fn takes_its_headroom(
+    started: (Cluster, BlockingClient),
+    shape: Shape,
+    sample: usize,
+    limit: &str,
+) {
+    let (cluster, client) = started;
+    let table = shape.create(&cluster, &client);
+    let mut count = 0;
+    let mut add = |more: usize| {
+        shape.write(&table, count..count + more);
+        count += more;
+        status_with(&cluster, count);
+        // The headroom comes from heartbeats, and the counts above from the servers themselves.
+        await_that("the heartbeats have all objects", || {
+            let metrics = cluster.run(&["status", "--prometheus"]).stdout();
+            let objects = metrics.lines().filter(|line| line.starts_with("ramkeep_objects{"));
+            let number = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
+            objects.map(number).sum::<f64>() == count as f64
+        });
+        (count, cluster.json(&["status"]))
+    };
+    let figure = |status: &Value, name: &str| status["headroom"][name].as_u64().unwrap() as usize;
+    let empty = add(0);
+    assert_eq!(empty.1["headroom"]["objects"], Value::Null);
+    let sampled = add(sample);
+    add(figure(&sampled.1, "objects") / 2);
+    await_that("the masters are even", || cluster.json(&["balance", "status"])["even"] == true);
+    let half = add(0);
+    let step = figure(&half.1, "objects").div_ceil(20);
+    let mut last = add(17 * step);
+    assert_eq!(last.1["shortages"], Value::Array(Vec::new()), "the warning comes far too early");
+    while last.1["shortages"].as_array().unwrap().is_empty() {
+        last = add(step);
+    }
+    assert_eq!(figure(&last.1, "bytes"), 0, "{:#}", last.1);
+
+    // The figure of an empty cluster is for objects whose headers take little.
+    let has_large_objects = shape.value(0).len() >= 1_000;
+    let payload = |status: &Value| status["memory"]["payload"].as_u64().unwrap() as usize;
+    for (count, status) in [sampled, half].into_iter().chain(has_large_objects.then_some(empty)) {
+        // The warning has come somewhere in the last step.
+        let taken = payload(&last.1) - payload(&status) - payload(&last.1) / last.0 * step / 2;
+        let ratio = figure(&status, "bytes") as f64 / taken as f64;
+        println!("after {count} objects: {}, which is {ratio:.3} of {taken}", status["headroom"]);
+        assert!((0.9..=1.1).contains(&ratio), "{ratio} after {count} objects: {status}");
+        assert_eq!(status["headroom"]["limit"], limit);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_headroom_is_right_for_values_of_100_bytes() {
+    takes_its_headroom(start(32 * MIB, 4), Shape::Values(100), 2_000, "memory");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_headroom_is_right_for_values_of_100_kilobytes() {
+    takes_its_headroom(start(64 * MIB, 4), Shape::Values(100_000), 4, "memory");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_headroom_is_right_for_rows_with_two_indexes() {
+    takes_its_headroom(start(48 * MIB, 4), Shape::TwoIndexes(300), 2_000, "memory");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_headroom_is_right_if_frames_run_out_first() {
+    let (cluster, client) = start(256 * MIB, 3);
+    let directory = tempfile::tempdir().unwrap();
+    let flags = "--memory 256MiB --frames 96 --workers 1 --poll never";
+    let _with_few_frames = add_server(&cluster, &directory.path().join("few"), flags);
+    cluster.up.until_whole(4).unwrap();
+    takes_its_headroom((cluster, client), Shape::Values(10_000), 100, "frames");
 }
 
 #[test]

@@ -60,12 +60,17 @@ fn a_busy_client_and_its_key_are_found() {
         assert_eq!(fields(&top), "level operations_per_second servers");
         assert_eq!(
             fields(&top["servers"][0]),
-            "connections live_bytes read_p99_us reads_per_second refused_per_second room_bytes \
+            "busy connections live_bytes read_p99_us reads_per_second refused_per_second room_bytes \
              server state write_p99_us writes_per_second"
         );
         let is_busy = |server: &&Value| server["reads_per_second"].as_u64() > Some(0);
         let busy = Vec::from_iter(top["servers"].as_array().unwrap().iter().filter(is_busy));
         assert_eq!((busy.len(), &busy[0]["server"]), (1, &hot["server"]));
+        await_that("its busy share shows", || {
+            let status = cluster.json(&["status"]);
+            let mut servers = status["servers"].as_array().unwrap().iter();
+            servers.any(|it| it["id"] == hot["server"] && it["busy"].as_f64() > Some(0.0))
+        });
     });
     let quiet = cluster.json(&["hot", "--interval=100ms"]);
     assert_eq!(quiet["hot"], Value::Array(Vec::new()));

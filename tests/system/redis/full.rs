@@ -1,6 +1,6 @@
 //! What removes elements, or adds nothing, works with full memory, and above a quota.
 
-use super::support::{Connection, connect, front};
+use super::support::{Connection, connect, front, info};
 use crate::harness::{Cluster, await_that};
 
 /// Elements of each collection.
@@ -107,6 +107,29 @@ fn removals_work_above_a_quota() {
         refused == sets.len()
     });
     remove(&mut redis, |_| {});
+}
+
+#[test]
+#[ignore = "long"]
+fn used_memory_nears_maxmemory_before_writes_are_refused() {
+    let cluster = small_cluster();
+    let mut redis = connect(&cluster.of_role("resp")[0].address);
+    let value = "v".repeat(10_000);
+    let mut shares = Vec::new();
+    for key in 0.. {
+        if key % 100 == 0 {
+            let [used, limit] = ["used_memory", "maxmemory"].map(|name| info(&mut redis, name));
+            shares.push(used as f64 / limit as f64);
+        }
+        let reply = redis.call(&["SET", &key.to_string(), &value]);
+        if reply.1 != "OK" {
+            assert!(reply.1.starts_with("OOM"), "{reply}");
+            break;
+        }
+    }
+    println!("{shares:.2?}");
+    assert!(shares[shares.len() / 2] < 0.7 && shares[shares.len() - 1] > 0.9, "{shares:.2?}");
+    assert_eq!(redis.ask("CONFIG GET maxmemory"), "[maxmemory 0]");
 }
 
 /// Runs changes that add nothing, through a default front and through one with `--string-pieces`.

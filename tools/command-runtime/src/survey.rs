@@ -8,10 +8,12 @@ use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
 use ramkeep_wire::access::Access;
 use ramkeep_wire::checkup::CheckupReport;
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, FailureReport, Request, ServerState};
+use ramkeep_wire::coordinator::{
+    Answer, ClusterStatus, FailureReport, Headroom, Request, ServerState,
+};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
-use ramkeep_wire::{ClusterId, ListVersion, Party, WallTime, postcards};
+use ramkeep_wire::{ClusterId, ListVersion, Party, ProtocolVersion, WallTime, postcards};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -47,6 +49,7 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
         redundancy: coordinators.redundancy().await?,
         power_losses: coordinators.power_losses(&status).await?.losses,
         failures: failures(coordinators).await?,
+        headroom: headroom(coordinators).await?,
         ballot: response.ballot,
         version: coordinators.cluster_version(),
         status,
@@ -60,6 +63,17 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
 pub async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Failure> {
     match coordinators.ask(&Request::Failures).await?.answer {
         Answer::Failures(report) => Ok(report),
+        other => Err(Failure::unexpected(&other)),
+    }
+}
+
+/// How much more data the cluster takes. A leader below version 19 cannot tell.
+async fn headroom(coordinators: &CoordinatorClient) -> Result<Option<Headroom>, Failure> {
+    if coordinators.cluster_version() < ProtocolVersion::V19 {
+        return Ok(None);
+    }
+    match coordinators.ask(&Request::Headroom).await?.answer {
+        Answer::Headroom(headroom) => Ok(headroom),
         other => Err(Failure::unexpected(&other)),
     }
 }

@@ -177,6 +177,7 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Together
             | Request::Placements
             | Request::Successor(_)
+            | Request::Headroom
             | Request::Failures
             | Request::Moves
             | Request::Indexes

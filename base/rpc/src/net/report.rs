@@ -1,15 +1,16 @@
 //! The health of this process, and its report. A server or a coordinator answers
 //! `Kind::ReportRequest` also before it has a cluster or a leader.
 
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::report::{MachineReport, ProcessReport, TrafficReport};
-use ramkeep_wire::{Micros, postcards};
+use ramkeep_wire::report::{MachineReport, ProcessLoad, ProcessReport, TrafficReport};
+use ramkeep_wire::{Micros, ProtocolVersion, postcards};
 
 use crate::net::stop::StopSession;
 use crate::protocol::identity::Identity;
@@ -28,6 +29,9 @@ static TRAFFIC: OnceLock<Box<dyn Fn() -> Option<TrafficReport> + Send + Sync>> =
 
 /// Describes this process's machine.
 static MACHINE: OnceLock<Box<dyn Fn() -> Option<MachineReport> + Send + Sync>> = OnceLock::new();
+
+/// See [`ProcessLoad::busy_percent`].
+static BUSY_PERCENT: AtomicU8 = AtomicU8::new(0);
 
 /// The faults of a process that do not keep it from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +71,11 @@ impl ProcessHealth {
         MACHINE.get_or_init(|| Box::new(describe));
     }
 
+    /// Sets the part of the last second that this server's busiest worker has spent on requests.
+    pub fn report_busy_percent(percent: u8) {
+        BUSY_PERCENT.store(percent, Ordering::Relaxed);
+    }
+
     /// The report of this process, which has `identity`.
     #[must_use]
     pub fn report(identity: &Identity) -> ProcessReport {
@@ -83,7 +92,21 @@ impl ProcessHealth {
             disk: DISK.get().map(|describe| describe()),
             traffic: TRAFFIC.get().and_then(|describe| describe()),
             machine: None,
+            load: cpu_time().map(|time| ProcessLoad {
+                cpu_us: time.as_micros() as u64,
+                busy_percent: BUSY_PERCENT.load(Ordering::Relaxed),
+            }),
         }
+    }
+}
+
+/// The CPU time of this process. Only Linux runs the processes that report it.
+fn cpu_time() -> Option<Duration> {
+    cfg_select! {
+        target_os = "linux" => {
+            rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).try_into().ok()
+        }
+        _ => None,
     }
 }
 
@@ -95,6 +118,7 @@ impl Router {
         let open = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
             Box::new(ProcessSession {
                 identity: identity.clone(),
+                peer_version: peer.version,
                 stop: StopSession::new(peer.principal.clone(), wake),
             })
         };
@@ -104,6 +128,7 @@ impl Router {
 
 struct ProcessSession {
     identity: Identity,
+    peer_version: ProtocolVersion,
     stop: StopSession,
 }
 
@@ -125,6 +150,7 @@ impl Session for ProcessSession {
             if postcards::decode(request.payload).unwrap_or(false) {
                 report.machine = MACHINE.get().and_then(|describe| describe());
             }
+            report.load.take_if(|_| self.peer_version < ProtocolVersion::V19);
             envelope::append(out, header, &report.to_bytes());
         }
         Ok(())

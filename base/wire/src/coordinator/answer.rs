@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterStatus, Domain, FailureReport, GroupCounters, ListChanges, MappedTable, PowerLoss,
-    ServerList, Settings, TabletMap,
+    ClusterStatus, Domain, FailureReport, GroupCounters, Headroom, ListChanges, MappedTable,
+    PowerLoss, ServerList, Settings, TabletMap,
 };
 use crate::access::Rights;
 use crate::attempts::HeldAttempt;
@@ -145,6 +145,8 @@ pub enum Answer {
     },
     /// To `Successor`: `None` if the table still exists, or it or its successor was dropped.
     Successor(Option<TableId>),
+    /// To `Headroom`: `None` while the leader cannot tell, as during a recovery.
+    Headroom(Option<Headroom>),
 }
 
 impl Answer {
@@ -154,7 +156,8 @@ impl Answer {
         match self {
             Self::CheckupsWithAbsent { .. }
             | Self::PowerLossesMayTear { .. }
-            | Self::Successor(_) => ProtocolVersion::V19,
+            | Self::Successor(_)
+            | Self::Headroom(_) => ProtocolVersion::V19,
             _ => ProtocolVersion::OLDEST,
         }
     }

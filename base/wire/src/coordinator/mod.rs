@@ -8,6 +8,7 @@ mod answer;
 mod changes;
 mod domain;
 mod failures;
+mod headroom;
 mod heartbeat;
 mod loss;
 mod map;
@@ -21,6 +22,7 @@ pub use domain::{Domain, MAX_DOMAIN_NAME};
 pub use failures::{
     BackedOffServer, FailingLink, FailureReport, MAX_NAMED_LINKS, MAX_PROBED, PEER_SILENT_AFTER,
 };
+pub use headroom::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};

@@ -247,6 +247,8 @@ pub enum Request {
     HeartbeatWithAccount(Heartbeat, Box<MemoryAccount>),
     /// The table that has taken the place of this one, through one `ReplaceTables` or several.
     Successor(TableId),
+    /// How much more data the cluster takes.
+    Headroom,
 }
 
 impl Request {
@@ -254,7 +256,9 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::HeartbeatWithAccount(..) | Self::Successor(_) => ProtocolVersion::V19,
+            Self::HeartbeatWithAccount(..) | Self::Successor(_) | Self::Headroom => {
+                ProtocolVersion::V19
+            }
             _ => ProtocolVersion::OLDEST,
         }
     }
@@ -309,6 +313,7 @@ impl Request {
             | Self::Redundancy
             | Self::Placements
             | Self::Successor(_)
+            | Self::Headroom
             | Self::Together
             | Self::Checkups
             | Self::Recheck

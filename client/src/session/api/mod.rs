@@ -108,10 +108,10 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.has_hash_seed()
     }
 
-    /// Whether the cluster remembers which tables have replaced others.
+    /// Whether the cluster's version, as far as this session knows it, has this request.
     #[cfg(feature = "shell")]
-    pub(crate) fn knows_successors(&self) -> bool {
-        self.cluster.version() >= ramkeep_wire::ProtocolVersion::V19
+    pub(crate) fn can_ask(&self, request: &ramkeep_wire::coordinator::Request) -> bool {
+        self.cluster.version() >= request.since()
     }
 
     /// This client's id; 0 until it has a client lease.

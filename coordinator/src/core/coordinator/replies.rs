@@ -2,7 +2,7 @@
 
 use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
-    Answer, ClusterStatus, CoordinatorReport, FailureReport, GroupCounters, GroupFacts,
+    Answer, ClusterStatus, CoordinatorReport, FailureReport, GroupCounters, GroupFacts, Headroom,
     ListChanges, PowerLoss, RecoveryReport, Refused, Response, ServerReport, ServerState, Shortage,
     SuspicionCounts,
 };
@@ -318,6 +318,12 @@ impl Coordinator {
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
         recovery::shortages(&self.view())
+    }
+
+    /// How much more data the cluster takes before it has such a shortage.
+    #[must_use]
+    pub fn headroom(&self) -> Option<Headroom> {
+        recovery::headroom(&self.view())
     }
 
     /// The crashed masters whose log ends this leader knows.

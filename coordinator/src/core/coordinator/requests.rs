@@ -66,6 +66,7 @@ impl Coordinator {
         request: Request,
     ) {
         let user = caller.user().map(str::to_owned);
+        let is_own = |who: &_| caller.holder().as_ref() == Some(who);
         match request {
             Request::Heartbeat(report) => self.heartbeat(token, report, None, version),
             Request::HeartbeatWithAccount(report, account) => {
@@ -92,6 +93,7 @@ impl Coordinator {
             Request::Together => self.tables_together(token),
             Request::Placements => self.placements(token),
             Request::Successor(table) => self.successor(token, table),
+            Request::Headroom => self.reply(token, Answer::Headroom(self.headroom())),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Checkups => self.answer_checkups(token, version),
             Request::Recheck => self.recheck(token),
@@ -105,9 +107,7 @@ impl Coordinator {
                 self.enlist_after(Enlisting { token, request, version }, published);
             }
             Request::RaiseVersion(version) => self.raise_version(token, version),
-            Request::Block { who, blocked: true } if caller.holder().as_ref() == Some(&who) => {
-                self.refuse_own_block(token);
-            }
+            Request::Block { who, blocked: true } if is_own(&who) => self.refuse_own_block(token),
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
             | Request::ReplaceTables(_)

@@ -162,6 +162,13 @@ impl Fills {
     }
 }
 
+/// The masters that get parts of spread tables, by id, each with the weight of its part. `None` while no move can be
+/// planned.
+pub(in crate::core) fn master_shares(view: &LeaderView<'_>) -> Option<Vec<(ServerId, u64)>> {
+    Fills::of(view).ok()?;
+    Some(Fills::reported(view).staying().map(|master| (master.server, master.fillable)).collect())
+}
+
 fn capacity(state: &State, server: &Server) -> u64 {
     let overhead = OVERHEAD_SEGMENTS as u64 * u64::from(state.segment_size());
     server.memory.saturating_sub(overhead).max(1)

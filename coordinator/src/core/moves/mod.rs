@@ -31,6 +31,7 @@ use ramkeep_wire::moves::{Move, MoveReport, MoveStage};
 use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{Micros, MoveId, ServerId};
 
+pub(super) use self::fills::master_shares;
 pub(super) use self::handback::Handbacks;
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;

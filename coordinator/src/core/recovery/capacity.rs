@@ -6,6 +6,7 @@
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
+use ramkeep_wire::memory::MemoryAccount;
 
 use super::view::RecoveryView;
 
@@ -40,11 +41,18 @@ impl RecoveryView<'_> {
     }
 
     pub(super) fn master_stats(&self, server: ServerId) -> Option<MasterStats> {
-        self.detector.heartbeat(server)?.master
+        let projected = self.projection.and_then(|all| all.masters.get(&server));
+        projected.map(|(stats, _)| *stats).or_else(|| self.detector.heartbeat(server)?.master)
+    }
+
+    pub(super) fn account(&self, server: ServerId) -> Option<MemoryAccount> {
+        let projected = self.projection.and_then(|all| all.masters.get(&server));
+        projected.map(|(_, account)| account).or_else(|| self.detector.account(server)).copied()
     }
 
     pub(super) fn backup_stats(&self, server: ServerId) -> Option<BackupStats> {
-        self.detector.heartbeat(server)?.backup
+        let projected = self.projection.and_then(|all| all.backups.get(&server));
+        projected.copied().or_else(|| self.detector.heartbeat(server)?.backup)
     }
 
     fn drains(&self, server: ServerId) -> bool {

@@ -26,23 +26,43 @@ const FREE_FRAMES_DIVISOR: u64 = 4;
 /// The size of a shortage, and its description.
 type Lack = Option<(u64, String)>;
 
+/// Servers that are lost at once, with a name for them.
+type NamedLoss = (String, Vec<ServerId>);
+
 /// The resources that the cluster lacks now, and for each kind the worst lack that one loss would cause.
 pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
-    let mut view = RecoveryView::new(view);
-    view.backups.retain(|server, _| !view.cuts.is_on_probation(*server));
-    if view.copies == 0 {
-        return Vec::new();
-    }
-    let live = view
-        .state
-        .servers()
-        .iter()
-        .filter(|(_, server)| server.roles.master && !server.is_crashed());
+    let view = forecast_view(view);
     let (on_probation, masters): (Vec<_>, Vec<_>) =
-        live.map(|(id, _)| id).partition(|id| view.cuts.is_on_probation(*id));
+        live_masters(&view).partition(|id| view.cuts.is_on_probation(*id));
     // A lone server stays on probation, and the operator must learn that it waits for backups.
     let writers = if masters.is_empty() { &on_probation } else { &masters };
     let mut all = Vec::from_iter(writers.iter().filter_map(|by| view.lacks_backups(*by)));
+    let [(_, servers), (_, domains)] = losses(&view);
+    for kind in [ShortageKind::Memory, ShortageKind::Backups, ShortageKind::Frames] {
+        let of_server = worst(&view, kind, &servers, LossUnit::Server);
+        // The loss of a domain of one server has been told already.
+        let is_told = of_server.is_some() && domains.iter().all(|(_, gone)| gone.len() == 1);
+        all.extend(of_server);
+        all.extend(worst(&view, kind, &domains, LossUnit::Domain).filter(|_| !is_told));
+    }
+    all
+}
+
+/// The cluster without the backups that are on probation.
+pub(super) fn forecast_view<'a>(view: &LeaderView<'a>) -> RecoveryView<'a> {
+    let mut view = RecoveryView::new(view);
+    view.backups.retain(|server, _| !view.cuts.is_on_probation(*server));
+    view
+}
+
+fn live_masters(view: &RecoveryView<'_>) -> impl Iterator<Item = ServerId> {
+    let all = view.state.servers().iter();
+    all.filter(|(_, server)| server.roles.master && !server.is_crashed()).map(|(id, _)| id)
+}
+
+/// The losses that the cluster should ride out: that of each master, and that of each domain. A cluster without
+/// copies has none.
+pub(super) fn losses(view: &RecoveryView<'_>) -> [(LossUnit, Vec<NamedLoss>); 2] {
     let mut domains = BTreeMap::<String, Vec<ServerId>>::new();
     for (server, domain) in view.state.domains() {
         domains.entry(domain.to_string()).or_default().push(server);
@@ -52,17 +72,23 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
         domains.clear();
     }
     planted::hook!(FORECAST_IGNORES_DOMAINS => domains.clear());
-    let servers = Vec::from_iter(masters.iter().map(|id| (format!("server {id}"), vec![*id])));
+    let masters = live_masters(view).filter(|id| !view.cuts.is_on_probation(*id));
+    let servers = masters.map(|id| (format!("server {id}"), vec![id])).collect();
     let domains =
-        Vec::from_iter(domains.into_iter().map(|(name, gone)| (format!("domain {name}"), gone)));
-    for kind in [ShortageKind::Memory, ShortageKind::Backups, ShortageKind::Frames] {
-        let of_server = worst(&view, kind, &servers, LossUnit::Server);
-        // The loss of a domain of one server has been told already.
-        let is_told = of_server.is_some() && domains.iter().all(|(_, gone)| gone.len() == 1);
-        all.extend(of_server);
-        all.extend(worst(&view, kind, &domains, LossUnit::Domain).filter(|_| !is_told));
-    }
-    all
+        domains.into_iter().map(|(name, gone)| (format!("domain {name}"), gone)).collect();
+    [(LossUnit::Server, servers), (LossUnit::Domain, domains)]
+        .map(|(unit, all)| (unit, if view.copies == 0 { Vec::new() } else { all }))
+}
+
+/// Whether [`shortages`] reports a lack of memory or of frames for this loss.
+pub(super) fn shortage_after(
+    view: &RecoveryView<'_>,
+    gone: &[ServerId],
+    unit: LossUnit,
+) -> Option<ShortageKind> {
+    let after = AfterLoss::of(view, gone)?;
+    let mut kinds = [ShortageKind::Memory, ShortageKind::Frames].into_iter();
+    kinds.find(|kind| after.lack(*kind, unit).is_some())
 }
 
 /// The memory or frames that the data of the servers in `gone` would lack, if they crashed.
@@ -76,7 +102,7 @@ pub(in crate::core) fn shortage_without(
 
 /// What is lost at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum LossUnit {
+pub(super) enum LossUnit {
     Server,
     Domain,
 }
@@ -85,19 +111,11 @@ enum LossUnit {
 fn worst(
     view: &RecoveryView<'_>,
     kind: ShortageKind,
-    losses: &[(String, Vec<ServerId>)],
+    losses: &[NamedLoss],
     unit: LossUnit,
 ) -> Option<Shortage> {
     let lacking = Vec::from_iter(losses.iter().filter_map(|(name, gone)| {
-        let after = AfterLoss::of(view, gone)?;
-        let (amount, text) = match kind {
-            ShortageKind::Memory if unit == LossUnit::Domain => {
-                after.memory().or_else(|| after.takeover())
-            }
-            ShortageKind::Memory => after.memory(),
-            ShortageKind::Backups => after.backups(),
-            ShortageKind::Frames => after.frames(),
-        }?;
+        let (amount, text) = AfterLoss::of(view, gone)?.lack(kind, unit)?;
         Some((amount, gone[0], name, text))
     }));
     let (_, server, name, text) =
@@ -137,8 +155,8 @@ impl<'a> AfterLoss<'a> {
     fn of(view: &RecoveryView<'a>, gone: &'a [ServerId]) -> Option<Self> {
         let data =
             gone.iter().filter_map(|server| view.master_stats(*server)).reduce(MasterStats::and)?;
-        let accounts = gone.iter().filter_map(|server| view.detector.account(*server));
-        let account = accounts.copied().reduce(MemoryAccount::and)?;
+        let accounts = gone.iter().filter_map(|server| view.account(*server));
+        let account = accounts.reduce(MemoryAccount::and)?;
         let copies_at_restart = view.copies;
         let mut view = view.clone();
         view.backups.retain(|server, _| !gone.contains(server));
@@ -149,8 +167,19 @@ impl<'a> AfterLoss<'a> {
         Some(Self { view, gone, data, account, masters, copies_at_restart })
     }
 
+    fn lack(&self, kind: ShortageKind, unit: LossUnit) -> Lack {
+        match kind {
+            ShortageKind::Memory if unit == LossUnit::Domain => {
+                self.memory().or_else(|| self.takeover())
+            }
+            ShortageKind::Memory => self.memory(),
+            ShortageKind::Backups => self.backups(),
+            ShortageKind::Frames => self.frames(),
+        }
+    }
+
     fn free_memory(&self, master: ServerId) -> u64 {
-        self.view.detector.account(master).map_or(UNKNOWN_CAPACITY, |account| account.free)
+        self.view.account(master).map_or(UNKNOWN_CAPACITY, |account| account.free)
     }
 
     fn memory_of(&self, master: ServerId) -> u64 {
@@ -159,9 +188,7 @@ impl<'a> AfterLoss<'a> {
 
     /// The free memory that the lost data needs on the remaining masters, with its sorted indexes.
     fn takes(&self) -> u64 {
-        let heir = |master: &ServerId| {
-            Some((*self.view.detector.account(*master)?, self.memory_of(*master)))
-        };
+        let heir = |master: &ServerId| Some((self.view.account(*master)?, self.memory_of(*master)));
         self.account
             .taken_among(self.masters.iter().filter_map(heir), self.view.state.segment_size())
     }

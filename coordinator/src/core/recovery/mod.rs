@@ -35,8 +35,10 @@ mod diverged;
 mod end;
 mod forecast;
 mod frames;
+mod headroom;
 mod partitions;
 mod progress;
+mod projection;
 mod queries;
 mod recording;
 mod replay;
@@ -56,6 +58,7 @@ use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder};
 use ramkeep_wire::{AttemptId, ClientId, Micros, ServerId};
 
 pub(super) use self::forecast::{shortage_without, shortages};
+pub(super) use self::headroom::headroom;
 pub(super) use self::partitions::Partitioning;
 pub(super) use self::recording::SizeRecorder;
 use super::effects::LeaderEffect;

@@ -6,6 +6,7 @@ use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
 
 use super::end::CrashedBackups;
 use super::partitions::Partitioning;
+use super::projection::Projection;
 use super::search::LiveBackup;
 use crate::core::cuts::{Cuts, LinkWatch};
 use crate::core::detector::FailureDetector;
@@ -30,6 +31,8 @@ pub(super) struct RecoveryView<'a> {
     pub(super) accepts_power_losses: bool,
     pub(super) standbys: &'a Standbys,
     pub(super) sizes: &'a TableSizes,
+    /// Predicted reports that stand in for the servers' last ones.
+    pub(super) projection: Option<&'a Projection>,
 }
 
 impl<'a> RecoveryView<'a> {
@@ -48,6 +51,7 @@ impl<'a> RecoveryView<'a> {
             accepts_power_losses: view.policy.accepts_power_losses,
             standbys: view.standbys,
             sizes: view.sizes,
+            projection: None,
         }
     }
 

@@ -1,16 +1,18 @@
 //! Checks the masters' memory for shortages, imbalance and waste.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ShortageKind};
+use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ShortageKind, TabletState};
 use ramkeep_wire::indexes::BY_KEY;
+use ramkeep_wire::limits::{MIN_SEGMENT_SIZE, SEGMENT_SIZE};
 use ramkeep_wire::moves::{Balancing, MovesReport};
+use ramkeep_wire::ram::usable_memory;
 
 use super::evidence::{Evidence, RestoreLeftover};
-use super::finding::Severity::{Problem, Warning};
+use super::finding::Severity::{Note, Problem, Warning};
 use super::finding::{Concern, Finding};
-use super::thresholds::NEARLY_FULL_DIVISOR;
+use super::thresholds::{NEARLY_FULL_DIVISOR, SEGMENT_GAIN_DIVISOR};
 use crate::Process;
-use crate::figures::up_servers;
+use crate::figures::{self, size_text, up_servers};
 use crate::indexes::{WaitingIndexes, name_of};
 
 /// Whether a master has little capacity left for its clients.
@@ -50,6 +52,31 @@ pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &m
             found.push(Finding::new(Concern::NearlyFull, Warning, text).remedy(remedy));
         }
     }
+}
+
+/// Names a better segment size. Only a new cluster can have another, so the advice ends with the first object.
+pub(super) fn segment_size(status: &ClusterStatus) -> Option<Finding> {
+    // No master counts the objects of a tablet that is down.
+    let may_have_objects = figures::masters(status).any(|stats| stats.objects > 0)
+        || status.count_tablets(|state| state != TabletState::Normal) > 0;
+    let usable = |size| -> u64 {
+        figures::masters(status).map(|stats| usable_memory(stats.memory, size)).sum()
+    };
+    let present = u64::from(status.settings.segment_size);
+    let sizes = (MIN_SEGMENT_SIZE.ilog2()..=SEGMENT_SIZE.ilog2()).map(|power| 1 << power);
+    let best = sizes.max_by_key(|size| usable(*size))?;
+    let gain = usable(best).saturating_sub(usable(present));
+    if may_have_objects || gain == 0 || gain < usable(present) / SEGMENT_GAIN_DIVISOR {
+        return None;
+    }
+    let [present, best, gain] = [present, best, gain].map(size_text);
+    let text =
+        format!("with segments of {best} instead of {present}, the servers would hold {gain} more");
+    let remedy = format!(
+        "while the cluster is empty, start it anew with empty directories, and give the \
+         coordinators `--segment-size {best}`"
+    );
+    Some(Finding::new(Concern::SegmentSize, Note, text).remedy(&remedy))
 }
 
 pub(super) fn indexes(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {

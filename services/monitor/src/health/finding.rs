@@ -175,6 +175,8 @@ pub enum Concern {
     Overcommitted,
     /// A master has little room left.
     NearlyFull,
+    /// The cluster is empty, and would hold more with segments of another size.
+    SegmentSize,
     /// A sorted index waits for memory.
     WaitingIndex,
     /// Replicas are in tmpfs.
@@ -245,6 +247,7 @@ impl Concern {
             | Self::ShortageAfterCrash
             | Self::ShortageByDesign
             | Self::NearlyFull
+            | Self::SegmentSize
             | Self::WaitingIndex => HealthCheck::Room,
             Self::BadDisk
             | Self::Unproven

@@ -63,6 +63,7 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Health {
         copies::check(status, evidence, &mut found);
         standbys::check(status, evidence, &mut found);
         capacity::masters(status, evidence, &mut found);
+        found.extend(capacity::segment_size(status));
     }
     processes::reports(evidence.processes, &mut found);
     found.extend(processes::upgrade(evidence));

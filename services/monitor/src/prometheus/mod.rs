@@ -12,7 +12,7 @@ use std::fmt;
 
 use prometheus_client::registry::Unit;
 use ramkeep_wire::coordinator::{
-    BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
+    BackupStats, ClusterStatus, Headroom, MasterStats, ServerReport, ServerState, TabletState,
 };
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::ProcessReport;
@@ -23,6 +23,7 @@ use crate::adoptions::adopted;
 use crate::availability::Availability;
 use crate::disks::{self, disk_state, limit_flag};
 use crate::figures::frames_bound;
+use crate::headroom::limit_name;
 use crate::health::{Concern, Evidence, Health, evaluate};
 use crate::json::{server_state, shortage_kind, tablet_state};
 use crate::promise::Losses;
@@ -134,6 +135,7 @@ impl Metrics {
         self.recoveries(status, &health);
         self.single("whole", "1 while the cluster is whole", health.readiness().is_ok().into());
         self.shortages(status);
+        view.headroom.into_iter().for_each(|headroom| self.headroom(headroom));
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));
         let help = "1 while so few servers run that writes get fewer copies, or fail";
@@ -191,6 +193,13 @@ impl Metrics {
             .set(each(|report| report.dropped_audit_lines));
         let help = "1 if the data directory of the process was removed or replaced";
         self.count("process_lost_files", help).set(each(|report| report.has_lost_files.into()));
+        let cpu = |process: &Process| Some((of(process), process.report.as_ref()?.load?.cpu_us));
+        self.seconds("process_cpu", "CPU time of the process since its start")
+            .set(processes.iter().filter_map(cpu));
+        let busy = |it: &Process| Some((label("server", &it.id), it.busy_percent()?.into()));
+        let help =
+            "Share of the last second that the master's busiest worker has spent on requests";
+        self.gauge("busy_ratio", help, None, 100.0).set(processes.iter().filter_map(busy));
     }
 
     fn servers(&mut self, status: &ClusterStatus) {
@@ -293,6 +302,16 @@ impl Metrics {
         });
         let help = "1 for a resource that is short now, or would be after a crash of the server";
         self.count("resource_shortage", help).set(each);
+    }
+
+    fn headroom(&mut self, headroom: Headroom) {
+        let help = "Further keys and values that fit while a machine may still be lost";
+        self.single("headroom_bytes", help, headroom.bytes);
+        if let Some(objects) = headroom.objects {
+            self.single("headroom_objects", "The same in objects like today's", objects);
+        }
+        self.count("headroom_limit", "1 for the resource that runs out first")
+            .set([(label("resource", &limit_name(headroom.limit)), 1)]);
     }
 
     fn server_stats(&mut self, status: &ClusterStatus) {

@@ -16,7 +16,7 @@ const PREFIX: &str = "ramkeep";
 const MICROS: f64 = 1e6;
 
 /// Metrics that only grow within one process, which exports them as counters.
-const CUMULATIVE: [&str; 11] = [
+const CUMULATIVE: [&str; 12] = [
     "cleaner_waited",
     "cleaner_waits",
     "disk_syncs",
@@ -24,6 +24,7 @@ const CUMULATIVE: [&str; 11] = [
     "log_emptied",
     "log_relocated",
     "log_written",
+    "process_cpu",
     "process_dropped_audit_lines",
     "process_dropped_lines",
     "worker_cpu_wait",

@@ -35,7 +35,7 @@ pub struct StorageOptions {
 /// Gives the core a real cluster, a clock and Lua. Its tasks need a `LocalSet`.
 #[derive(Debug)]
 pub struct ClientHost {
-    client: Client,
+    pub(super) client: Client,
     storage: StorageOptions,
     pub(super) info: InfoState,
     pub(super) report: Arc<Mutex<FrontReport>>,

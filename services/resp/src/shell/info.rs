@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use ramkeep_client::Error;
-use ramkeep_client::internal::UsageOfMasters;
+use ramkeep_client::internal::{UsageOfMasters, headroom};
 use ramkeep_monitor::FrontReport;
 use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::EvictionPolicy;
@@ -24,7 +24,9 @@ use crate::protocol::Reply;
 
 /// Timeout after which `INFO` answers with cached figures. Clients send it when they connect.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the coordinators are asked for the tables of unused databases.
+/// Timeout for the leader's part. It is shorter, because a front serves its clients without a leader too.
+const ROOM_TIMEOUT: Duration = Duration::from_millis(200);
+/// How often the coordinators are asked for the tables of unused databases, and for the free room.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time over which the rate of commands is measured.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
@@ -37,6 +39,8 @@ pub(super) struct InfoState {
     pub(super) clients: Rc<ClientRecords>,
     searched: Cell<Option<Instant>>,
     usage: RefCell<BTreeMap<u8, UsageOfMasters>>,
+    /// The bytes that all databases together can have before writes are refused, if the leader has told them.
+    capacity: Cell<Option<u64>>,
     /// The counters at the last `CONFIG RESETSTAT`. The metrics are never reset.
     at_reset: RefCell<FrontReport>,
     /// When the rate was last measured, and the commands until then.
@@ -53,6 +57,7 @@ impl InfoState {
             clients: Rc::default(),
             searched: Cell::default(),
             usage: RefCell::default(),
+            capacity: Cell::default(),
             at_reset: RefCell::default(),
             measured: Cell::new((started, 0)),
             rate: Cell::default(),
@@ -174,7 +179,7 @@ impl FrontCore<ClientHost> {
         Reply::Text(Vec::from_iter(texts).join("\r\n"))
     }
 
-    /// Asks the masters of all databases for their counts.
+    /// Asks the masters of all databases for their counts, and the leader for the free room.
     async fn refresh_usage(&self) {
         let state = &self.host.info;
         let searches = self.databases.was_invalidated.take()
@@ -197,7 +202,15 @@ impl FrontCore<ClientHost> {
             }
             Ok(())
         };
-        let results = timeout(USAGE_TIMEOUT, join_all((0..DATABASES).map(refresh))).await;
+        let room = async {
+            if searches { headroom(&self.host.client).await.ok().flatten() } else { None }
+        };
+        let counts = timeout(USAGE_TIMEOUT, join_all((0..DATABASES).map(refresh)));
+        let (results, room) = join(counts, timeout(ROOM_TIMEOUT, room)).await;
+        if let Ok(Some(room)) = room {
+            let used = total(&state.usage.borrow()).bytes;
+            state.capacity.set(Some(used.saturating_add(room.bytes_until_full)));
+        }
         if results.is_ok_and(|all| all.contains(&Err(Error::TableNotFound))) {
             self.databases.invalidate();
         }
@@ -217,10 +230,14 @@ impl FrontCore<ClientHost> {
         let (quota, policy) = self.known_limits(db);
         let masters =
             usage.values().flat_map(|all| &all.masters).map(|usage| (usage.master, usage.memory));
+        let used = total(usage).bytes;
+        // The databases that this user may not read count on neither side. Redis shows no limit as 0.
+        let hidden = total(&self.host.info.usage.borrow()).bytes.saturating_sub(used);
+        let capacity = self.host.info.capacity.get().map(|all| all.saturating_sub(hidden).max(1));
         vec![
-            size_fields("used_memory", total(usage).bytes),
+            size_fields("used_memory", used),
             size_fields("total_system_memory", BTreeMap::from_iter(masters).values().sum()),
-            size_fields("maxmemory", quota.unwrap_or(0)),
+            size_fields("maxmemory", quota.into_iter().chain(capacity).min().unwrap_or(0)),
             field("maxmemory_policy", policy_name(policy)),
             field("ramkeep_work_memory", self.memory.used()),
         ]

@@ -144,6 +144,12 @@ impl Link {
         self.inner().socket.stream().transport()
     }
 
+    /// Whether the link uses TLS.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.inner().socket.channel().is_some()
+    }
+
     /// A header from this process to the peer.
     #[must_use]
     pub fn header(&self, kind: Kind, correlation: u64) -> Header {

@@ -86,6 +86,7 @@ fn view_of(status: ClusterStatus) -> ClusterView {
     };
     ClusterView {
         checkups: CheckupReport::default(),
+        headroom: None,
         redundancy: Redundancy {
             min_replicas: replicas,
             of_new_writes: replicas,
@@ -114,6 +115,22 @@ fn heartbeat(status: &mut ClusterStatus, at: usize) -> &mut Heartbeat {
 
 fn lacking(under_replicated: u32) -> Option<MasterStats> {
     Some(MasterStats { under_replicated, ..MasterStats::default() })
+}
+
+#[test]
+fn only_an_empty_cluster_that_would_gain_a_twentieth_is_told_another_segment_size() {
+    let advice = |memory, segment_size, objects| {
+        let health = after(|status| {
+            status.settings.segment_size = segment_size;
+            heartbeat(status, 0).master = Some(MasterStats { memory, objects, ..<_>::default() });
+        });
+        assert_eq!(health.missing(), None);
+        health.about(Concern::SegmentSize).map(Finding::to_string).collect::<String>()
+    };
+    assert!(advice(16 << 30, 2 << 20, 0).ends_with("`--segment-size 8MiB`"));
+    assert!(advice(256 << 20, 8 << 20, 0).ends_with("`--segment-size 2MiB`"));
+    assert_eq!(advice(16 << 30, 2 << 20, 1), "");
+    assert_eq!(advice(2 << 30, 2 << 20, 0), "", "the gain is too small");
 }
 
 fn recovery(stuck: bool) -> RecoveryReport {
