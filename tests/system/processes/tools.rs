@@ -75,6 +75,19 @@ fn a_benchmark_spreads_its_table_over_all_masters() {
 
 #[test]
 #[ignore = "long"]
+fn a_benchmark_fails_above_its_p99_and_names_the_transport_that_the_servers_allow() {
+    let cluster = Cluster::start(&["--coordinators=1", "--transport=tcp", "--poll=never"]);
+    bench(&cluster, "--p99 1ms").assert_failed(2, "--p99 needs --rate or --sweep");
+    let slow = bench(&cluster, "--rate 10 --seconds 1 --p99 1us");
+    assert!(slow.code() == 1 && slow.stderr().contains("--p99 allows 1µs"), "{slow:?}");
+    let report: Value = serde_json::from_str(&slow.stdout()).unwrap();
+    assert_eq!(report["too_slow"], true);
+    assert_eq!(report["store"]["transport"], "tcp");
+    assert_eq!(report["store"]["tls"], false);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
     let (cluster, _) = cluster_without_failover();
     cluster.create_spread_table("bench");

@@ -71,6 +71,9 @@ pub(crate) struct PaceArgs {
     /// Raise the rate in steps until it is not kept, beginning with --rate or 1000
     #[arg(long)]
     pub(crate) sweep: bool,
+    /// The highest p99 that passes, as 2ms. Above it a run with --rate fails, and a sweep ends
+    #[arg(long, value_name = "TIME", env = "RAMKEEP_BENCH_P99", value_parser = units::duration)]
+    pub(crate) p99: Option<Duration>,
     /// How long to run before anything is measured
     #[arg(long, default_value = "500ms", value_parser = units::duration)]
     pub(crate) warm_up: Duration,

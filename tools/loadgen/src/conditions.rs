@@ -34,12 +34,14 @@ fn switch(store: &Value, flag: &str) -> Option<String> {
 fn transport(store: &Value) -> Option<String> {
     let name = match (store["protocol"].as_str()?, store["transport"].as_str()) {
         _ if store["tls"] == true || store["encrypt"] == true => "TLS",
-        ("redis", _) | (_, Some("tcp")) => "TCP",
-        (_, Some("shm")) if store["temporary"] != true => "shared memory if local",
-        (_, Some("shm")) => "shared memory",
+        ("redis", _) => "TCP",
+        // Without `tls`, no connection was seen, and this is only the fastest transport that was allowed.
+        (_, Some("shm")) if store["tls"].is_null() && store["temporary"] != true => {
+            "shared memory if local"
+        }
         (_, other) => other?,
     };
-    Some(name.to_owned())
+    Some(name.replace("shm", "shared memory").replace("tcp", "TCP").replace('+', " and "))
 }
 
 fn tasks(settings: &Value) -> Option<String> {

@@ -52,7 +52,7 @@ pub use workload::Workload;
 
 /// The first rate of a sweep without `--rate`.
 const FIRST_SWEEP_RATE: f64 = 1_000.0;
-/// A sweep ends when a rate overloads the store this often in a row. Once may be a stall of the machine.
+/// A sweep ends when the store misses a rate or `--p99` this often in a row. Once may be a stall of the machine.
 const SWEEP_TRIES: usize = 3;
 /// How often the live figures are drawn. It is rare, so that it does not disturb the measurement.
 const LIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,12 +93,18 @@ impl BenchArgs {
         if self.pace.sweep && self.pace.rate.is_some_and(|rate| rate < 1.0) {
             return Err(Failure::usage("--sweep needs a first --rate of at least 1"));
         }
+        if self.pace.p99.is_some() && !self.pace.sweep && self.pace.rate.is_none() {
+            return Err(Failure::usage(
+                "--p99 needs --rate or --sweep, because a closed loop understates the latency",
+            ));
+        }
         svg::check_path(self.svg.as_deref())?;
         raise_file_limit()?;
         let mut series = RunSeries { is_sweep: self.pace.sweep, ..RunSeries::default() };
         let ended = runtime::block_on_until_stopped("the run", self.measure(global, &mut series));
         // The finished steps of a sweep count, also after Ctrl-C or a failure.
         if !series.steps.is_empty() {
+            series.record_transports();
             Printer::new(global.json).line(series.text(), &series.json())?;
             if let Some(path) = &self.svg {
                 svg::save(&pictures::of_series(&series), path)?;
@@ -156,7 +162,7 @@ impl BenchArgs {
                 let step = self.run_once(plan.clone(), processes).await?;
                 // With one seed, each run would find the keys of the last one in the caches.
                 plan.seed = plan.seed.wrapping_add(1);
-                let may_be_stall = step.is_overloaded() && step.measured.error_count() == 0;
+                let may_be_stall = step.failure().is_some() && step.measured.error_count() == 0;
                 if !may_be_stall || repeats + 1 == SWEEP_TRIES {
                     steps.push(BenchReport { repeats, ..step });
                     break;
@@ -200,6 +206,7 @@ impl BenchArgs {
             cores,
             tcp_segments,
             repeats: 0,
+            p99_limit_us: self.pace.p99.map(|limit| limit.as_micros() as u64),
         })
     }
 }

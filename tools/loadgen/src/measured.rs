@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. The histograms have every operation of the measured time, also if it failed or was never sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -37,6 +37,9 @@ pub struct Measured {
     /// The latencies by the interval in which operations were due. Empty unless they are drawn.
     #[serde(skip)]
     pub(crate) timeline: Vec<LatencyHistogram>,
+    /// The transports of the connections to servers, each with whether it uses TLS.
+    #[serde(skip)]
+    pub(crate) transports: BTreeSet<(String, bool)>,
 }
 
 impl Measured {
@@ -49,6 +52,7 @@ impl Measured {
         self.pacer_lateness.merge(&other.pacer_lateness);
         merge_each(&mut self.latencies, &other.latencies);
         merge_each(&mut self.timeline, &other.timeline);
+        self.transports.extend(other.transports);
         for (error, count) in other.errors {
             self.count_error(error, count);
         }

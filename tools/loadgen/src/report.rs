@@ -1,6 +1,7 @@
 //! The result of one run, as text and as JSON.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,16 +26,20 @@ pub(crate) struct BenchReport {
     pub(crate) cores: Vec<(String, f64)>,
     /// The TCP segments with data that this machine has sent in the measured time.
     pub(crate) tcp_segments: Option<u64>,
-    /// The overloaded runs at this rate that a sweep has discarded.
+    /// The failed runs at this rate that a sweep has discarded.
     #[serde(default)]
     pub(crate) repeats: usize,
+    /// The highest 99th percentile that passes, from `--p99`.
+    #[serde(default)]
+    pub(crate) p99_limit_us: Option<u64>,
 }
 
 impl BenchReport {
     /// Why the run did not pass, if it did not.
     pub(crate) fn failure(&self) -> Option<String> {
         match self.measured.error_count() {
-            0 => self.rates().filter(|_| self.is_overloaded()).map(|rates| {
+            0 if !self.is_overloaded() => self.slowness(),
+            0 => self.rates().map(|rates| {
                 format!(
                     "overloaded: {rates}; unless the store has stalled, lower --rate, or \
                      raise --clients, --depth or --threads"
@@ -45,6 +50,14 @@ impl BenchReport {
                 self.measured.operations
             )),
         }
+    }
+
+    /// Names a kind of operation whose 99th percentile is above `--p99`.
+    pub(crate) fn slowness(&self) -> Option<String> {
+        let limit = Duration::from_micros(self.p99_limit_us?);
+        let mut all = self.measured.latencies().map(|(kind, all)| (kind, all.micros_at(0.99)));
+        let (kind, p99) = all.find(|(_, p99)| *p99 > limit.as_micros() as f64)?;
+        Some(format!("too slow: the p99 of {kind} is {p99:.0} us, and --p99 allows {limit:?}"))
     }
 
     /// The result for `--json`.
@@ -76,6 +89,7 @@ impl BenchReport {
             "error_kinds": measured.errors,
             "open_loop": open_loop,
             "overloaded": self.is_overloaded(),
+            "too_slow": self.slowness().is_some(),
             "cpu": cpu.collect::<Value>(),
             "tcp_segments": self.tcp_segments,
             "raw": self,
@@ -157,8 +171,6 @@ impl BenchReport {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::time::Duration;
-
     use ramkeep_command_runtime::Failure;
 
     use super::*;

@@ -185,7 +185,9 @@ impl BenchThread {
                 load.recorder.lock().unsent(load.plan.workload.mix.next(&mut random), &wait, count);
             }
         }
-        Ok(std::mem::take(&mut load.recorder.lock().measured))
+        let mut measured = std::mem::take(&mut load.recorder.lock().measured);
+        measured.transports = clients.iter().flat_map(|client| client.transports()).collect();
+        Ok(measured)
     }
 }
 

@@ -1,5 +1,8 @@
 //! The result of one `ramkeep bench`: a single run, or the steps of a sweep.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use ramkeep_command_runtime::{Columns, one_line};
 use serde_json::{Map, Value, json};
 
@@ -30,6 +33,16 @@ pub(crate) struct RunSeries {
 }
 
 impl RunSeries {
+    /// Replaces the transport that the flags allow by those that the clients have used, if they have used any.
+    pub(crate) fn record_transports(&mut self) {
+        let used = || self.steps.iter().flat_map(|step| &step.measured.transports);
+        let names = BTreeSet::from_iter(used().map(|(name, _)| name.as_str()));
+        if let Some(store) = self.context.get_mut("store").filter(|_| !names.is_empty()) {
+            store["transport"] = Vec::from_iter(names).join("+").into();
+            store["tls"] = used().any(|(_, has_tls)| *has_tls).into();
+        }
+    }
+
     /// The result for `--json`.
     pub(crate) fn json(&self) -> Value {
         let mut json = match self.is_sweep {
@@ -134,7 +147,10 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
             let [kept, fast] = [f64::INFINITY, LOW_LATENCY_US].map(|bound| {
                 series.highest_rate(bound).map_or("no rate".to_owned(), |rate| format!("{rate}/s"))
             });
-            notes += &format!("{name} kept {kept}, and {fast} with a p99 under 1 ms\n");
+            notes += &match series.steps[0].p99_limit_us.map(Duration::from_micros) {
+                Some(limit) => format!("{name} kept {kept} with a p99 of at most {limit:?}\n"),
+                None => format!("{name} kept {kept}, and {fast} with a p99 under 1 ms\n"),
+            };
         }
         if series.is_stopped_sweep() {
             notes += &format!("{name} was stopped early, and may keep higher rates\n");
@@ -146,6 +162,7 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
 fn remarks(step: &BenchReport) -> String {
     let overload = match (step.is_overloaded(), step.repeats) {
         (true, _) => Some("overloaded".to_owned()),
+        _ if step.slowness().is_some() => Some("too slow".to_owned()),
         (false, 0) => None,
         (false, repeats) => Some(format!("try {}", repeats + 1)),
     };
@@ -173,5 +190,20 @@ mod tests {
         assert_eq!(sweep.failure(), None);
         sweep.steps.pop();
         assert!(sweep.text().ends_with("x was stopped early, and may keep higher rates"));
+    }
+
+    #[test]
+    fn a_limit_on_the_p99_ends_a_sweep_and_fails_a_single_run() {
+        let step = |rate: u8, micros| BenchReport {
+            p99_limit_us: Some(2_000),
+            ..reads(Some(rate.into()), &vec![micros; rate.into()])
+        };
+        let steps = vec![step(10, 900), step(16, 1_900), step(25, 2_100)];
+        let mut series =
+            RunSeries { name: "x".to_owned(), is_sweep: true, steps, ..<_>::default() };
+        assert!(series.text().ends_with("too slow\nx kept 16/s with a p99 of at most 2ms"));
+        assert_eq!((series.json()["highest_rate"].as_f64(), series.failure()), (Some(16.0), None));
+        series.steps.drain(..2);
+        assert!(series.failure().unwrap().ends_with("--p99 allows 2ms"));
     }
 }

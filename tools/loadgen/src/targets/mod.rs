@@ -9,6 +9,7 @@ mod redis_wait;
 
 use fastrand::Rng;
 use ramkeep_client::Builder;
+use ramkeep_client::internal::server_transports;
 use ramkeep_command_runtime::Failure;
 
 use self::native::NativeClient;
@@ -82,6 +83,13 @@ impl BenchTarget {
 }
 
 impl BenchClient {
+    /// The transport of each connection to a server of a cluster, and whether it uses TLS.
+    pub(crate) fn transports(&self) -> Vec<(String, bool)> {
+        let Self::Native(native) = self else { return Vec::new() };
+        let all = server_transports(&native.client).into_iter();
+        all.map(|(transport, has_tls)| (transport.to_string(), has_tls)).collect()
+    }
+
     /// Runs one operation, and verifies its result.
     pub(crate) async fn execute(
         &self,

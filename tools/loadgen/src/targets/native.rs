@@ -11,7 +11,7 @@ use crate::workload::{BenchRequest, Workload};
 
 /// A client with its own connection to each server.
 pub(crate) struct NativeClient {
-    client: Client,
+    pub(super) client: Client,
     table: Table,
 }
 
