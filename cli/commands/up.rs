@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
 use ramkeep_command_runtime::cluster::plan::{plan_cluster, plan_front};
+use ramkeep_command_runtime::cluster::ports::dashboard_ports;
 use ramkeep_command_runtime::{Failure, Global, Printer, StopSignals, UpArgs, runtime};
 use rustix::process::Signal;
 use serde_json::json;
@@ -28,8 +29,8 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
         let usual = if args.port == 0 { 0 } else { REDIS_PORT };
         plan_front(args, global, args.resp_port.unwrap_or(usual), &mut plan)?;
     }
-    for coordinator in &mut plan.coordinators {
-        coordinator.flag("--http", "127.0.0.1:0");
+    for (coordinator, port) in plan.coordinators.iter_mut().zip(dashboard_ports(args)) {
+        coordinator.flag("--http", format!("127.0.0.1:{port}"));
     }
     // On the main thread: children die with the thread that started them.
     runtime::block_on(supervise(plan, output))

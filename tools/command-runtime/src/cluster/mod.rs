@@ -2,5 +2,5 @@
 
 pub(crate) mod args;
 pub mod plan;
-mod ports;
+pub mod ports;
 pub(crate) mod settings;

@@ -9,6 +9,9 @@ use crate::machine;
 
 /// Distance from the first coordinator's port to the first server's port.
 const SERVER_PORT_OFFSET: u16 = 10;
+/// Distance from a coordinator's port to its dashboard's. The ports of five coordinators and of their
+/// dashboards fit below those of the servers.
+const DASHBOARD_PORT_OFFSET: u16 = 5;
 
 pub(super) fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     if args.port == 0 {
@@ -27,6 +30,28 @@ pub(super) fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
         })?;
     }
     Ok(ports)
+}
+
+/// The port of each coordinator's dashboard, or 0 for any free one.
+///
+/// A page derives the ports of the other dashboards from its own. So if one port is taken, no
+/// dashboard gets a fixed port.
+pub fn dashboard_ports(args: &UpArgs) -> Vec<u16> {
+    let count = args.coordinators as usize;
+    if args.port == 0 {
+        return vec![0; count];
+    }
+    let wanted = (args.port..=u16::MAX).skip(DASHBOARD_PORT_OFFSET.into()).take(count);
+    let free = wanted.filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
+    let ports = Vec::from_iter(free);
+    if ports.len() == count {
+        return ports;
+    }
+    tracing::warn!(
+        "a port from {DASHBOARD_PORT_OFFSET} above --port is not free, so the dashboard's URL \
+         changes with each start"
+    );
+    vec![0; count]
 }
 
 /// Finds distinct free ports. Coordinators must know each other's ports before they start.
