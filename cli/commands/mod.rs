@@ -25,7 +25,7 @@ mod scan;
 mod server;
 mod shutdown;
 mod snapshot;
-mod status;
+pub(crate) mod status;
 mod table;
 mod top;
 mod up;

@@ -34,10 +34,11 @@ impl<F> CoordinatorSite<F> {
         group: F,
         identity: Identity,
         client_identity: Identity,
+        has_fixed_port: bool,
     ) -> Self {
         // This coordinator redirects requests to the leader.
         let leader = Leader::new(&[address], client_identity.clone());
-        let dashboard = Dashboard::new(client_identity);
+        let dashboard = Dashboard::new(id, client_identity, has_fixed_port);
         Self { id, group, identity, leader, dashboard, has_started: Cell::new(false) }
     }
 }

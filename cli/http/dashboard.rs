@@ -6,18 +6,23 @@
 use std::time::Duration;
 
 use ramkeep_command_runtime::survey::survey_servers;
-use ramkeep_monitor::dashboard;
+use ramkeep_monitor::dashboard::{self, TableSizes};
 use ramkeep_rpc::Identity;
 use ramkeep_web::Page;
+use ramkeep_wire::coordinator::MappedTable;
+use ramkeep_wire::{MapVersion, PeerId};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
+use crate::commands::status::recoveries::notes;
 
 /// Base time for which a survey is cached. Each server adds [`TTL_PER_SERVER`].
 const SURVEY_TTL: Duration = Duration::from_millis(500);
 const TTL_PER_SERVER: Duration = Duration::from_millis(10);
+/// After this time without a survey, the sizes of tables are too old to be shown in an outage.
+const SIZES_TTL: Duration = Duration::from_secs(300);
 
 /// The result of the last survey.
 struct CachedStats {
@@ -26,42 +31,66 @@ struct CachedStats {
     json: Value,
 }
 
+/// What one survey leaves for the next.
+#[derive(Default)]
+struct SurveyState {
+    last: Option<CachedStats>,
+    /// The version of the tablet map that `tables` is a copy of.
+    map_version: MapVersion,
+    tables: Vec<MappedTable>,
+    sizes: TableSizes,
+}
+
 pub(super) struct Dashboard {
     /// The identity for requests to the servers.
     client_identity: Identity,
+    id: PeerId,
+    /// Whether `--http` has named the port. Only then can the page derive the other coordinators' ports.
+    has_fixed_port: bool,
     began: Instant,
-    last: Mutex<Option<CachedStats>>,
+    state: Mutex<SurveyState>,
 }
 
 impl Dashboard {
-    pub(super) fn new(client_identity: Identity) -> Self {
-        let began = Instant::now();
-        let last = Mutex::default();
-        Self { client_identity, began, last }
+    pub(super) fn new(id: PeerId, client_identity: Identity, has_fixed_port: bool) -> Self {
+        Self { client_identity, id, has_fixed_port, began: Instant::now(), state: Mutex::default() }
     }
 
     pub(super) async fn page(&self, leader: &Leader) -> Page {
         // The lock is held during a survey, so that concurrent requests share its result.
-        let mut last = self.last.lock().await;
-        let figures = match last.take().filter(|last| last.at.elapsed() < last.ttl) {
+        let state = &mut *self.state.lock().await;
+        if state.last.as_ref().is_some_and(|last| last.at.elapsed() > SIZES_TTL) {
+            state.sizes = TableSizes::default();
+        }
+        let figures = match state.last.take_if(|last| last.at.elapsed() < last.ttl) {
             Some(figures) => figures,
-            None => match self.gather(leader).await {
+            None => match self.gather(leader, state).await {
                 Ok(figures) => figures,
                 Err(why) => return Page::unavailable(&why),
             },
         };
-        let CachedStats { at, json, .. } = last.insert(figures);
+        let CachedStats { at, json, .. } = state.last.insert(figures);
         json["age_ms"] = millis(at.elapsed());
         Page::new("application/json", json.to_string())
     }
 
-    async fn gather(&self, leader: &Leader) -> Result<CachedStats, String> {
+    async fn gather(
+        &self,
+        leader: &Leader,
+        state: &mut SurveyState,
+    ) -> Result<CachedStats, String> {
+        let SurveyState { map_version, tables, sizes, .. } = state;
         let view = leader.view().await?;
+        // After a failure, the page lists the tables of the older copy.
+        let _ = leader.ask(async |group| group.update_tables(map_version, tables).await).await;
         let at = Instant::now();
         let processes = survey_servers(&view.status, &self.client_identity).await;
-        let tables = dashboard::largest_tables(&processes).into_iter();
-        let names = leader.names(tables.map(|(table, _)| table)).await;
-        let mut json = dashboard::json(&view, &processes, &names);
+        let lacks_data = view.status.recoveries.iter().any(|recovery| recovery.missing.is_some());
+        let loss_notes = lacks_data.then(|| notes(&view.status, &view.power_losses, false));
+        let mut json = dashboard::json(&view, &processes, &loss_notes.unwrap_or_default());
+        json["tables"] = sizes.list(&view, &processes, tables);
+        json["served_by"] = self.id.0.into();
+        json["has_fixed_port"] = self.has_fixed_port.into();
         json["at_ms"] = millis(at - self.began);
         let ttl = SURVEY_TTL + TTL_PER_SERVER * processes.len() as u32;
         Ok(CachedStats { at, ttl, json })

@@ -46,7 +46,8 @@ impl Leader {
         }
     }
 
-    async fn ask<T>(
+    /// Runs requests to the leader, with a timeout.
+    pub(super) async fn ask<T>(
         &self,
         ask: impl AsyncFnOnce(&CoordinatorClient) -> Result<T, Failure>,
     ) -> Result<T, String> {

@@ -58,6 +58,8 @@ pub(crate) fn tcp(text: &str) -> Result<(String, u16), String> {
 pub(crate) struct HttpPort {
     listener: TcpListener,
     admission: Admission,
+    /// Whether `--http` has named the port, and has not left the choice to the system.
+    pub(crate) is_fixed: bool,
 }
 
 impl HttpArgs {
@@ -83,7 +85,7 @@ impl HttpArgs {
             is_open: self.http_open,
             hosts: self.http_host.iter().chain([host]).cloned().collect(),
         };
-        Ok(Some(HttpPort { listener, admission }))
+        Ok(Some(HttpPort { listener, admission, is_fixed: *port != 0 }))
     }
 }
 

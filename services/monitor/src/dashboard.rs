@@ -2,44 +2,87 @@
 //! and no values.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::coordinator::{CoordinatorReport, ServerReport};
+use ramkeep_wire::coordinator::{CoordinatorReport, MappedTable, ServerReport, TabletState};
 use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
 use ramkeep_wire::{ServerId, TableId};
 use serde_json::{Value, json};
 
-use crate::adoptions::Adoption;
+use crate::adoptions::{Adoption, possibly_adopted};
+use crate::availability::{Availability, MasterService};
 use crate::failures::without_successor;
-use crate::health::{Health, follows};
+use crate::health::{Concern, Health, follows, is_nearly_full};
 use crate::standbys::Failover;
 use crate::traffic::OperationCounts;
-use crate::verdict::{server_state, verdict};
+use crate::verdict::{risk, server_state, verdict};
 use crate::work_left::WorkLeft;
-use crate::{ClusterView, Process};
+use crate::{ClusterView, Process, headroom};
 
 /// Maximum number of tables that the page lists.
 const TABLES_SHOWN: usize = 10;
 /// Maximum number of dead servers without a successor that the page lists.
 const DEAD_SHOWN: usize = 16;
 
-/// The largest tables, with the bytes that `processes` have reported of them.
-pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
-    let mut sums = BTreeMap::<_, u64>::new();
-    for (table, bytes) in
-        processes.iter().filter_map(Process::traffic).flat_map(|report| &report.tables)
-    {
-        *sums.entry(*table).or_default() += bytes;
+/// The bytes of each table when all its masters last reported them.
+///
+/// Only a running master reports its part of a table. Without these sizes, a table would seem to
+/// shrink in an outage.
+#[derive(Debug, Default)]
+pub struct TableSizes(BTreeMap<TableId, u64>);
+
+impl TableSizes {
+    /// Takes the sizes that `processes` have reported, and lists the tables: those that are not
+    /// served first, and then the largest.
+    pub fn list(
+        &mut self,
+        view: &ClusterView,
+        processes: &[Process],
+        tables: &[MappedTable],
+    ) -> Value {
+        let mut reported = BTreeMap::<_, u64>::new();
+        let reports = processes.iter().filter_map(Process::traffic);
+        for (table, bytes) in reports.flat_map(|report| &report.tables) {
+            *reported.entry(*table).or_default() += bytes;
+        }
+        let availability = Availability::of_view(view, processes);
+        // A standby that has taken over counts the data only as it copies it.
+        let is_copying = possibly_adopted(&view.status).next().is_some();
+        let mut rows = Vec::from_iter(tables.iter().map(|table| {
+            let states = table.tablets.iter().map(|tablet| availability.state(tablet));
+            let unserved = states.filter(|state| is_down(*state)).count();
+            let now = reported.get(&table.table).copied().unwrap_or(0);
+            let known = self.0.get(&table.table).copied();
+            let bytes = match (unserved, is_copying) {
+                (0, false) => Some(now),
+                (0, true) => known.max(Some(now)),
+                _ => known,
+            };
+            (table, unserved, bytes)
+        }));
+        self.0 =
+            rows.iter().filter_map(|(table, _, bytes)| Some((table.table, (*bytes)?))).collect();
+        rows.sort_by_key(|(_, unserved, bytes)| (*unserved == 0, Reverse(*bytes)));
+        let listed = rows.iter().take(TABLES_SHOWN).map(|(table, unserved, bytes)| {
+            let tablets = table.tablets.len();
+            json!({ "name": table.name, "bytes": bytes, "tablets": tablets, "unserved": unserved })
+        });
+        json!({
+            "count": rows.len(),
+            "unserved": rows.iter().filter(|(_, unserved, _)| *unserved > 0).count(),
+            "listed": Vec::from_iter(listed),
+        })
     }
-    let mut largest = Vec::from_iter(sums);
-    largest.sort_by_key(|(_, bytes)| Reverse(*bytes));
-    largest.truncate(TABLES_SHOWN);
-    largest
 }
 
-/// The page's figures. `processes` are the live servers, by id.
-pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId, String>) -> Value {
+fn is_down(state: TabletState) -> bool {
+    matches!(state, TabletState::Down | TabletState::Recovering)
+}
+
+/// The page's figures, except for the [tables](TableSizes::list). `processes` are the live servers,
+/// by id. `loss_notes` is what `status` says about the missing parts of logs.
+pub fn json(view: &ClusterView, processes: &[Process], loss_notes: &str) -> Value {
     let status = &view.status;
     let verdict = verdict(view, processes);
     let failovers = Failover::of_view(view, processes);
@@ -50,9 +93,9 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         json["failover"] = own.map(failover).into();
         json
     });
-    let tables = largest_tables(processes).into_iter();
-    let tables =
-        tables.filter_map(|(id, bytes)| Some(json!({ "name": names.get(&id)?, "bytes": bytes })));
+    // The advice has the findings of which these reasons are the short form.
+    let has_risk = verdict.health.findings.iter().any(|finding| risk(finding).is_some());
+    let reasons = if has_risk { &[][..] } else { &verdict.reasons };
     let recoveries = status.recoveries.iter().map(
         |report| json!({ "master": report.master.0, "phase": report.phase, "stuck": report.stuck }),
     );
@@ -65,12 +108,13 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         "leader": status.leader.0,
         "level": verdict.level.name(),
         "verdict": verdict.title,
-        "reasons": verdict.reasons,
+        "reasons": reasons,
+        "advice": advice(view, &verdict.health, loss_notes),
         "coordinators": Vec::from_iter(status.coordinators.iter().map(|report| coordinator(view, report))),
         "servers": Vec::from_iter(servers),
+        "headroom": headroom::json(view.headroom),
+        "replicas": status.settings.replicas,
         "bounds_us": LATENCY_BOUNDS_US,
-        "table_count": status.tables,
-        "tables": Vec::from_iter(tables),
         "recoveries": Vec::from_iter(recoveries),
         "recovered": Vec::from_iter(recovered),
         "adoptions": Vec::from_iter(Adoption::of_view(view, processes).iter().map(adoption)),
@@ -78,6 +122,25 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         "work_left": work_left(view, processes),
         "obstacle": view.moves.obstacle,
     })
+}
+
+fn advice(view: &ClusterView, health: &Health, loss_notes: &str) -> Vec<Value> {
+    let stuck = view.status.recoveries.iter().filter(|recovery| recovery.stuck);
+    let phases = BTreeSet::from_iter(stuck.map(|recovery| recovery.phase.as_str()));
+    let phases = Vec::from_iter(phases).join("\n");
+    let all = health.advice(&view.status).into_iter().map(|advice| {
+        let remedy = match advice.concern {
+            // This finding's own remedy is to read these lines in `status`.
+            Concern::StuckRecovery if loss_notes.is_empty() => Some(phases.clone()),
+            Concern::StuckRecovery => Some(loss_notes.trim_end().to_owned()),
+            Concern::DeadServer if advice.texts.len() > 1 => {
+                advice.remedy.map(|remedy| format!("for each of them: {remedy}"))
+            }
+            _ => advice.remedy.map(str::to_owned),
+        };
+        json!({ "findings": advice.texts, "remedy": remedy, "is_effect": advice.is_effect })
+    });
+    all.collect()
 }
 
 /// A line for the repair, and one for each drain.
@@ -112,7 +175,7 @@ fn coordinator(view: &ClusterView, report: &CoordinatorReport) -> Value {
         true => "follows",
         false => "does not follow",
     };
-    json!({ "id": report.peer.0, "state": state })
+    json!({ "id": report.peer.0, "address": report.address, "state": state })
 }
 
 fn failover(master: &Failover) -> Value {
@@ -146,11 +209,15 @@ fn server(
     let replicas = heartbeat.and_then(|heartbeat| heartbeat.backup).map(|backup| backup.used);
     let (state, level) = server_state(view, health, report, process);
     let memory = heartbeat.and_then(|heartbeat| heartbeat.master).map(|stats| {
-        // `room` counts the memory of sorted indexes as free, but clients cannot use that.
-        let sorted = process.and_then(Process::traffic).map_or(0, |traffic| traffic.indexes.bytes);
-        let capacity = stats.live + stats.room.saturating_sub(sorted);
-        json!({ "live": stats.live, "capacity": capacity, "objects": stats.objects })
+        let own = process.map_or(&[][..], std::slice::from_ref);
+        json!({
+            "live": stats.live,
+            "limit": stats.memory,
+            "is_nearly_full": is_nearly_full(id, stats, own),
+            "objects": stats.objects,
+        })
     });
+    let serves = !matches!(health.availability.of_master(id), Some(MasterService::Unserved(_)));
     json!({
         "id": id.0,
         "address": report.entry.addresses.first(),
@@ -159,17 +226,19 @@ fn server(
         "level": level.name(),
         "memory": memory,
         "replicas": replicas,
-        "traffic": process.and_then(Process::traffic).map(traffic),
+        "busy_percent": process.and_then(Process::busy_percent),
+        "traffic": process.and_then(Process::traffic).map(|report| traffic(report, serves)),
     })
 }
 
-fn traffic(report: &TrafficReport) -> Value {
-    let OperationCounts { reads, writes, refused } = OperationCounts::of(report);
+fn traffic(report: &TrafficReport, serves: bool) -> Value {
+    let OperationCounts { reads, writes, refused, timed_refusals } = OperationCounts::of(report);
     json!({
+        "serves": serves,
         "reads": reads,
         "writes": writes,
         "refused": refused,
-        "read_latency": report.reads.buckets,
-        "write_latency": report.writes.buckets,
+        "latencies": [&report.reads.buckets, &report.writes.buckets],
+        "timed_refusals": timed_refusals,
     })
 }

@@ -12,6 +12,9 @@ pub(crate) struct OperationCounts {
     pub(crate) writes: u64,
     /// Operations refused for lack of memory, backups or quota.
     pub(crate) refused: u64,
+    /// The reads and the mutations that are in the histograms of latency, but were refused or must
+    /// be retried.
+    pub(crate) timed_refusals: [u64; 2],
 }
 
 impl OperationCounts {
@@ -21,11 +24,18 @@ impl OperationCounts {
         };
         let mut served = Self::default();
         for &(op, status, count) in &report.operations {
+            let op = Op::from_code(op);
+            let mutates = op.is_some_and(Op::mutates);
             match Status::from_code(status) {
                 Some(RetryLater | WrongServer | LeaseOver) => {}
                 Some(OutOfMemory | NotEnoughBackups | QuotaExceeded) => served.refused += count,
-                _ if Op::from_code(op).is_some_and(Op::mutates) => served.writes += count,
-                _ => served.reads += count,
+                _ => {
+                    *(if mutates { &mut served.writes } else { &mut served.reads }) += count;
+                    continue;
+                }
+            }
+            if mutates || matches!(op, Some(Op::Read | Op::Watch)) {
+                served.timed_refusals[usize::from(mutates)] += count;
             }
         }
         served

@@ -79,7 +79,7 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
 }
 
 /// The sentence for a finding that endangers the data. Every problem of `doctor` has one.
-fn risk(finding: &Finding) -> Option<String> {
+pub(crate) fn risk(finding: &Finding) -> Option<String> {
     let is_problem = finding.severity == Severity::Problem;
     finding.risk.clone().or_else(|| is_problem.then(|| format!("Problem: {}.", finding.text)))
 }

@@ -3,11 +3,16 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { chromium } from "playwright-core";
+import { ratesBetween, withNewEvents } from "./changes.js";
+import { dashboardAt } from "./links.js";
 
 const { RAMKEEP_BINARY: binary, SCREENSHOTS: pictures, ...inherited } = process.env;
 /** The charts fill meanwhile. */
@@ -16,34 +21,49 @@ const PICTURE_AFTER_MS = 10_000;
 const WAIT_TIMEOUT_MS = 180_000;
 const MARKUP = '<img src=x onerror="document.title=1">';
 
-test("the page follows a crash, a join, a new leader and the loss of its coordinator", async (t) => {
+/** `up` takes fewer ports than this, from its `--port` on. */
+const PORTS_OF_UP = 16;
+
+/** Runs commands against one cluster. Its processes and its directory go when the test ends. */
+function operator(t) {
   assert.ok(binary, "set RAMKEEP_BINARY");
   const env = { ...inherited };
+  const data = mkdtempSync(`${tmpdir()}/ramkeep-page-`);
+  const children = [];
+  t.after(async () => {
+    for (const child of children) child.kill();
+    await Promise.all(children.map((child) => child.exited));
+    rmSync(data, { recursive: true, force: true });
+  });
   const start = (...flags) => {
     const child = spawn(binary, flags, { env, stdio: ["ignore", "pipe", "ignore"] });
-    t.after(() => child.kill());
+    children.push(Object.assign(child, { exited: once(child, "exit") }));
     return child;
   };
-  const run = (...flags) => JSON.parse(execFileSync(binary, [...flags, "--json"], { env }));
+  const print = (...flags) => execFileSync(binary, flags, { env, encoding: "utf8" });
+  const up = async (...flags) => {
+    const child = start("up", "--json", "--memory=128MiB", ...flags);
+    const members = [];
+    for await (const line of createInterface(child.stdout)) {
+      members.push(JSON.parse(line));
+      if (members.at(-1).event === "ready") break;
+    }
+    const ready = members.pop();
+    env.RAMKEEP_COORDINATORS = ready.coordinators.join(",");
+    const [coordinators, servers] = ["coordinator", "server"].map((role) => members.filter((it) => it.role === role));
+    return { child, coordinators, servers, dashboard: ready.dashboard };
+  };
+  return { data, start, print, up, run: (...flags) => JSON.parse(print(...flags, "--json")) };
+}
 
-  const members = [];
-  for await (const line of createInterface(start("up", "--json", "--port=0", "--memory=128MiB").stdout)) {
-    members.push(JSON.parse(line));
-    if (members.at(-1).event === "ready") break;
-  }
-  const ready = members.pop();
-  env.RAMKEEP_COORDINATORS = ready.coordinators.join(",");
-  const coordinators = members.filter((node) => node.role === "coordinator");
-  assert.ok(coordinators.some((node) => ready.dashboard === `http://${node.http}/`), ready.dashboard);
-  const { leader } = run("status");
-  const follower = coordinators.find((node) => node.id !== leader);
-
+/** Opens a dashboard. `errors` collects what the page throws, and its requests to other sites. */
+async function open(t, origin) {
   const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
   const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking"] });
   t.after(() => browser.close());
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
   page.setDefaultTimeout(WAIT_TIMEOUT_MS);
-  const [errors, origin] = [[], `http://${follower.http}/`];
+  const errors = [];
   page.on("pageerror", (error) => errors.push(error.message));
   page.on("request", (request) => request.url().startsWith(origin) || errors.push(request.url()));
   const shows = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
@@ -53,6 +73,29 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
     await page.screenshot({ path: `${pictures}/${name}.png`, fullPage: true });
   };
   await page.goto(origin);
+  return { page, errors, shows, picture };
+}
+
+/** The first of `count` free ports in a row. They lie below those that the system hands out. */
+async function freePorts(count) {
+  const isFree = (port) => {
+    const listener = createServer().listen(port, "127.0.0.1");
+    return once(listener, "listening").then(() => once(listener.close(), "close"), () => false);
+  };
+  for (;;) {
+    const first = randomInt(20_000, 30_000);
+    if ((await Promise.all(Array.from({ length: count }, (_, at) => isFree(first + at)))).every(Boolean)) return first;
+  }
+}
+
+test("the page follows a crash, a join, a new leader and the loss of its coordinator", async (t) => {
+  const { data, start, run, up } = operator(t);
+  const { coordinators, servers, dashboard } = await up("--port=0");
+  assert.ok(coordinators.some((node) => dashboard === `http://${node.http}/`), dashboard);
+  const { leader } = run("status");
+  const follower = coordinators.find((node) => node.id !== leader);
+  const origin = `http://${follower.http}/`;
+  const { page, errors, shows, picture } = await open(t, origin);
   await shows("#verdict", /^Yes/);
   assert.equal(await page.locator("#servers tbody tr").count(), 4);
   await shows("#standbys", "Standby of server 1, 2, 3, 4: none: it has less data than --standby-from");
@@ -66,15 +109,17 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   await shows("#rate", /^[\d.]+ k$/);
   await shows("#read-p99", /\d [µm]s/);
   await shows("#servers td.standby", /^server \d$/);
+  await shows("#servers td.busy", /^[1-9]\d* %$/);
+  await shows("#headroom-bytes", /^[\d.]+ MiB$/);
+  await shows("#headroom-objects", /^[\d.]+ k$/);
+  await shows("#headroom-limit", run("status").headroom.limit);
   await picture("calm");
 
-  process.kill(members.find((node) => node.role === "server" && node.id === 2).pid, "SIGKILL");
+  process.kill(servers.find((node) => node.id === 2).pid, "SIGKILL");
   await shows("#activity", "Server 2 has crashed");
   await shows("#activity", "The data of server 2 was recovered");
   await picture("crashed");
-  const data = mkdtempSync(`${tmpdir()}/ramkeep-page-`);
-  start("server", "--listen=127.0.0.1:0", "--memory=128MiB", `--data=${data}`);
-  t.after(() => rmSync(data, { recursive: true, force: true, maxRetries: 10 }));
+  start("server", "--listen=127.0.0.1:0", "--memory=128MiB", `--data=${data}/server`);
   await shows("#activity", "Server 5 has joined");
   await shows("#activity", /Moved .* to server 5/);
   run("balance", "now");
@@ -94,10 +139,131 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
 
   process.kill(coordinators.find((node) => node.id === leader).pid, "SIGKILL");
   await shows("#activity", "has become the leader");
-  await shows("#reasons", `Coordinator ${leader} does not follow`);
+  await shows("#advice", `Coordinator ${leader} does not follow`);
   await picture("narrow");
   process.kill(follower.pid, "SIGKILL");
   await shows("#stale", /These figures are \d+ s old: the coordinator that serves this page does not answer/);
+  await shows("#stale", `coordinator ${leader} (${coordinators.find((node) => node.id === leader).address})`);
+  assert.equal(await page.locator("#stale a").count(), 0, "the ports of the other dashboards are unknown");
   await picture("stale");
   assert.deepEqual(errors, []);
+});
+
+test("the page's advice ends an outage of three servers, and the page outlives a restart of `up`", async (t) => {
+  const { data, start, print, run, up } = operator(t);
+  const flags = [`--port=${await freePorts(PORTS_OF_UP)}`, `--data=${data}`];
+  const first = await up(...flags);
+  const { page, errors, shows, picture } = await open(t, first.dashboard);
+  const read = (selector) => page.locator(selector).textContent();
+  run("balance", "off");
+  run("table", "create", "orders");
+  run("table", "create", "unused");
+  // A run at this rate only fills the table.
+  const brief = ["--rate=0", "--seconds=1"];
+  const bench = ["bench", "--table=orders", "--keys=200", "--value-size=100"];
+  run(...bench, ...brief);
+  // Each log gets several segments, so the survivor lacks some, and only the dead servers' directories have them.
+  run("table", "create", "photos");
+  run("bench", "--table=photos", "--keys=300", "--value-size=100000", ...brief);
+  const objects = () => print("export", "orders").trim().split("\n").map((line) => JSON.parse(line));
+  const contents = () => new Map(objects().map(({ key, value }) => [key, value]));
+  const stored = contents();
+  assert.equal(stored.size, 200);
+  await shows("#verdict", /^Yes/);
+  await shows("#tables", /^\s*photos[\d.]+ MiBorders[\d.]+ KiBunusedempty\s*$/);
+  const size = await read("#tables tr:nth-child(2) .fill");
+  await shows("#servers .data", "of 128 MiB");
+  assert.match(print("status"), /master\+backup .* 128MiB /);
+
+  const dead = first.servers.slice(1);
+  for (const { pid } of dead) process.kill(pid, "SIGKILL");
+  await shows("#verdict", "a recovery needs you");
+  // The survivor owns a quarter of the keys. Their readers hang like the others, and keep asking it.
+  const reader = start(...bench, "--workload=c", "--no-fill", "--seconds=300");
+  await shows("#tables tr", new RegExp(`^ordersnot served${size}$`));
+  await shows("#tables tr", /^unusednot served/);
+  await shows("#unserved", /wait or fail\. Refused: \d/);
+  assert.deepEqual(await Promise.all(["#rate", "#read-p99"].map(read)), ["0", "–"]);
+  for (const { address } of dead) await shows("#advice li:first-child .found", address);
+  await picture("outage");
+
+  const crash = page.locator("#activity li", { hasText: "has crashed" }).first();
+  await crash.selectText();
+  const selected = () => page.evaluate(() => getSelection().toString());
+  const copied = await selected();
+  assert.match(copied, /Server \d has crashed/);
+
+  // The operator takes the first step, and no other.
+  const [found, remedy] = await Promise.all([".found", ".remedy"].map((it) => read(`#advice li:first-child ${it}`)));
+  assert.match(remedy, /^For each of them: start it with its directory/);
+  assert.doesNotMatch(await page.locator("#safe").innerText(), /start 1 more/);
+  const status = print("status");
+  for (const [, id, address] of found.matchAll(/server (\d) \((.+?)\) is down/gi)) {
+    assert.ok(status.includes(`server ${id} (${address}) is down: ${remedy.split(": ")[1]}`), status);
+    start("server", `--listen=${address}`, "--memory=128MiB", `--data=${data}/server-${id}`);
+  }
+  await shows("#activity", "All data is safe again");
+  reader.kill();
+  await shows("#verdict", /^Yes/);
+  await shows("#tables tr", new RegExp(`^orders${size}$`));
+  assert.equal(await page.locator("#advice li").count(), 0);
+  assert.equal(await selected(), copied);
+  await picture("mended");
+
+  run("shutdown");
+  await first.child.exited;
+  await shows("#stale", "does not answer");
+  const second = await up(...flags);
+  assert.equal(second.dashboard, first.dashboard);
+  await page.locator("#stale").waitFor({ state: "hidden" });
+  await shows("#servers td:first-child", String(second.servers.at(-1).id));
+  await shows("#verdict", /^Yes/);
+  assert.deepEqual(contents(), stored);
+  assert.deepEqual(errors, []);
+
+  const [own, ...others] = second.coordinators;
+  process.kill(own.pid, "SIGKILL");
+  await shows("#stale", "Try the dashboard of coordinator 2 or coordinator 3.");
+  const links = await page.locator("#stale a").evaluateAll((all) => all.map((link) => link.href));
+  assert.deepEqual(links, others.map(({ http }) => `http://${http}/`));
+  await picture("banner");
+  await page.locator("#stale a").first().click();
+  await page.waitForURL(links[0]);
+  await shows("#advice", "Coordinator 1 does not follow");
+});
+
+test("no number of moves or joins pushes a crash out of the events", () => {
+  const up = (id) => ({ id, state: "up" });
+  let before = { level: "good", leader: 1, servers: [up(1), up(2)], recovered: [], adoptions: [], moves: [] };
+  let events = [];
+  const change = (fields) => {
+    const after = { ...before, ...fields };
+    [events, before] = [withNewEvents(events, before, after), after];
+  };
+  change({ servers: [up(1)] });
+  for (let id = 3; id < 100; id++) {
+    const move = { id, from: 1, to: id, bytes: 9, closed: true, why: null };
+    change({ servers: [...before.servers, up(id)], moves: [move] });
+  }
+  assert.equal(events[0].text, "Moved 9 B from server 1 to server 99");
+  assert.equal(events.at(-1).text, "Server 2 has crashed or stopped");
+  assert.ok(events.length < 20, `${events.length} events`);
+});
+
+test("the quick refusals of a full master do not hide its slow writes", () => {
+  const answer = (at_ms, writes, refused) => {
+    const latencies = [[0, 0, 0], [refused, writes, 0]];
+    const traffic = { serves: true, reads: 0, writes, refused, latencies, timed_refusals: [0, refused] };
+    return { at_ms, bounds_us: [10, 1_010], servers: [{ id: 1, traffic }] };
+  };
+  const { writes, refused, latencies } = ratesBetween(answer(0, 7, 9), answer(1_000, 17, 5_009));
+  assert.deepEqual([writes, refused, latencies], [10, 5_000, [null, null, 510, 1_000]]);
+});
+
+test("a page links to another machine unless it has come through a tunnel", () => {
+  const cluster = { coordinators: [{ id: 1, address: "one.test:7100" }], served_by: 1, has_fixed_port: true };
+  const link = (address, page) => dashboardAt(cluster, address, new URL(page));
+  assert.equal(link("two.test:7101", "https://one.test:7180/"), "https://two.test:7181/");
+  assert.equal(link("two.test:7100", "http://localhost:7180/"), null);
+  assert.equal(link("unix:/run/two", "http://one.test:7180/"), null);
 });

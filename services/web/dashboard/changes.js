@@ -1,7 +1,10 @@
 // What has happened between two answers of the cluster.
 
 /** @import { Cluster, Entry, Rates } from "./types.js" */
-import { clock, duration, size } from "./format.js";
+import { clock, duration, sentence, size } from "./format.js";
+
+/** The events of each kind that the page keeps. Each kind has its own limit, so that no other pushes a crash out. */
+const MAX_EVENTS = { crash: 64, change: 12, move: 3 };
 
 /**
  * The time below which a share of the operations lies, interpolated within its bucket.
@@ -22,6 +25,20 @@ function quantile(buckets, bounds, share) {
 }
 
 /**
+ * Removes refused operations from a histogram. A refusal does no work and waits for no backup, so these are its
+ * quickest operations.
+ * @param {number[]} buckets
+ * @param {number} refusals
+ */
+function withoutRefusals(buckets, refusals) {
+  return buckets.map((count) => {
+    const removed = Math.min(count, refusals);
+    refusals -= removed;
+    return count - removed;
+  });
+}
+
+/**
  * A server counts only if it is in both answers.
  * @param {Cluster} before
  * @param {Cluster} after
@@ -36,12 +53,23 @@ export function ratesBetween(before, after) {
   for (const { id, traffic } of after.servers) {
     const old = earlier.get(id);
     if (!old || !traffic) continue;
-    for (const kind of /** @type {const} */ (["reads", "writes", "refused"])) {
-      sums[kind] += (traffic[kind] - old[kind]) / seconds;
+    const rate = (/** @type {keyof typeof sums} */ kind) => (traffic[kind] - old[kind]) / seconds;
+    sums.refused += rate("refused");
+    // A master without a lease runs and counts a read, and only then finds that it must not answer.
+    if (!traffic.serves) {
+      sums.refused += rate("reads") + rate("writes");
+      byServer.set(id, 0);
+      continue;
     }
-    byServer.set(id, (traffic.reads + traffic.writes - old.reads - old.writes) / seconds);
-    traffic.read_latency.forEach((count, at) => (buckets[0][at] += count - old.read_latency[at]));
-    traffic.write_latency.forEach((count, at) => (buckets[1][at] += count - old.write_latency[at]));
+    if (!old.serves) continue;
+    sums.reads += rate("reads");
+    sums.writes += rate("writes");
+    byServer.set(id, rate("reads") + rate("writes"));
+    for (const [kind, sum] of buckets.entries()) {
+      const timed = traffic.latencies[kind].map((count, at) => count - old.latencies[kind][at]);
+      const refusals = traffic.timed_refusals[kind] - old.timed_refusals[kind];
+      withoutRefusals(timed, refusals).forEach((count, at) => (sum[at] += count));
+    }
   }
   const latencies = buckets.flatMap((kind) => [0.5, 0.99].map((share) => quantile(kind, after.bounds_us, share)));
   return { ...sums, latencies, byServer };
@@ -52,7 +80,7 @@ export function ratesBetween(before, after) {
  * @param {Cluster} after
  * @returns {Entry[]}
  */
-export function eventsBetween(before, after) {
+function eventsBetween(before, after) {
   /** @type {Omit<Entry, "when">[]} */
   const events = [];
   const live = (/** @type {Cluster} */ cluster) => cluster.servers.filter((server) => server.state !== "crashed");
@@ -62,7 +90,7 @@ export function eventsBetween(before, after) {
   }
   for (const { id, state } of live(before).filter(({ id }) => !lives.has(id))) {
     if (state === "drained") events.push({ text: `Server ${id} has left` });
-    else events.push({ text: `Server ${id} has crashed or stopped`, level: "down" });
+    else events.push({ text: `Server ${id} has crashed or stopped`, level: "down", kind: "crash" });
   }
   for (const { master, took_us } of after.recovered) {
     if (before.recovered.some((recovery) => recovery.master === master)) continue;
@@ -78,8 +106,28 @@ export function eventsBetween(before, after) {
   for (const { id, from, to, bytes, why } of after.moves.filter((move) => move.closed)) {
     if (before.moves.some((move) => move.id === id && move.closed)) continue;
     const way = `from server ${from} to server ${to}`;
-    if (why === null) events.push({ text: `Moved ${size(bytes)} ${way}` });
-    else events.push({ text: `A move ${way} was aborted: ${why}`, level: "risk" });
+    if (why === null) events.push({ text: `Moved ${size(bytes)} ${way}`, kind: "move" });
+    else events.push({ text: `A move ${way} was aborted: ${why}`, level: "risk", kind: "move" });
+  }
+  // A crash and its repair can both fall between two answers.
+  const hasCrash = events.some(({ kind }) => kind === "crash");
+  if (after.level === "good") {
+    if (before.level !== "good" || hasCrash) events.push({ text: "All data is safe again", level: "good" });
+  } else if (before.level === "good" && !hasCrash) {
+    events.push({ text: sentence(after.advice[0]?.findings[0] ?? after.verdict), level: after.level });
+  } else if (before.level === "down" && after.level === "risk") {
+    events.push({ text: "All data is served again" });
   }
   return events.map((event) => ({ ...event, when: clock(new Date()) }));
+}
+
+/**
+ * Adds what has happened between two answers to the events.
+ * @param {Entry[]} events The newest first.
+ * @param {Cluster} before
+ * @param {Cluster} after
+ */
+export function withNewEvents(events, before, after) {
+  const room = { ...MAX_EVENTS };
+  return [...eventsBetween(before, after).reverse(), ...events].filter(({ kind = "change" }) => room[kind]-- > 0);
 }

@@ -1,4 +1,4 @@
-// Numbers for people.
+// Numbers and texts for people.
 
 /** @param {number} value */
 const digits = (value) => String(Number(value.toPrecision(3)));
@@ -6,6 +6,7 @@ const digits = (value) => String(Number(value.toPrecision(3)));
 /** @param {number | null} value */
 export function count(value) {
   if (value === null) return "–";
+  if (value >= 999_500_000) return `${digits(value / 1e9)} G`;
   if (value >= 999_500) return `${digits(value / 1e6)} M`;
   return value >= 1_000 ? `${digits(value / 1e3)} k` : String(Math.round(value));
 }
@@ -26,3 +27,6 @@ export function duration(micros) {
 
 /** @param {Date} date */
 export const clock = (date) => date.toLocaleTimeString([], { hour12: false });
+
+/** @param {string} text */
+export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -1,16 +1,17 @@
 // Asks for the cluster's figures once a second, and says when they are old.
 
 /** @import { Cluster, Entry } from "./types.js" */
-import { eventsBetween, ratesBetween } from "./changes.js";
+import { ratesBetween, withNewEvents } from "./changes.js";
 import { makeCharts } from "./charts.js";
-import { find, show, write } from "./show.js";
+import { find, keyed, make, write } from "./dom.js";
+import { dashboardAt } from "./links.js";
+import { show } from "./show.js";
 
 const POLL_INTERVAL_MS = 1_000;
 const FETCH_TIMEOUT_MS = 3_000;
 /** Figures count as old this long after they last changed. A large cluster is asked less often. */
 const STALE_AFTER_MS = 3_000;
 const STALE_AFTER_MS_PER_SERVER = 15;
-const MAX_EVENTS = 10;
 
 const addToCharts = makeCharts(find("#throughput"), find("#latency"));
 /** @type {Cluster | null} */
@@ -22,7 +23,7 @@ let [measuredAt, failure] = [Date.now(), ""];
 /** @returns {Promise<Cluster>} */
 async function ask() {
   const response = await fetch("cluster.json", { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) }).catch(() => {
-    throw new Error("the coordinator that serves this page does not answer; any other one serves it too");
+    throw new Error("the coordinator that serves this page does not answer");
   });
   if (!response.ok) throw new Error((await response.text()).trim());
   return response.json();
@@ -34,17 +35,32 @@ function take(cluster) {
   if (before?.at_ms === cluster.at_ms) return;
   // An average over an outage would hide it.
   const rates = before && !failure && cluster.at_ms > before.at_ms ? ratesBetween(before, cluster) : null;
-  events = before ? [...eventsBetween(before, cluster).reverse(), ...events].slice(0, MAX_EVENTS) : [];
+  events = before ? withNewEvents(events, before, cluster) : [];
   [last, measuredAt] = [cluster, Date.now() - cluster.age_ms];
   addToCharts(rates);
   show(cluster, rates, events);
+}
+
+/**
+ * Names the other coordinators, with links to their dashboards where these are known.
+ * @param {Cluster} cluster
+ */
+function otherCoordinators(cluster) {
+  const others = cluster.coordinators.filter(({ id }) => id !== cluster.served_by);
+  const names = others.flatMap(({ id, address }, at) => {
+    const href = dashboardAt(cluster, address, new URL(location.href));
+    const link = href && keyed(id, Object.assign(make("a", "", `coordinator ${id}`), { href }));
+    return [at === 0 ? " Try the dashboard of " : " or ", link || `coordinator ${id} (${address})`];
+  });
+  return names.length > 0 ? [...names, "."] : [];
 }
 
 function showAge() {
   const age = Date.now() - measuredAt;
   const isOld = last ? age > STALE_AFTER_MS + STALE_AFTER_MS_PER_SERVER * last.servers.length : failure !== "";
   const what = last ? `These figures are ${Math.round(age / 1_000)} s old` : "There are no figures";
-  write("#stale", isOld ? `${what}: ${failure || "waiting for an answer"}.` : "");
+  const banner = [what, `: ${failure || "waiting for an answer"}.`, ...(last ? otherCoordinators(last) : [])];
+  write("#stale", ...(isOld ? banner : []));
   find("#stale").hidden = !isOld;
   document.body.classList.toggle("stale", isOld);
   document.title = `${isOld ? "Unknown" : (last?.verdict ?? "Asking")} · Ramkeep`;

@@ -1,36 +1,25 @@
-// Writes the cluster's figures into the page. All text goes in as text.
+// Writes the cluster's figures into the page.
 
-/** @import { Cluster, Entry, Rates, Server } from "./types.js" */
-import { count, duration, size } from "./format.js";
+/** @import { Advice, Cluster, Entry, Rates, Server, Table } from "./types.js" */
+import { find, keyed, make, write } from "./dom.js";
+import { count, duration, sentence, size } from "./format.js";
 
-/** A master is shown as nearly full above this share of its capacity. */
-const NEARLY_FULL = 0.85;
-
-/** @param {string} selector */
-export function find(selector) {
-  const found = document.querySelector(selector);
-  if (!(found instanceof HTMLElement)) throw new Error(`the page lacks ${selector}`);
-  return found;
-}
+/** Of the findings that share a remedy, the page names this many. */
+const MAX_FINDINGS = 5;
 
 /**
- * @param {string} tag
- * @param {string} className
- * @param {...(Node | string)} children
- */
-function make(tag, className, ...children) {
-  const element = Object.assign(document.createElement(tag), { className });
-  element.append(...children);
-  return element;
-}
-
-/**
- * Leaves the same text alone, so that it stays selected and is not read aloud again.
- * @param {string} selector
+ * Formats the commands in a text, which stand between backticks.
  * @param {string} text
  */
-export function write(selector, text) {
-  if (find(selector).textContent !== text) find(selector).textContent = text;
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? make("code", "", part) : part));
+
+/** @param {Advice} advice */
+function adviceItem({ findings, remedy }) {
+  const more = findings.length > MAX_FINDINGS ? [`and ${findings.length - MAX_FINDINGS} more`] : [];
+  const found = [...findings.slice(0, MAX_FINDINGS), ...more].join("; ");
+  const item = make("li", "", make("p", "found", ...withCode(sentence(found))));
+  if (remedy !== null) item.append(make("p", "remedy", ...withCode(sentence(remedy))));
+  return keyed(remedy ?? found, item);
 }
 
 /**
@@ -48,9 +37,9 @@ function fill(share, text, level = "") {
  * @param {Server} server
  * @param {number | null} rate
  */
-function serverRow({ id, address, domain, state, level, memory, replicas, failover }, rate) {
-  const share = memory ? memory.live / Math.max(memory.capacity, 1) : 0;
-  const text = memory && `${size(memory.live)} of ${size(memory.capacity)}`;
+function serverRow({ id, address, domain, state, level, memory, replicas, failover, busy_percent }, rate) {
+  const share = memory ? memory.live / Math.max(memory.limit, 1) : 0;
+  const text = memory && `${size(memory.live)} of ${size(memory.limit)}`;
   const standby = failover && (failover.standby === null ? "none" : `server ${failover.standby}`);
   return make(
     "tr",
@@ -59,11 +48,12 @@ function serverRow({ id, address, domain, state, level, memory, replicas, failov
     make("td", "more dim", address),
     make("td", "most dim", domain ?? "–"),
     make("td", `state ${level}`, state),
-    make("td", "data", text ? fill(share, text, share > NEARLY_FULL ? "risk" : "") : "–"),
+    make("td", "data", memory && text ? fill(share, text, memory.is_nearly_full ? "risk" : "") : "–"),
     make("td", "more number", count(memory?.objects ?? null)),
     make("td", "most number", count(replicas)),
     Object.assign(make("td", "more standby", standby ?? "–"), { title: failover?.text ?? "" }),
     make("td", "more number", duration(failover?.outage_us ?? null)),
+    make("td", "more number busy", busy_percent === null ? "–" : `${busy_percent} %`),
     make("td", "number", count(rate)),
   );
 }
@@ -79,19 +69,51 @@ function showStandbys({ servers }) {
     if (failover?.standby === null) byReason.set(failover.text, [...(byReason.get(failover.text) ?? []), id]);
   }
   const lines = [...byReason].map(([text, ids]) => make("li", "", `Standby of server ${ids.join(", ")}: ${text}`));
-  find("#standbys").replaceChildren(...lines);
+  write("#standbys", ...lines);
+}
+
+/**
+ * @param {Table} table
+ * @param {number} largest The bytes of the largest table.
+ */
+function tableRow({ name, bytes, tablets, unserved }, largest) {
+  const service = unserved === tablets ? "not served" : `${unserved} of ${tablets} tablets not served`;
+  const text = bytes === null ? "size unknown" : bytes === 0 ? "empty" : size(bytes);
+  const cell = Object.assign(make("td", "name", name), { title: name });
+  const bar = make("td", "", fill((bytes ?? 0) / largest, text, unserved > 0 ? "down" : ""));
+  if (unserved > 0) cell.append(make("p", "state down", service));
+  return keyed(name, make("tr", "", cell, bar));
 }
 
 /** @param {Cluster} cluster */
-function showTables({ tables, table_count }) {
-  const hasMore = tables.length > 0 && table_count > tables.length;
-  write("#tables-title", hasMore ? `The largest of ${table_count.toLocaleString("en")} tables` : "Tables");
-  const rows = tables.map(({ name, bytes }) => {
-    const cell = Object.assign(make("td", "name", name), { title: name });
-    return make("tr", "", cell, make("td", "", fill(bytes / tables[0].bytes, size(bytes))));
-  });
-  const none = make("tr", "", make("td", "dim", table_count > 0 ? "No table has objects." : "There is no table."));
-  find("#tables tbody").replaceChildren(...(rows.length > 0 ? rows : [none]));
+function showTables({ tables: { count: all, unserved, listed } }) {
+  const title = all > listed.length ? `${listed.length} of ${all.toLocaleString("en")} tables` : "Tables";
+  write("#tables-title", unserved > 0 ? `${title} · ${unserved.toLocaleString("en")} not fully served` : title);
+  const largest = Math.max(1, ...listed.map(({ bytes }) => bytes ?? 0));
+  const rows = listed.map((table) => tableRow(table, largest));
+  write("#tables tbody", ...(rows.length > 0 ? rows : [make("tr", "", make("td", "dim", "There is no table."))]));
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Rates | null} rates
+ */
+function showSpeed({ tables }, rates) {
+  write("#rate", count(rates && rates.reads + rates.writes));
+  write("#read-p99", duration(rates?.latencies[1] ?? null));
+  write("#write-p99", duration(rates?.latencies[3] ?? null));
+  const waiting = tables.unserved > 0 ? "Requests for unserved data wait or fail. " : "";
+  const refused = rates && rates.refused > 0 ? `Refused: ${count(Math.ceil(rates.refused))} a second.` : "";
+  write("#unserved", waiting, refused);
+}
+
+/** @param {Cluster} cluster */
+function showHeadroom({ headroom: { bytes, objects, limit }, replicas }) {
+  write("#headroom-bytes", bytes === null ? "–" : size(bytes));
+  write("#headroom-objects", count(objects));
+  write("#headroom-limit", limit ?? "–");
+  const beyond = replicas > 0 ? "the cluster would not ride out a crash" : "writes would fail";
+  write("#headroom-note", bytes === null ? "The leader cannot tell at present." : `Beyond that, ${beyond}.`);
 }
 
 /**
@@ -105,17 +127,17 @@ function showActivity({ recoveries, adoptions, moves, obstacle, work_left }, eve
     entries.push({ when: stuck ? "stuck" : "recovering", text: `Server ${master}: ${phase}`, level: "down" });
   }
   for (const { text, waits } of adoptions) {
-    const sentence = text[0].toUpperCase() + text.slice(1) + (waits === null ? "" : `; ${waits}`);
-    entries.push({ when: waits === null ? "copying" : "waiting", text: sentence, level: "risk" });
+    const all = sentence(waits === null ? text : `${text}; ${waits}`);
+    entries.push({ when: waits === null ? "copying" : "waiting", text: all, level: "risk" });
   }
   for (const { from, to, bytes } of moves.filter((move) => !move.closed)) {
     entries.push({ when: "moving", text: `From server ${from} to server ${to}: ${size(bytes)} so far`, level: "good" });
   }
   if (obstacle !== null) entries.push({ when: "waiting", text: `Moves wait: ${obstacle}`, level: "risk" });
-  const items = [...entries, ...events].map(({ when, text, level }) => {
-    return make("li", level ?? "", make("span", "", when), make("span", "", text));
-  });
-  find("#activity").replaceChildren(...(items.length > 0 ? items : ["Nothing since this page was opened."]));
+  const item = (/** @type {Entry} */ { when, text, level }) =>
+    make("li", level ?? "", make("span", "", when), make("span", "", ...withCode(text)));
+  const items = [...entries.map(item), ...events.map((event) => keyed(event.when + event.text, item(event)))];
+  write("#activity", ...(items.length > 0 ? items : ["Nothing since this page was opened."]));
 }
 
 /**
@@ -127,12 +149,15 @@ export function show(cluster, rates, events) {
   write("#about", `cluster ${cluster.cluster.slice(0, 8)} · coordinator ${cluster.leader} leads`);
   find("#safe").className = `answer ${cluster.level}`;
   write("#verdict", cluster.verdict);
-  find("#reasons").replaceChildren(...cluster.reasons.map((text) => make("li", "", text)));
-  write("#rate", count(rates && rates.reads + rates.writes));
-  write("#read-p99", duration(rates?.latencies[1] ?? null));
-  write("#write-p99", duration(rates?.latencies[3] ?? null));
-  const rows = cluster.servers.map((server) => serverRow(server, rates?.byServer.get(server.id) ?? null));
-  find("#servers tbody").replaceChildren(...rows);
+  write("#reasons", ...cluster.reasons.map((text) => make("li", "", text)));
+  const effects = cluster.advice.filter(({ is_effect }) => is_effect);
+  write("#advice", ...cluster.advice.filter(({ is_effect }) => !is_effect).map(adviceItem));
+  write("#effects ul", ...effects.map(adviceItem));
+  find("#effects").hidden = effects.length === 0;
+  showSpeed(cluster, rates);
+  showHeadroom(cluster);
+  const row = (/** @type {Server} */ server) => serverRow(server, rates?.byServer.get(server.id) ?? null);
+  write("#servers tbody", ...cluster.servers.map((server) => keyed(server.id, row(server))));
   const coordinators = cluster.coordinators.map(({ id, state }) => `${id}\u00a0${state}`);
   write("#coordinators", `Coordinators: ${coordinators.join(" · ")}`);
   showStandbys(cluster);

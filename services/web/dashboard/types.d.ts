@@ -2,13 +2,34 @@
 
 export type Level = "good" | "risk" | "down";
 
-/** Counts since a master started. The latencies are buckets by `Cluster.bounds_us`. */
+/** Counts since a master started. */
 export interface Traffic {
+  /** Whether the master has its lease. If not, it answers none of the operations that it counts. */
+  serves: boolean;
   reads: number;
   writes: number;
   refused: number;
-  read_latency: number[];
-  write_latency: number[];
+  /** The histograms of reads and of writes, with buckets by `Cluster.bounds_us`. */
+  latencies: number[][];
+  /** The operations in each histogram that were not served. */
+  timed_refusals: number[];
+}
+
+/** Findings that have the same remedy. */
+export interface Advice {
+  findings: string[];
+  remedy: string | null;
+  /** Whether the first remedy is likely to end these findings too. */
+  is_effect: boolean;
+}
+
+export interface Table {
+  name: string;
+  /** While a tablet is not served, the last size that is known. */
+  bytes: number | null;
+  tablets: number;
+  /** The tablets that are not served. */
+  unserved: number;
 }
 
 export interface Server {
@@ -17,8 +38,10 @@ export interface Server {
   domain: string | null;
   state: string;
   level: Level;
-  memory: { live: number; capacity: number; objects: number } | null;
+  memory: { live: number; limit: number; is_nearly_full: boolean; objects: number } | null;
   replicas: number | null;
+  /** The part of its time that the busiest worker spends on requests. */
+  busy_percent: number | null;
   traffic: Traffic | null;
   /** What would follow its crash. Null unless it is a master that is up. */
   failover: Failover | null;
@@ -42,11 +65,20 @@ export interface Cluster {
   level: Level;
   verdict: string;
   reasons: string[];
-  coordinators: { id: number; state: string }[];
+  /** The most important first. */
+  advice: Advice[];
+  coordinators: { id: number; address: string; state: string }[];
+  /** The coordinator that serves the page. */
+  served_by: number;
+  /** Whether its `--http` has named the port. */
+  has_fixed_port: boolean;
   servers: Server[];
+  /** As in `status --json`. */
+  headroom: { bytes: number | null; objects: number | null; limit: "memory" | "frames" | "disk" | null };
+  /** The backups of each write. */
+  replicas: number;
   bounds_us: number[];
-  table_count: number;
-  tables: { name: string; bytes: number }[];
+  tables: { count: number; unserved: number; listed: Table[] };
   recoveries: { master: number; phase: string; stuck: boolean }[];
   recovered: { master: number; took_us: number | null }[];
   adoptions: { master: number; text: string; waits: string | null }[];
@@ -69,4 +101,6 @@ export interface Entry {
   when: string;
   text: string;
   level?: Level;
+  /** Which limit an event counts against; by default that of changes. */
+  kind?: "crash" | "change" | "move";
 }

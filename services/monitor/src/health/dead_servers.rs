@@ -32,7 +32,8 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     };
     for id in BTreeSet::from_iter(dead.chain(absent).chain(also_absent)) {
         let text = format!("{} is down", named(status, id));
-        found.push(Finding::new(Concern::DeadServer, Warning, text).remedy(&remedy(id)));
+        let finding = Finding::new(Concern::DeadServer, Warning, text);
+        found.push(finding.remedy(&remedy(id)).of_server(id));
     }
     // `--wait-whole` prints only this finding, so it has the remedy too.
     if let Some(id) = absent.filter(|_| is_small(status) && !status.shortages.is_empty()) {

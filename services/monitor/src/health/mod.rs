@@ -9,6 +9,7 @@
 //! 3. A master counts a replica as lost only when its server list shows the crash. So a report with
 //!    an old list never makes a cluster whole.
 
+mod advice;
 mod capacity;
 mod checkups;
 mod coordinators;

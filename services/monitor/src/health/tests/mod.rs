@@ -338,9 +338,7 @@ fn the_dashboard_lists_a_dead_server_until_it_has_a_successor() {
     status.servers[1].entry.recovered = true;
     let mut view = view_of(status);
     view.failures.crashed.push((ServerId(2), Domain::Named("west".to_owned())));
-    let second = |view: &ClusterView| {
-        crate::dashboard::json(view, &[], &Default::default())["servers"][1].clone()
-    };
+    let second = |view: &ClusterView| crate::dashboard::json(view, &[], "")["servers"][1].clone();
     let dead = second(&view);
     assert_eq!(dead["state"], "crashed");
     assert_eq!(dead["address"], "s2");

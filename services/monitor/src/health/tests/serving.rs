@@ -1,11 +1,16 @@
 //! Clusters that lack servers: what they serve, and what the operator is told to do.
 
 use ramkeep_wire::checkup::DiskVitals;
+use ramkeep_wire::coordinator::{MappedTable, Tablet};
 use ramkeep_wire::disk::DiskState;
+use ramkeep_wire::report::{ProcessReport, TrafficReport};
+use ramkeep_wire::{KeyHash, LogPosition, TableId};
+use serde_json::json;
 
 use super::*;
 use crate::availability::UnservedCause::{NoAnswer, NoBackup, SilentBackup};
 use crate::availability::{Availability, MasterService};
+use crate::dashboard::{self, TableSizes};
 
 const READ_ONLY: MasterService = MasterService::ReadOnly { working: 1, required: 2 };
 
@@ -142,4 +147,57 @@ fn backups_alone_are_no_whole_cluster() {
     let missing = evaluate(&Evidence::of_view(&view, &[])).missing();
     assert_eq!(missing.unwrap(), "no master is up: start a server without --no-master");
     assert_eq!(told(&view, HealthCheck::Domains), "");
+}
+
+#[test]
+fn the_dashboard_first_advises_to_start_the_servers_whose_data_is_missing() {
+    let mut view = cluster("axxx", 1);
+    for master in [ServerId(3), ServerId(4)] {
+        view.status.recoveries.push(RecoveryReport { master, ..recovery(true) });
+    }
+    let advice = &dashboard::json(&view, &[], "what is missing\n")["advice"];
+    let remedy = "for each of them: start it with its directory, or another server if that is lost";
+    assert_eq!(advice[0]["remedy"], remedy);
+    assert_eq!(advice[0]["findings"], json!(["server 3 (s3) is down", "server 4 (s4) is down"]));
+    assert_eq!(advice[1]["remedy"], "what is missing");
+    assert_eq!([&advice[0]["is_effect"], &advice[1]["is_effect"]], [false, true]);
+    let degraded = &dashboard::json(&cluster("aax", 1), &[], "")["advice"];
+    assert_eq!(degraded[0]["findings"], json!(["server 3 (s3) is down"]));
+}
+
+#[test]
+fn a_table_that_is_not_served_keeps_its_size_and_comes_first() {
+    let table = |id: u32, owner: u32| {
+        let table = TableId(id);
+        let tablet = Tablet {
+            table,
+            first: KeyHash(0),
+            last: KeyHash(u64::MAX),
+            owner: ServerId(owner.into()),
+            takeover: LogPosition::ZERO,
+            state: TabletState::Normal,
+        };
+        MappedTable { table, name: format!("t{id}"), tablets: vec![tablet] }
+    };
+    let reporting = |id: u32, bytes| {
+        let tables = vec![(TableId(id), bytes)];
+        let traffic = Some(TrafficReport { tables, ..TrafficReport::default() });
+        let report = Some(ProcessReport { traffic, ..ProcessReport::default() });
+        let [process] = silent(id.into());
+        Process { version: Some(ProtocolVersion::OLDEST), report, ..process }
+    };
+    let view = cluster("aaaa", 1);
+    let tables = Vec::from_iter((1..=12).map(|id| table(id, id.min(3))));
+    let mut sizes = TableSizes::default();
+    let calm = sizes.list(&view, &[reporting(1, 900), reporting(2, 70)], &tables);
+    assert_eq!(calm["listed"][2], json!({ "name": "t3", "bytes": 0, "tablets": 1, "unserved": 0 }));
+
+    let [dead] = silent(2);
+    let processes = [reporting(1, 900), dead];
+    let outage = sizes.list(&view, &processes, &tables);
+    assert_eq!((&outage["count"], &outage["unserved"]), (&json!(12), &json!(1)));
+    let first = json!({ "name": "t2", "bytes": 70, "tablets": 1, "unserved": 1 });
+    assert_eq!(outage["listed"][0], first);
+    let unknown = TableSizes::default().list(&view, &processes, &tables);
+    assert_eq!(unknown["listed"][0]["bytes"], json!(null));
 }
