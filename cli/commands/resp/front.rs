@@ -90,14 +90,17 @@ pub(super) struct FrontArgs {
     parent: Option<i32>,
 }
 
-/// The largest `--work-memory` whose bound fits the cgroup's limit, or three quarters of the machine.
+/// The largest `--work-memory` whose bound fits the limit of the front's own cgroup, or three quarters of a limit
+/// that it shares.
 fn default_work_memory() -> u64 {
     let within = |ram: u64| (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM) / 2;
-    let size = match machine::binding_cgroups().first() {
-        Some(limit) => within(limit.size.0),
-        None => machine::installed()
-            .map_or(u64::MAX, |ram| within(ram.0 / 4 * 3))
-            .min(WORK_MEMORY_WITHOUT_LIMIT),
+    let cgroup = machine::binding_cgroups().first().copied();
+    let size = match cgroup {
+        Some(limit) if limit.is_own => within(limit.size.0),
+        _ => {
+            let shared = cgroup.map(|limit| limit.size).or_else(machine::installed);
+            shared.map_or(u64::MAX, |ram| within(ram.0 / 4 * 3)).min(WORK_MEMORY_WITHOUT_LIMIT)
+        }
     };
     size.max(MIN_WORK_MEMORY as u64)
 }
