@@ -1,7 +1,7 @@
 //! How much more the cluster takes: data, and requests.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit};
+use ramkeep_wire::coordinator::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit, ShortageKind};
 use serde_json::{Value, json};
 
 use crate::figures::size_text;
@@ -38,7 +38,11 @@ pub fn text(view: &ClusterView) -> Option<String> {
         HeadroomLimit::Frames => "frames",
         HeadroomLimit::Disk => "disk space",
     };
+    let lacks_servers = view.status.shortages.iter().any(|it| it.kind == ShortageKind::Backups);
     Some(match view.status.settings.replicas {
+        _ if lacks_servers => format!(
+            "{amount}, as far as {lacks} goes; to ride out a loss, the cluster needs more servers"
+        ),
         0 => format!("{amount}; beyond that, writes would lack {lacks}"),
         _ => format!("{amount}; beyond that, the cluster would lack {lacks} to ride out a loss"),
     })
