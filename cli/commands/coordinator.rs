@@ -211,7 +211,7 @@ impl RunArgs {
         let identity = credentials.watched_identity()?;
         let bound = Size(coordinator_bound(identity.has_tls()));
         process::report_machine(1, bound);
-        let _claim = claims::claim(Claimant::Coordinator, bound.0, bound.0, data);
+        let _claim = claims::claim(Claimant::Coordinator, bound.0, 0, data);
         // A parent warns for all its children.
         if self.parent.is_none() {
             machine::check_memory(bound, "give it more");

@@ -7,7 +7,7 @@
 //! | `--ram auto` | any | its share of the cgroup or the machine |
 //! | none | new | the same |
 //! | none | has a record | the recorded RAM, or less if the limit has fallen |
-//! | none | used, without a record | the memory for which its frames were made |
+//! | none | used, without a record | the memory for which its frames were made, within the limit |
 //!
 //! # Invariants
 //! 1. A used directory is never refused for its size, because others may need its replicas.
@@ -27,7 +27,7 @@ use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, machine};
 use ramkeep_wire::ram::coordinator_bound;
 use serde::{Deserialize, Serialize};
 
-use self::claims::{Claimant, HeldName, RamSupply};
+use self::claims::{Claimant, HeldName, Supply};
 use self::record::SizeRecord;
 use crate::instances::directories::has_frames;
 
@@ -38,8 +38,6 @@ const LOG_TARGET: &str = "ramkeep::size";
 const UNRECORDED_MEMORY: u64 = 256 * MIB;
 /// Servers that start within this time of each other get equal shares.
 const START_WINDOW: Duration = Duration::from_millis(300);
-/// The frames leave `1 / DISK_RESERVE_DIVISOR` of the free space of their disk to other files.
-const DISK_RESERVE_DIVISOR: u64 = 8;
 
 /// The value of `--ram`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +76,8 @@ pub(crate) struct Budget {
     memory: Option<u64>,
     /// As in the [`SizeRecord`].
     share_of: Option<u64>,
-    /// The highest bound that is safe, if that is less than the recorded RAM.
-    lower_limit: Option<u64>,
+    /// The limit on the bound, for a size that the directory has kept.
+    highest_bound: Option<u64>,
     /// The cluster's replicas, if a record has them.
     pub(crate) replicas: Option<u8>,
     /// Whether nobody has given this size. All of it may then be far more than the data will ever need.
@@ -105,7 +103,7 @@ impl Budget {
             ram: None,
             memory: request.memory.map(|size| size.0),
             share_of: None,
-            lower_limit: None,
+            highest_bound: None,
             replicas: recorded.map(|record| record.replicas),
             is_default: false,
             is_used: !used.is_empty(),
@@ -114,11 +112,11 @@ impl Budget {
         match (request.ram, request.memory, recorded) {
             (Some(RamSetting::Size(ram)), ..) => budget.ram = Some(ram.0),
             (None, Some(_), _) => {}
-            (None, None, Some(record)) => {
-                _lock = Some(claims::lock());
-                budget.keep_size(record, &request.supply()?);
+            (None, None, Some(record)) => budget.keep_size(record, &request.supply()?),
+            (None, None, None) if budget.is_used => {
+                budget.memory = Some(memory_of_frames(&used));
+                budget.highest_bound = Some(request.supply()?.highest_bound());
             }
-            (None, None, None) if budget.is_used => budget.memory = Some(memory_of_frames(&used)),
             (None | Some(RamSetting::Auto), ..) => {
                 budget.is_default = request.memory.is_none();
                 if request.prefault && budget.is_default && !budget.is_used {
@@ -127,32 +125,61 @@ impl Budget {
                     ));
                 }
                 let _starting = claims::claim(Claimant::Starting, 0, 0, request.data);
+                warn_of_earlier_servers(&request.supply()?);
                 std::thread::sleep(START_WINDOW);
                 _lock = Some(claims::lock());
                 budget.take_share(request, &request.supply()?);
             }
         }
-        let bounds = request.servers.iter().map(|(_, shape)| shape.bound(&budget.fit(shape).1));
-        let bound = bounds.fold(0, u64::saturating_add);
-        let claimed = budget.lower_limit.or(budget.ram).unwrap_or(0).max(bound);
-        Ok((budget, claims::claim(Claimant::Server, claimed, bound, request.data)))
+        Ok((budget, budget.claim(request)))
     }
 
-    fn keep_size(&mut self, record: SizeRecord, supply: &RamSupply) {
+    fn claim(&self, request: &SizeRequest<'_>) -> HeldName {
+        let [mut bound, mut frames] = [0_u64; 2];
+        for (data, shape) in &request.servers {
+            let (shape, sizes) = self.fit(shape);
+            bound = bound.saturating_add(shape.bound(&sizes));
+            if claims::device_of(data) == claims::device_of(request.data) {
+                frames = frames.saturating_add(shape.frame_bytes(&sizes));
+            }
+        }
+        claims::claim(
+            Claimant::Server,
+            self.present_ram().unwrap_or(0).max(bound),
+            frames,
+            request.data,
+        )
+    }
+
+    /// The RAM, or the limit if that has become lower.
+    fn present_ram(&self) -> Option<u64> {
+        Some(self.ram?.min(self.highest_bound.unwrap_or(u64::MAX)))
+    }
+
+    /// Adds what one instance's directory tells. The instance may have joined its cluster since its parent has started.
+    pub(crate) fn with_directory(self, data: &Path) -> Self {
+        if !has_frames(data) {
+            return self;
+        }
+        let replicas = self.replicas.or_else(|| Some(record::read(data)?.replicas));
+        Self { replicas, is_used: true, ..self }
+    }
+
+    fn keep_size(&mut self, record: SizeRecord, supply: &Supply) {
         let share = record.share_within(supply.lowest_limit()).unwrap_or(u64::MAX);
-        self.lower_limit = Some(supply.safe_bound().min(share)).filter(|left| *left < record.ram);
+        self.highest_bound = Some(supply.highest_bound().min(share));
         self.ram = Some(record.ram);
         self.share_of = record.share_of;
         self.is_default = true;
     }
 
     /// Takes this process's share of the RAM, or only as much as its disks have frames for.
-    fn take_share(&mut self, request: &SizeRequest<'_>, supply: &RamSupply) {
+    fn take_share(&mut self, request: &SizeRequest<'_>, supply: &Supply) {
         let mut least = 0;
         let mut useful = u64::MAX;
         for (data, shape) in &request.servers {
             let shape = self.with_replicas(shape);
-            let disk = request.disk_for(data);
+            let disk = request.disk_for(data, supply);
             // A directory keeps the frames that it has, so those always fit.
             let fits = |sizes: &ServerSizes| {
                 sizes.frames <= shape.stored_frames || shape.frame_bytes(sizes) <= disk
@@ -160,13 +187,6 @@ impl Budget {
             let given = self.memory.map(|memory| shape.with_memory(memory / self.count));
             least = least.max(shape.need(&shape.least()));
             useful = useful.min(shape.need(&given.unwrap_or_else(|| shape.largest(fits))));
-        }
-        if supply.claimed_by_servers() > 0 {
-            tracing::warn!(
-                "other servers here have claimed {} of the RAM, so this one takes a part of the rest. For sizes \
-                 that do not depend on the order of their starts, give each --ram, or use --instances",
-                Size(supply.claimed_by_servers())
-            );
         }
         // Claims are in whole MiB.
         let [least, useful] =
@@ -183,20 +203,27 @@ impl Budget {
         ServerShape { replicas: is_derived.then_some(replicas), ..*shape }
     }
 
+    /// The sizes of one instance, whatever the present limit is. Its shape must have its replicas.
+    fn wanted(&self, shape: &ServerShape) -> ServerSizes {
+        let memory = self.memory.map(|memory| memory / self.count);
+        match self.ram {
+            Some(ram) => shape.within(ram / self.count, memory),
+            None => shape.with_memory(memory.expect("a budget has a size")),
+        }
+    }
+
     /// The complete shape of one instance, and its sizes.
     fn fit(&self, shape: &ServerShape) -> (ServerShape, ServerSizes) {
         let shape = self.with_replicas(shape);
-        let memory = self.memory.map(|memory| memory / self.count);
-        let wanted = match self.ram {
-            Some(ram) => shape.within(ram / self.count, memory),
-            None => shape.with_memory(memory.expect("a budget has a size")),
-        };
+        let wanted = self.wanted(&shape);
+        let kept = if self.ram.is_none() { UNRECORDED_MEMORY / self.count } else { 0 };
         // The kernel takes copies out of RAM by itself. So the memory falls only as far as the bound demands,
         // and as much data as possible still fits.
-        let sizes = self.lower_limit.map_or(wanted, |left| {
-            shape.largest(|it| it.memory <= wanted.memory && shape.bound(it) <= left / self.count)
-        });
-        (shape, sizes)
+        let fits = |sizes: &ServerSizes| {
+            sizes.memory <= kept
+                || self.highest_bound.is_none_or(|most| shape.bound(sizes) <= most / self.count)
+        };
+        (shape, if fits(&wanted) { wanted } else { shape.largest(fits) })
     }
 
     /// The same. Refuses a new directory for which the RAM is too little.
@@ -211,8 +238,10 @@ impl Budget {
             true => format!("its limit and the other processes here leave it {ram}MiB"),
             false => format!("--ram is {ram}MiB"),
         };
-        let why =
-            format!("with these settings, a server needs at least {least}MiB of RAM, but {has}");
+        let why = format!(
+            "with these settings and segments of {}, a server needs at least {least}MiB of RAM, but {has}",
+            Size(shape.segment_size)
+        );
         if self.is_used {
             tracing::warn!("{why}: it starts for the sake of its replicas, and may take more");
             return Ok((shape, sizes));
@@ -224,22 +253,20 @@ impl Budget {
 
     /// Says what was chosen for one instance.
     pub(crate) fn log(&self, shape: &ServerShape, sizes: &ServerSizes) {
-        let Some(ram) = self.ram else { return };
-        let [memory, share] = [sizes.memory, ram / self.count].map(|bytes| bytes >> 20);
+        let [memory, wanted] = [sizes.memory, self.wanted(shape).memory].map(|bytes| bytes >> 20);
+        if memory < wanted {
+            tracing::warn!(
+                "this directory was sized for --memory {wanted}MiB, but its limit of RAM allows only {memory}MiB. \
+                 Data that does not fit stays down until the limit is raised again"
+            );
+        }
+        let Some(share) = self.present_ram().map(|ram| ram / self.count / MIB) else { return };
         let mut flags = format!("--memory {memory}MiB --frames {}", sizes.frames);
         if let Some(limit) = sizes.replica_memory {
             flags += &format!(" --replica-memory {}MiB", limit >> 20);
         }
         let segment = Size(shape.segment_size);
         tracing::info!(target: LOG_TARGET, "sized for {share}MiB of RAM and segments of {segment}: {flags}");
-        if let Some(left) = self.lower_limit {
-            tracing::warn!(
-                "this directory was sized for {}MiB of RAM, but only {}MiB are left for it. So fewer copies stay in \
-                 RAM, and less data may fit: raise the limit again, or start once with --ram auto",
-                ram >> 20,
-                left >> 20
-            );
-        }
     }
 
     /// What a directory records. After a start with `--memory`, an earlier record would be too old.
@@ -247,6 +274,16 @@ impl Budget {
         let record =
             SizeRecord { ram: self.ram?, share_of: self.share_of, replicas: shape.replicas? };
         self.memory.is_none().then_some(record)
+    }
+}
+
+fn warn_of_earlier_servers(supply: &Supply) {
+    if supply.claimed_by_servers() > 0 {
+        tracing::warn!(
+            "other servers here have claimed {} of the RAM, so this one takes a part of the rest. For sizes \
+             that do not depend on the order of their starts, give each --ram, or use --instances",
+            Size(supply.claimed_by_servers())
+        );
     }
 }
 
@@ -261,9 +298,9 @@ fn memory_of_frames(used: &[&(PathBuf, ServerShape)]) -> u64 {
 }
 
 impl SizeRequest<'_> {
-    fn supply(&self) -> Result<RamSupply, Failure> {
+    fn supply(&self) -> Result<Supply, Failure> {
         let has_tls = self.servers.iter().any(|(_, shape)| shape.has_tls);
-        RamSupply::read(self.data, coordinator_bound(has_tls)).map_err(|error| {
+        Supply::read(self.data, coordinator_bound(has_tls)).map_err(|error| {
             Failure::new(format_args!(
                 "cannot read in /proc how much RAM is left: {error}; give --ram SIZE"
             ))
@@ -271,14 +308,14 @@ impl SizeRequest<'_> {
     }
 
     /// The bytes that the frames in one instance's directory may take. Instances may have disks of their own.
-    fn disk_for(&self, data: &Path) -> u64 {
-        let device = |data: &Path| Some(machine::nearest_existing(data).metadata().ok()?.dev());
+    fn disk_for(&self, data: &Path, supply: &Supply) -> u64 {
+        let device = claims::device_of(data);
         let sharing =
-            self.servers.iter().filter(|(other, _)| device(other) == device(data)).count();
+            self.servers.iter().filter(|(other, _)| claims::device_of(other) == device).count();
         let free =
             machine::free_space(machine::nearest_existing(data)).map_or(u64::MAX, |free| free.0);
         let allocated = data.join(FRAME_FILE).metadata().map_or(0, |file| file.blocks() * 512);
-        let share = (free - free / DISK_RESERVE_DIVISOR) / sharing as u64;
+        let share = supply.disk_share(device, free) / sharing as u64;
         share.saturating_add(allocated).min(machine::file_limit().map_or(u64::MAX, |limit| limit.0))
     }
 }

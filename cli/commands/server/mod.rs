@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ramkeep_backup::FramesError;
-use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock, superblock};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
@@ -180,7 +180,7 @@ impl ServerArgs {
 
     /// The size of this server's segments: that of its directory, of the flag, or of its cluster.
     fn own_segment_size(&self) -> u32 {
-        let stored = geometry(&self.data).map(|found| found.segment_size());
+        let stored = self.used_geometry().map(|found| found.segment_size());
         stored
             .or(self.segment_size)
             .or(self.learned_segment_size)
@@ -501,10 +501,7 @@ async fn end_of(
 ) -> Result<ServerExit, Failure> {
     match running.await {
         Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed { end, sealed: Ok(()) }),
-        Ok(ServerEnd::OtherSettings(settings)) => {
-            server.remove_unused_frames()?;
-            Ok(ServerExit::WrongSize(settings))
-        }
+        Ok(ServerEnd::OtherSettings(settings)) => Ok(ServerExit::WrongSize(settings)),
         Ok(ServerEnd::Memory(error)) => {
             let memory = Size(server.sizes.memory);
             Err(Failure::usage(format_args!("--memory {memory}: {error}")))
@@ -549,6 +546,10 @@ async fn open_backup(
         return Err(Failure::usage(format_args!(
             "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
         )));
+    }
+    if let Err(error) = server.remove_unused_frames(geometry) {
+        // The opening below then fails, and names the cause.
+        tracing::debug!(%error, "cannot remove frames that have never joined a cluster");
     }
     let mut early = None;
     if let Some(found) = superblock(&args.data) {

@@ -27,6 +27,11 @@ impl ServerArgs {
         })
     }
 
+    /// The geometry of the directory's frames, if they have joined a cluster. Others hold nothing, and bind to nothing.
+    pub(super) fn used_geometry(&self) -> Option<Geometry> {
+        geometry(&self.data).filter(|_| has_frames(&self.data))
+    }
+
     fn shape(&self) -> Result<ServerShape, Failure> {
         Ok(ServerShape {
             has_master: !self.no_master,
@@ -34,7 +39,7 @@ impl ServerArgs {
             segment_size: self.own_segment_size().into(),
             replicas: self.learned_replicas,
             frames: self.frames.map(u64::from),
-            stored_frames: geometry(&self.data).map_or(0, |found| found.frames().into()),
+            stored_frames: self.used_geometry().map_or(0, |found| found.frames().into()),
             replica_memory: self.disk.replica_memory,
             is_in_memory: machine::is_in_memory(machine::nearest_existing(&self.data)),
             workers: self.resources.workers.into(),
@@ -53,6 +58,7 @@ pub(super) struct SizedServer<'a> {
 
 impl<'a> SizedServer<'a> {
     pub(super) fn new(args: &'a ServerArgs, budget: Budget) -> Result<Self, Failure> {
+        let budget = budget.with_directory(&args.data);
         let (shape, sizes) = budget.size(&args.shape()?)?;
         Ok(Self { args, sizes, shape, budget })
     }
@@ -104,19 +110,16 @@ impl<'a> SizedServer<'a> {
         })
     }
 
-    /// Removes frames that have never joined a cluster, so that the next start can make others. Call this with
-    /// the directory's lock.
-    pub(super) fn remove_unused_frames(&self) -> Result<(), Failure> {
-        if self.args.no_backup || has_frames(&self.args.data) {
+    /// Removes frames that have never joined a cluster, if they differ from the `wanted` ones. Frames cannot shrink.
+    pub(super) fn remove_unused_frames(&self, wanted: Geometry) -> std::io::Result<()> {
+        let data = &self.args.data;
+        if has_frames(data) || geometry(data).is_none_or(|found| found == wanted) {
             return Ok(());
         }
-        let path = self.args.data.join(FRAME_FILE);
-        std::fs::remove_file(&path).map_err(|error| {
-            Failure::new(format_args!(
-                "cannot replace the empty frames {}: {error}",
-                path.display()
-            ))
-        })
+        // This is the lock that the backup takes next. Its holder may have joined meanwhile.
+        let directory = std::fs::File::open(data)?;
+        machine::retry_until_released(|| directory.try_lock(), |_| true)?;
+        if has_frames(data) { Ok(()) } else { std::fs::remove_file(data.join(FRAME_FILE)) }
     }
 
     /// The most RAM that this server takes, in whole MiB.

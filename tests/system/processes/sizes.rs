@@ -109,6 +109,26 @@ fn too_little_ram_refuses_only_a_new_directory() {
 }
 
 #[test]
+fn frames_that_have_never_joined_bind_to_no_size() {
+    let site = Site::start("");
+    let refusal = site.refusal("--ram=4GiB --segment-size=4MiB");
+    assert!(refusal.stderr().contains("with --segment-size 2097152"), "{refusal:?}");
+    let memory = site.memory_with("--ram=1GiB");
+    assert_eq!(site.frames(""), (4 * memory / (2 * MIB), 2 * MIB));
+}
+
+#[test]
+fn a_killed_instance_starts_again_with_the_settings_that_it_has_learned() {
+    // That RAM is too little for the two replicas that a new server assumes with such segments.
+    let site = Site::start("--segment-size=8MiB --replicas=1");
+    let line = site.server_line("--instances=2 --ram=1500MiB");
+    let parent = Apart::start(&Vec::from_iter(line.split_whitespace()));
+    parent.process.announcement().unwrap();
+    parent.member.kill();
+    assert!(parent.process.announcement().unwrap().id > 2);
+}
+
+#[test]
 fn instances_share_the_ram_also_when_their_number_grows() {
     let site = Site::start("--segment-size=4MiB");
     let of_two = site.memory_with("--ram=4GiB --instances=2");

@@ -111,7 +111,7 @@ pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: 
     let remedy = match place {
         FramesPlace::Memory => "lower --memory, keep --data out of tmpfs",
         FramesPlace::Disk(Some(_)) => "lower --memory or --replica-memory",
-        FramesPlace::Disk(None) => "lower --memory",
+        FramesPlace::Disk(None) => "lower --memory or --ram",
     };
     check_memory(bound, &format!("{remedy}, or give it more"));
 }
