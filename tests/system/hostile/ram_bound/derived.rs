@@ -56,7 +56,7 @@ impl LimitedCluster {
 #[test]
 #[ignore = "needs root, for cgroups that limit memory"]
 fn servers_fill_their_cgroups_as_advised_and_a_standby_takes_over() {
-    let limit = chosen_memory().unwrap_or(1_024 * MIB);
+    let limit = chosen_memory().unwrap_or(0).max(1_024 * MIB);
     let mut cluster = LimitedCluster::start(&[]);
     for number in 0..3 {
         cluster.cgroups.push(Cgroup::new(limit));
