@@ -6,13 +6,13 @@ use std::path::Path;
 
 use ramkeep_backup::shell::superblock;
 use ramkeep_cluster::blocking::{Supervised, WAIT_TIMEOUT, eventually};
+use ramkeep_wire::ClusterId;
 use rustix::process::Signal;
 
 use super::drills::passing_drill;
 use crate::harness::{
     Cluster, CommandOutput, Member, arguments_of, await_that, binary, is_gone, ramkeep, send,
 };
-use crate::ports::reserved_address;
 use crate::support::{exit_status, single_server};
 
 fn command(cluster: &Cluster, data: &Path, instances: u32) -> std::process::Command {
@@ -108,19 +108,24 @@ fn machines_with_instances_lose_nothing_in_a_kill_a_restart_and_a_cold_start() {
 
 #[test]
 fn the_bound_of_ram_counts_the_frames_in_tmpfs_that_fewer_instances_have_left() {
+    let cluster = single_server();
     let bound = |data: &Path, instances: &str| {
         let log = tempfile::NamedTempFile::new().unwrap();
         let mut command = ramkeep();
         command.args(["server", "--trace=info", "--memory=192MiB", "--listen=127.0.0.1:0"]);
-        command.args(["--coordinators", &reserved_address().to_string()]);
+        command.args(["--coordinators", &cluster.coordinators]);
         command.args(["--instances", instances, "--data"]).arg(data);
         let _parent = Supervised::start_logging(&mut command, log.reopen().unwrap().into());
         let logged = || {
             let log = std::fs::read_to_string(log.path()).unwrap();
             log.split_once("take at most ")?.1.split_once("MiB")?.0.parse::<u64>().ok()
         };
-        let has_frames = |number| superblock(&data.join(format!("instance-{number}"))).is_some();
-        await_that("the frames exist", || has_frames(1) && has_frames(2));
+        // Frames that have never joined a cluster are made anew.
+        let has_joined = |number| {
+            let found = superblock(&data.join(format!("instance-{number}")));
+            found.is_some_and(|found| found.cluster != ClusterId::default())
+        };
+        await_that("the frames have joined", || has_joined(1) && has_joined(2));
         eventually("the bound is logged", logged).unwrap()
     };
     let [fresh, used] = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
