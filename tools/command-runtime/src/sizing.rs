@@ -62,10 +62,10 @@ pub struct ServerSizes {
 impl ServerShape {
     /// The sizes that go with a `--memory`, if RAM is no concern.
     pub fn with_memory(&self, memory: u64) -> ServerSizes {
-        let per_segment = self
-            .replicas
-            .map_or(FRAMES_PER_SEGMENT, |replicas| FRAMES_PER_REPLICA * u64::from(replicas));
-        let usual = memory.div_ceil(self.segment_size).saturating_mul(per_segment).max(MIN_FRAMES);
+        let segments = memory.div_ceil(self.segment_size);
+        let usual = self.replicas.map_or(segments * FRAMES_PER_SEGMENT, |replicas| {
+            (segments * FRAMES_PER_REPLICA * u64::from(replicas)).max(MIN_FRAMES)
+        });
         ServerSizes {
             memory,
             frames: self.frames.unwrap_or(usual),
