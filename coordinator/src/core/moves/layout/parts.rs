@@ -35,6 +35,9 @@ use crate::state::{grant, width};
 
 /// Parts are even if each is within its *slack* of its share. For bytes, that is this part of the share.
 const BYTES_SLACK: f64 = 0.05;
+/// The same while a table grows fast. Masters report at different moments, so even parts then look uneven. A move would
+/// make them so, and one master would be full before the others.
+const FAST_GROWTH_SLACK: f64 = 0.15;
 /// The same for hashes. It is wider, so that a join does not cut each small table in many places.
 const WIDTH_SLACK: f64 = 0.125;
 /// A table is measured in bytes if a share has this many times the least slack.
@@ -194,11 +197,13 @@ impl<'a> PartPlanner<'a> {
             (self.fillable + full_owners.map(|it| it.fillable as f64).sum::<f64>()).max(1.0);
         parts
             .extend(self.without_part(table).take(MAX_OPEN_MOVES).map(|master| (master, 0.0, 0.0)));
+        let grows_fast = self.layout.growth(table) == Growth::Fast;
+        let bytes_slack = if grows_fast { FAST_GROWTH_SLACK } else { BYTES_SLACK };
         let mut measured = Vec::from_iter(parts.into_iter().map(|(master, width, amount)| {
             let fraction = if master.drains { 0.0 } else { master.fillable as f64 / fillable };
             let share = all * fraction;
             let slack = if in_bytes {
-                (share * BYTES_SLACK).max(self.layout.min_slack() as f64)
+                (share * bytes_slack).max(self.layout.min_slack() as f64)
             } else {
                 share * WIDTH_SLACK
             };
@@ -220,15 +225,9 @@ impl<'a> PartPlanner<'a> {
             PartMeasure::Hashes
         };
         let in_bytes = measure == PartMeasure::Bytes;
-        // Masters report at different moments, so even parts that grow fast look uneven. A move would then make
-        // them so, and one master would be full before the others.
-        let are_comparable = !in_bytes || self.layout.growth(table) != Growth::Fast;
         if in_bytes && table.size.parts.values().any(|part| part.bytes.is_none()) {
             self.draft.waits.insert(goal, "the masters have not reported their new sizes yet");
-        } else if !(are_comparable && self.pair(table, goal, measure))
-            && in_bytes
-            && !is_moved(table)
-        {
+        } else if !self.pair(table, goal, measure) && in_bytes && !is_moved(table) {
             // If one hash has most of the bytes, only its master has too many, and that has nothing to give.
             self.pair(table, goal, PartMeasure::FirstParts);
         }

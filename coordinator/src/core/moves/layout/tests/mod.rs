@@ -57,15 +57,17 @@ fn tables_that_grow_fast_side_by_side_spread_before_one_alone_is_too_large() {
 }
 
 #[test]
-fn the_parts_of_a_table_are_not_compared_while_it_grows_fast() {
-    let mut cluster = ModelCluster::new([GIB; 3]);
-    let table = cluster.create(REQUESTED, 300 * MIB);
-    cluster.settle();
-    cluster.tables[table].lumps = Vec::from_iter((0..40).map(|at| (at << 56, MIB)));
-    cluster.tables[table].growth = Growth::Fast;
-    assert_eq!(cluster.settle(), 0);
-    cluster.tables[table].growth = Growth::Slow;
-    assert!(cluster.settle() > 0);
+fn a_table_that_grows_fast_is_evened_out_only_if_its_parts_differ_much() {
+    let moves = |lumps: u64, growth| {
+        let mut cluster = ModelCluster::new([GIB; 3]);
+        let table = cluster.create(REQUESTED, 300 * MIB);
+        cluster.settle();
+        cluster.tables[table].lumps = Vec::from_iter((0..lumps).map(|at| (at << 56, MIB)));
+        cluster.tables[table].growth = growth;
+        cluster.settle()
+    };
+    assert_eq!(moves(15, Growth::Fast), 0);
+    assert!(moves(15, Growth::Slow) > 0 && moves(40, Growth::Fast) > 0);
 }
 
 #[test]
