@@ -53,8 +53,8 @@ pub(super) fn refusal_full_backups_take_no_new_objects_until_some_are_removed(
     stage.close()
 }
 
-/// *The answer to a write is lost. Another client reads the value. Then the table is dropped, and
-/// the writer is told that there is no such table.*
+/// *The answer to a write is lost. Another client reads the value. Then the table is dropped. The
+/// writer must learn that its write may have been applied, because a restored table may have it.*
 pub(super) fn refusal_a_write_may_have_run_before_its_table_was_dropped(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let table = stage.table();
@@ -79,6 +79,6 @@ pub(super) fn refusal_a_write_may_have_run_before_its_table_was_dropped(lines: L
     ensure(dropped == Answer::Dropped, "the table is dropped")?;
     stage.until("the writer is answered", ScenarioStage::idle)?;
     let driver = stage.world.client(writer).ok_or("no writer")?;
-    ensure(driver.rejected == 1, "the writer finds no table")?;
+    ensure(driver.rejected == 0, "the writer is not told that its write has failed")?;
     stage.close()
 }
