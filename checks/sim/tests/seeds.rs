@@ -346,3 +346,9 @@ fn a_rescue_waits_for_the_only_current_mirror() {
 fn a_table_that_a_client_has_heard_of_outlives_a_rescue() {
     assert_eq!(run_clean(Options { rescue: true, ..Options::of(2637) }).rescue.rescues, 1);
 }
+
+/// A fast commit makes the bank's first token, and a power failure takes it back.
+#[test]
+fn an_audit_may_miss_a_token_that_only_a_fast_commit_has_made() {
+    run_clean(Options { waits: true, moves: true, power: true, ..Options::of(850_465) });
+}

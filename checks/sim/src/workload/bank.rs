@@ -137,11 +137,14 @@ pub(crate) fn dependencies(read: &[(u64, Account)]) -> Vec<(u64, AttemptNumber)>
 /// Checks all keys as they were at one instant after the stamp `invoked`.
 pub(crate) fn audit(attempts: &mut AttemptHistory, invoked: u64, read: &[(u64, Account)]) {
     use crate::check::serial::RecordedOutcome::Committed;
+    use crate::check::serial::is_fast;
     let total: i64 = read.iter().map(|(_, account)| account.balance).sum();
     let tokens =
         read.iter().filter(|(key, account)| *key >= ACCOUNTS && account.writer() != 0).count();
-    let was_made = attempts.all.iter().any(|attempt| {
+    // A power failure may take back the fast commit that has made the first token.
+    let was_made = (0..).zip(&attempts.all).any(|(number, attempt)| {
         matches!(attempt.outcome, Committed(stamp) if stamp < invoked)
+            && !is_fast(number)
             && attempt.writes.iter().any(|(key, _)| *key >= ACCOUNTS)
     });
     if total != 0 || tokens > 1 || (was_made && tokens == 0) {
