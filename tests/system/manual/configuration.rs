@@ -54,10 +54,10 @@ fn the_example_file_has_all_that_a_server_and_a_coordinator_need() {
     std::fs::write(&file, page::blocks(&text, "toml").next().unwrap()).unwrap();
     let path = file.path().to_str().unwrap();
     // With a command, `config show` opens no connection.
-    for command in ["server", "coordinator"] {
+    for (command, more) in [("server", None), ("coordinator", Some("segment-size"))] {
         let shown = run(&["--json", "--config", path, "config", "show", command]).json();
         let settings = shown["settings"].as_array().unwrap();
-        for name in ["listen", "data", "certificate"] {
+        for name in ["listen", "data", "certificate"].into_iter().chain(more) {
             let setting = settings.iter().find(|setting| setting["name"] == name).unwrap();
             assert_eq!(setting["source"], "file", "{command} --{name}");
         }
