@@ -60,11 +60,14 @@ pub struct AttemptHistory {
     pub all: Vec<RecordedAttempt>,
     /// What clients have found wrong by themselves.
     pub violations: Vec<String>,
+    /// Whether the power of a machine with frames on a disk has failed so far.
+    pub has_power_failed: bool,
 }
 
 impl Default for AttemptHistory {
     fn default() -> Self {
-        let mut attempts = Self { all: Vec::new(), violations: Vec::new() };
+        let mut attempts =
+            Self { all: Vec::new(), violations: Vec::new(), has_power_failed: false };
         attempts.record_reads(0, 0, Vec::new());
         attempts
     }
@@ -99,7 +102,11 @@ impl AttemptHistory {
             reads: attempt.reads.iter().copied().map(earlier).collect(),
             ..attempt.clone()
         };
-        Self { all: self.all.iter().map(reduce).collect(), violations: self.violations.clone() }
+        Self {
+            all: self.all.iter().map(reduce).collect(),
+            violations: self.violations.clone(),
+            ..*self
+        }
     }
 
     /// The attempts without the promises that a power failure may break. A fast commit counts only if a lasting

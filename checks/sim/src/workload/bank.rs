@@ -144,7 +144,7 @@ pub(crate) fn audit(attempts: &mut AttemptHistory, invoked: u64, read: &[(u64, A
     // A power failure may take back the fast commit that has made the first token.
     let was_made = (0..).zip(&attempts.all).any(|(number, attempt)| {
         matches!(attempt.outcome, Committed(stamp) if stamp < invoked)
-            && !is_fast(number)
+            && !(attempts.has_power_failed && is_fast(number))
             && attempt.writes.iter().any(|(key, _)| *key >= ACCOUNTS)
     });
     if total != 0 || tokens > 1 || (was_made && tokens == 0) {

@@ -79,6 +79,7 @@ impl World {
         if let Disk::Frames(frames) = &mut place.disk {
             assert!(frames.is_on_disk(), "frames in tmpfs are lost as a whole");
             frames.lose_power(|| self.rng.percent(percent));
+            self.history.attempts.has_power_failed = true;
         }
         if matches!(place.role, MachineRole::Server(_)) {
             place.boot = BootId(self.rng.bytes());
