@@ -80,5 +80,7 @@ pub(super) fn refusal_a_write_may_have_run_before_its_table_was_dropped(lines: L
     stage.until("the writer is answered", ScenarioStage::idle)?;
     let driver = stage.world.client(writer).ok_or("no writer")?;
     ensure(driver.rejected == 0, "the writer is not told that its write has failed")?;
+    let write = stage.operations("k").iter().find(|op| op.action == Invocation::write("new"));
+    ensure(write.is_some_and(|write| write.is_open()), "the write ends with an open outcome")?;
     stage.close()
 }
