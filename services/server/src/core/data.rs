@@ -232,11 +232,19 @@ impl<C: LinkCarrier> DataConnection<C> {
         if std::mem::take(&mut session.turn.needs_replication) || mutated {
             self.plane.send_writes(ended);
         }
-        let cost = std::mem::take(&mut session.turn.throttled);
-        if !cost.is_zero() {
-            self.paused_until = master.store().charge_throttle(ended, cost);
-        }
+        self.charge_throttle(ended);
         Ok(())
+    }
+
+    /// Pays for what the last batches have appended, if writers have outrun the cleaner.
+    #[inline]
+    fn charge_throttle(&mut self, now: Micros) {
+        let cost = std::mem::take(&mut self.session.turn.throttled);
+        if !cost.is_zero() {
+            let until = self.plane.master().store().charge_throttle(now, cost);
+            // A wait may end during a pause, and its small cost must not shorten that pause.
+            self.paused_until = self.paused_until.max(until);
+        }
     }
 
     /// Appends the held replies that are ready, and returns whether there were any. If replies
@@ -303,6 +311,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if self.session.has_ended_waits() {
             self.wake.wake();
         }
+        self.charge_throttle(now);
     }
 
     fn release_ready(
