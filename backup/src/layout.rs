@@ -125,7 +125,7 @@ impl Geometry {
     /// Where frame `index` starts in the file.
     #[must_use]
     pub fn frame_at(&self, index: u32) -> usize {
-        SUPERBLOCK_AREA + index as usize * self.frame_len()
+        file_len(index.into(), self.segment_size.into()) as usize
     }
 
     /// Bytes of the whole file.
@@ -133,6 +133,12 @@ impl Geometry {
     pub fn file_len(&self) -> usize {
         self.frame_at(self.frames)
     }
+}
+
+/// Bytes of a file with this many frames, also if no [`Geometry`] allows as many.
+#[must_use]
+pub fn file_len(frames: u64, segment_size: u64) -> u64 {
+    frames.saturating_mul(HEADER as u64 + segment_size).saturating_add(SUPERBLOCK_AREA as u64)
 }
 
 /// Why a slot cannot be read.

@@ -28,13 +28,15 @@ pub(crate) fn count(text: &str) -> Result<u16, String> {
     count.ok_or_else(|| format!("write auto, or a number from 1 to {MAX_INSTANCES}"))
 }
 
-/// Warns if the reserves of `count` masters take much of the `memory` that they share.
-pub(crate) fn warn_of_reserves(count: u16, memory: u64, segment_size: u32) {
+/// Warns if the reserves of `count` masters take much of the `memory` that they share. That memory `is_given` with
+/// `--memory`, or follows from their RAM.
+pub(crate) fn warn_of_reserves(count: u16, memory: u64, is_given: bool, segment_size: u32) {
     let lost = u64::from(count - 1) * OVERHEAD_SEGMENTS as u64 * u64::from(segment_size);
     if lost > memory / NOTABLE_LOSS_DIVISOR {
+        let remedy = if is_given { "raise --memory by as much" } else { "raise --ram" };
         tracing::warn!(
-            "{count} instances hold {} less data than one server with this --memory, because each has \
-             its own reserve: raise --memory by as much, or data that has fitted may stay down",
+            "{count} instances hold {} less data than one server with the same memory, because each has \
+             its own reserve: {remedy}, or data that has fitted may stay down",
             Size(lost)
         );
     }

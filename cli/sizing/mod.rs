@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use ramkeep_backup::layout::FRAME_FILE;
 use ramkeep_command_runtime::sizing::{FRAMES_PER_SEGMENT, ServerShape, ServerSizes};
-use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, machine};
+use ramkeep_command_runtime::{DEFAULT_REPLICAS, Failure, Size, SizeOrAuto, machine};
 use ramkeep_wire::ram::coordinator_bound;
 use serde::{Deserialize, Serialize};
 
@@ -39,28 +39,10 @@ const UNRECORDED_MEMORY: u64 = 256 * MIB;
 /// Servers that start within this time of each other get equal shares.
 const START_WINDOW: Duration = Duration::from_millis(300);
 
-/// The value of `--ram`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RamSetting {
-    Auto,
-    Size(Size),
-}
-
-impl FromStr for RamSetting {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            _ => text.parse().map(Self::Size).map_err(|why| format!("{why}; or write auto")),
-        }
-    }
-}
-
 /// What a process knows when it chooses its size.
 pub(crate) struct SizeRequest<'a> {
     pub(crate) data: &'a Path,
-    pub(crate) ram: Option<RamSetting>,
+    pub(crate) ram: Option<SizeOrAuto>,
     pub(crate) memory: Option<Size>,
     pub(crate) prefault: bool,
     /// The directory and the shape of each instance.
@@ -110,14 +92,14 @@ impl Budget {
         };
         let mut _lock = None;
         match (request.ram, request.memory, recorded) {
-            (Some(RamSetting::Size(ram)), ..) => budget.ram = Some(ram.0),
+            (Some(SizeOrAuto::Size(ram)), ..) => budget.ram = Some(ram.0),
             (None, Some(_), _) => {}
             (None, None, Some(record)) => budget.keep_size(record, &request.supply()?),
             (None, None, None) if budget.is_used => {
                 budget.memory = Some(memory_of_frames(&used));
                 budget.highest_bound = Some(request.supply()?.highest_bound());
             }
-            (None | Some(RamSetting::Auto), ..) => {
+            (None | Some(SizeOrAuto::Auto), ..) => {
                 budget.is_default = request.memory.is_none();
                 if request.prefault && budget.is_default && !budget.is_used {
                     return Err(Failure::usage(

@@ -15,7 +15,7 @@ use ramkeep_memory::{RegionTaken, SharedFile, SharedFileError};
 use ramkeep_rpc::platform::{BOOT_ID_FILE, boot_id};
 use ramkeep_rpc::private::take_directory;
 use ramkeep_wire::directory::JOURNAL;
-use ramkeep_wire::{BootId, Micros};
+use ramkeep_wire::{BootId, ClusterId, Micros};
 
 use crate::core::Backup;
 use crate::frames::{Frames, FramesError, check_growth};
@@ -145,6 +145,24 @@ pub fn superblock(directory: &Path) -> Option<Superblock> {
     file.read_exact_at(&mut area, 0).ok()?;
     let (superblock, _) = Superblock::choose(&area).ok()?;
     Some(superblock)
+}
+
+/// Removes frames that have never joined a cluster, if they differ from the `wanted` ones. Frames cannot shrink.
+///
+/// # Errors
+/// If such frames exist, and the directory cannot be locked or changed.
+pub fn remove_unused_frames(directory: &Path, wanted: Geometry) -> Result<(), OpenError> {
+    let is_unwanted = || {
+        superblock(directory)
+            .is_some_and(|found| found.cluster == ClusterId::default() && found.geometry != wanted)
+    };
+    if !is_unwanted() {
+        return Ok(());
+    }
+    let _lock = lock(directory)?;
+    let path = directory.join(FRAME_FILE);
+    // The lock's last holder may have joined meanwhile.
+    if is_unwanted() { fs::remove_file(&path).map_err(at(&path)) } else { Ok(()) }
 }
 
 /// Opens the frames in `directory`, making both if they aren't there, at `now`.

@@ -112,7 +112,7 @@ async fn start<'a>(
     let mut up =
         UpArgs { servers: 3, port: PORT, data, transport: Transport::Tcp, ..UpArgs::default() };
     up.memory = memory(args);
-    up.disk.replica_memory = args.replica_memory.map(ramkeep_command_runtime::ReplicaMemory::Size);
+    up.disk.replica_memory = args.replica_memory.map(ramkeep_command_runtime::SizeOrAuto::Size);
     let hosts = region.map(|region| region.place(&mut up)).unwrap_or_default();
     let mut plan = plan_cluster(&up, &Global::default(), &hosts)?;
     for process in plan.coordinators.iter_mut().chain(&mut plan.servers) {

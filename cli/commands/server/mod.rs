@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use clap::Args;
 use ramkeep_backup::FramesError;
-use ramkeep_backup::shell::{BackupService, OpenError, Stock, superblock};
+use ramkeep_backup::shell::{BackupService, OpenError, Stock, remove_unused_frames, superblock};
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_command_runtime::{
-    CredentialArgs, DiskArgs, Failure, Printer, ReplicaMemory, ResourceArgs, Size, StopSignals,
+    CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, SizeOrAuto, StopSignals,
     machine, runtime, units,
 };
 use ramkeep_rpc::{
@@ -46,7 +46,7 @@ use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::systemd::{self, ChildNews};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
-use crate::sizing::{Budget, RamSetting};
+use crate::sizing::Budget;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServerArgs {
@@ -66,7 +66,7 @@ pub(crate) struct ServerArgs {
     /// All the RAM that this process and its instances may take, their replicas included. The other sizes follow from
     /// it. auto: the cgroup's limit, or most of the machine [default: auto for a new --data directory, which keeps that size]
     #[arg(long, value_name = "SIZE")]
-    ram: Option<RamSetting>,
+    ram: Option<SizeOrAuto>,
     /// Memory of the master, for its log and index [default: what --ram leaves]
     #[arg(long)]
     memory: Option<Size>,
@@ -136,7 +136,7 @@ impl ServerArgs {
         own.advertise = self.advertise.as_ref().map(|it| instance.address(it)).transpose()?;
         own.http.count_up(instance)?;
         own.data = directories::of_instance(&self.data, instance.number);
-        if let Some(ReplicaMemory::Size(size)) = &mut own.disk.replica_memory {
+        if let Some(SizeOrAuto::Size(size)) = &mut own.disk.replica_memory {
             size.0 /= u64::from(instance.count);
         }
         own.frames = self.frames.map(|frames| frames / u32::from(instance.count));
@@ -223,10 +223,11 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     args.check()?;
     let all = Instance::all(args.instances).map(|instance| args.of_instance(instance));
     let all = all.collect::<Result<Vec<_>, _>>()?;
-    let (budget, _claim) = args.decide_budget(&all)?;
-    let all = all.iter().map(|own| SizedServer::new(own, budget)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(memory) = args.memory.filter(|_| !args.no_master) {
-        instances::warn_of_reserves(args.instances, memory.0, all[0].args.own_segment_size());
+    let (all, budget, _claim) = args.size(&all)?;
+    if !args.no_master {
+        let memory = all.iter().map(SizedServer::master_memory).sum();
+        let segment_size = all[0].args.own_segment_size();
+        instances::warn_of_reserves(args.instances, memory, args.memory.is_some(), segment_size);
     }
     sized::check_machine(args, &all);
     if let Some(parent) = args.parent {
@@ -252,13 +253,8 @@ fn run_server(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
         ));
     }
     args.check()?;
-    let (budget, _claim) = match args.budget {
-        Some(budget) => (budget, None),
-        None => {
-            args.decide_budget(std::slice::from_ref(args)).map(|(it, claim)| (it, Some(claim)))?
-        }
-    };
-    let server = &SizedServer::new(args, budget)?;
+    let (servers, _, _claim) = args.size(std::slice::from_ref(args))?;
+    let server = &servers[0];
     server.log_size();
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::release_large_buffers_on_free();
@@ -547,7 +543,9 @@ async fn open_backup(
             "the frames need a file of {size}, but `ulimit -f` allows {limit}: raise that limit"
         )));
     }
-    if let Err(error) = server.remove_unused_frames(geometry) {
+    let is_held = |error: &_| matches!(error, OpenError::InUse(_));
+    let remove = || remove_unused_frames(&args.data, geometry);
+    if let Err(error) = machine::retry_until_released(remove, is_held) {
         // The opening below then fails, and names the cause.
         tracing::debug!(%error, "cannot remove frames that have never joined a cluster");
     }
@@ -566,11 +564,10 @@ async fn open_backup(
     let stock = if server.prefaults() { Stock::AtOnce } else { Stock::ByUse };
     let open =
         || BackupService::open(&args.data, geometry, clock::now(), stock, server.disk_options());
-    let backup = machine::retry_until_released(open, |error| matches!(error, OpenError::InUse(_)))
-        .map_err(|error| {
-            systemd::tell_parent(&ChildNews::UnusableDirectory);
-            open_failure(args, &error)
-        })?;
+    let backup = machine::retry_until_released(open, is_held).map_err(|error| {
+        systemd::tell_parent(&ChildNews::UnusableDirectory);
+        open_failure(args, &error)
+    })?;
     backup.want_frames(server.wanted_frames());
     server.record_size();
     data_watch::of_server(&args.data);

@@ -1,7 +1,7 @@
 //! A server's flags together with the sizes that were chosen for it.
 
 use ramkeep_backup::DiskOptions;
-use ramkeep_backup::layout::{FRAME_FILE, Geometry, MAX_FRAMES};
+use ramkeep_backup::layout::{Geometry, MAX_FRAMES};
 use ramkeep_backup::shell::geometry;
 use ramkeep_command_runtime::sizing::{FRAMES_PER_SEGMENT, ServerShape, ServerSizes};
 use ramkeep_command_runtime::{Failure, Size, machine};
@@ -15,16 +15,28 @@ use crate::sizing::claims::HeldName;
 use crate::sizing::{Budget, SizeRequest, record};
 
 impl ServerArgs {
-    /// Decides the size of these `servers` together, and claims their RAM.
-    pub(super) fn decide_budget(&self, servers: &[Self]) -> Result<(Budget, HeldName), Failure> {
-        let servers = servers.iter().map(|own| Ok((own.data.clone(), own.shape()?)));
-        Budget::decide(&SizeRequest {
+    /// Sizes these `servers` together. Decides their budget and claims its RAM, unless a parent has done so.
+    pub(super) fn size<'a>(
+        &self,
+        servers: &'a [Self],
+    ) -> Result<(Vec<SizedServer<'a>>, Budget, Option<HeldName>), Failure> {
+        let shapes = servers.iter().map(|own| Ok((own.data.clone(), own.shape()?)));
+        let request = SizeRequest {
             data: &self.data,
             ram: self.ram,
             memory: self.memory,
             prefault: self.resources.prefault,
-            servers: servers.collect::<Result<_, Failure>>()?,
-        })
+            servers: shapes.collect::<Result<_, Failure>>()?,
+        };
+        let (budget, claim) = match self.budget {
+            Some(budget) => (budget, None),
+            None => Budget::decide(&request).map(|(budget, claim)| (budget, Some(claim)))?,
+        };
+        let sized = servers.iter().zip(&request.servers).map(|(args, (data, shape))| {
+            let budget = budget.with_directory(data);
+            budget.size(shape).map(|(shape, sizes)| SizedServer { args, sizes, shape, budget })
+        });
+        Ok((sized.collect::<Result<_, _>>()?, budget, claim))
     }
 
     /// The geometry of the directory's frames, if they have joined a cluster. Others hold nothing, and bind to nothing.
@@ -56,13 +68,7 @@ pub(super) struct SizedServer<'a> {
     budget: Budget,
 }
 
-impl<'a> SizedServer<'a> {
-    pub(super) fn new(args: &'a ServerArgs, budget: Budget) -> Result<Self, Failure> {
-        let budget = budget.with_directory(&args.data);
-        let (shape, sizes) = budget.size(&args.shape()?)?;
-        Ok(Self { args, sizes, shape, budget })
-    }
-
+impl SizedServer<'_> {
     pub(super) fn log_size(&self) {
         self.budget.log(&self.shape, &self.sizes);
         if self.args.resources.prefault && !self.prefaults() {
@@ -108,18 +114,6 @@ impl<'a> SizedServer<'a> {
                  {FRAMES_PER_SEGMENT} for each segment of --memory; leave the flag out for its default"
             ))
         })
-    }
-
-    /// Removes frames that have never joined a cluster, if they differ from the `wanted` ones. Frames cannot shrink.
-    pub(super) fn remove_unused_frames(&self, wanted: Geometry) -> std::io::Result<()> {
-        let data = &self.args.data;
-        if has_frames(data) || geometry(data).is_none_or(|found| found == wanted) {
-            return Ok(());
-        }
-        // This is the lock that the backup takes next. Its holder may have joined meanwhile.
-        let directory = std::fs::File::open(data)?;
-        machine::retry_until_released(|| directory.try_lock(), |_| true)?;
-        if has_frames(data) { Ok(()) } else { std::fs::remove_file(data.join(FRAME_FILE)) }
     }
 
     /// The most RAM that this server takes, in whole MiB.

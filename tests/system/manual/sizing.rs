@@ -1,6 +1,6 @@
 //! The figures of `docs/sizing.md` are those of the code, and describe a real master.
 
-use ramkeep_command_runtime::ReplicaMemory;
+use ramkeep_command_runtime::SizeOrAuto;
 use ramkeep_command_runtime::sizing::ServerShape;
 use ramkeep_wire::entry::object_len;
 use ramkeep_wire::limits::{self, segment_size_for};
@@ -60,8 +60,7 @@ fn the_table_of_machines_has_the_sizes_that_servers_derive() {
                 let data = 0.8 * f64::from(machines - 1) * usable as f64 / GIB as f64;
                 format!("{data:.*} GiB", usize::from(data < 10.0))
             };
-            let cells =
-                [(3, None), (4, None), (10, None), (3, Some(ReplicaMemory::Auto))].map(data);
+            let cells = [(3, None), (4, None), (10, None), (3, Some(SizeOrAuto::Auto))].map(data);
             format!("| {ram} GiB | {segment}MiB | {} |\n", cells.join(" | "))
         });
     assert!(page::read("sizing").contains(&rows.concat()), "\n{}", rows.concat());

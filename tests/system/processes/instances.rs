@@ -68,16 +68,21 @@ fn a_failed_first_start_leaves_the_count_open_and_small_instances_are_warned_of(
     let data = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let start = |instances| {
+    let start = |size, instances| {
         let mut command = ramkeep();
-        command.args(["server", "--memory=192MiB", "--instances", instances, "--listen", &address]);
+        command.args(["server", size, "--instances", instances, "--listen", &address]);
         command.args(["--coordinators", &address, "--data"]).arg(data.path());
         CommandOutput(command.output().unwrap())
     };
-    let failed = start("3");
-    assert!(failed.stderr().contains("3 instances hold 24MiB less data"), "{failed:?}");
-    let lone = start("1");
-    assert_eq!([failed.code(), lone.code()], [5, 5], "{lone:?}");
+    for (size, remedy) in [("--memory=192MiB", "raise --memory"), ("--ram=1536MiB", "raise --ram")]
+    {
+        let failed = start(size, "3");
+        assert!(failed.stderr().contains("3 instances hold 24MiB less data"), "{failed:?}");
+        assert!(failed.stderr().contains(remedy), "{failed:?}");
+        assert_eq!(failed.code(), 5, "{failed:?}");
+    }
+    let lone = start("--memory=192MiB", "1");
+    assert_eq!(lone.code(), 5, "{lone:?}");
 }
 
 #[test]

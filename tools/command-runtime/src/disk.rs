@@ -1,7 +1,6 @@
 //! The flags that say how a backup uses its disk. `server` and `up` share them.
 
 use std::path::Path;
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
@@ -9,7 +8,7 @@ use humantime::format_duration;
 
 use crate::failure::Failure;
 use crate::machine;
-use crate::units::{self, Size};
+use crate::units::{self, Size, SizeOrAuto};
 
 /// Maximum of `--sync-every` and `--battery`.
 const MAX_DURATION: Duration = Duration::from_hours(24);
@@ -20,33 +19,12 @@ const SEAL_GRACE: Duration = Duration::from_secs(15);
 /// Minimum of `--replica-memory`, in segments. It covers open replicas and those being written.
 pub(crate) const MIN_REPLICA_SEGMENTS: u64 = 8;
 
-/// The value of `--replica-memory`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaMemory {
-    /// What a standby needs for one log of its own server's size.
-    Auto,
-    Size(Size),
-}
-
-impl ReplicaMemory {
-    /// The limit of a server with this `--memory`. An eighth of a borrowed log, and the minimum, stay free for
-    /// the replicas that are being written.
-    pub fn bytes(self, memory: u64, segment_size: u64) -> u64 {
-        match self {
-            Self::Auto => memory.saturating_add(memory / 8 + MIN_REPLICA_SEGMENTS * segment_size),
-            Self::Size(size) => size.0,
-        }
-    }
-}
-
-impl FromStr for ReplicaMemory {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            _ => text.parse().map(Self::Size).map_err(|why| format!("{why}; or write auto")),
-        }
+/// The bytes of `--replica-memory` for a server with this `--memory`. `auto` is what a standby needs for one log of
+/// that size. An eighth of a borrowed log, and the minimum, stay free for the replicas that are being written.
+pub(crate) fn replica_memory_bytes(setting: SizeOrAuto, memory: u64, segment_size: u64) -> u64 {
+    match setting {
+        SizeOrAuto::Auto => memory.saturating_add(memory / 8 + MIN_REPLICA_SEGMENTS * segment_size),
+        SizeOrAuto::Size(size) => size.0,
     }
 }
 
@@ -64,7 +42,7 @@ pub struct DiskArgs {
     /// RAM for each backup's replicas; beyond it, replicas that are on the disk leave RAM. auto: what a
     /// standby needs [default: no limit]
     #[arg(long, value_name = "SIZE")]
-    pub replica_memory: Option<ReplicaMemory>,
+    pub replica_memory: Option<SizeOrAuto>,
 }
 
 impl Default for DiskArgs {
@@ -81,7 +59,7 @@ impl DiskArgs {
         let segment = Size(segment_size.into());
         let min = Size(MIN_REPLICA_SEGMENTS * segment.0);
         match self.replica_memory {
-            Some(ReplicaMemory::Size(given)) if given < min => Err(Failure::usage(format_args!(
+            Some(SizeOrAuto::Size(given)) if given < min => Err(Failure::usage(format_args!(
                 "--replica-memory {given} is too small: a backup needs {MIN_REPLICA_SEGMENTS} \
                  segments of {segment} in RAM; give {min} or more, or leave the flag out"
             ))),
@@ -99,8 +77,8 @@ impl DiskArgs {
         let usual = Self::default();
         let time = |own: Duration, usual| (own != usual).then(|| format_duration(own).to_string());
         let memory = self.replica_memory.map(|limit| match limit {
-            ReplicaMemory::Auto => "auto".to_owned(),
-            ReplicaMemory::Size(size) => size.0.to_string(),
+            SizeOrAuto::Auto => "auto".to_owned(),
+            SizeOrAuto::Size(size) => size.0.to_string(),
         });
         let all = [
             ("--sync-every", time(self.sync_every, usual.sync_every)),
@@ -165,7 +143,7 @@ mod tests {
         let mut args = DiskArgs::default();
         assert_eq!(args.changed(), []);
         args.sync_every = Duration::ZERO;
-        args.replica_memory = Some(ReplicaMemory::Size(Size(16 << 20)));
+        args.replica_memory = Some(SizeOrAuto::Size(Size(16 << 20)));
         let wanted = [("--sync-every", "0s"), ("--replica-memory", "16777216")];
         let wanted = wanted.map(|(flag, value)| (flag, value.to_owned()));
         assert_eq!(args.changed(), wanted);

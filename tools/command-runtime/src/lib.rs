@@ -43,13 +43,13 @@ pub use columns::Columns;
 pub use connect::ConnectArgs;
 pub use coordinators::CoordinatorClient;
 pub use credentials::CredentialArgs;
-pub use disk::{DiskArgs, ReplicaMemory};
+pub use disk::DiskArgs;
 pub use failure::{Failure, FailureKind};
 pub use global::{Global, LogFormat};
 pub use output::{Printer, one_line};
 pub use relay::{GroupSignals, RelayedSignals, exit_by_sigint};
 pub use signals::{StopSignal, StopSignals};
-pub use units::Size;
+pub use units::{Size, SizeOrAuto};
 
 /// Whether this is a release build. Not every crate can tell, since some never have debug assertions.
 pub const IS_OPTIMISED: bool = !cfg!(debug_assertions);

@@ -134,14 +134,6 @@ pub(crate) fn memory_limit() -> Option<(Size, &'static str)> {
     cgroups.chain(installed().map(|size| (size, "the machine has"))).min()
 }
 
-/// Where the frames in `directory` are.
-pub fn frames_place(directory: &Path, replica_memory: Option<u64>) -> FramesPlace {
-    match is_in_memory(directory) {
-        true => FramesPlace::Memory,
-        false => FramesPlace::Disk(replica_memory),
-    }
-}
-
 /// The memory of the machine.
 pub fn installed() -> Option<Size> {
     meminfo("MemTotal:")

@@ -14,10 +14,11 @@
 //! 1. A setting that is given keeps its value.
 //! 2. More RAM never gives less `--memory`, and more `--memory` never holds less data.
 
-use ramkeep_backup::layout::{HEADER, SUPERBLOCK_AREA};
+use ramkeep_backup::layout::file_len;
 use ramkeep_wire::ram::{FramesPlace, ServerRam, largest_memory};
 
-use crate::disk::{MIN_REPLICA_SEGMENTS, ReplicaMemory};
+use crate::disk::{MIN_REPLICA_SEGMENTS, replica_memory_bytes};
+use crate::units::SizeOrAuto;
 
 /// The smallest `--memory` that is derived. The cleaner's reserve takes six of these segments.
 const MIN_SEGMENTS: u64 = 16;
@@ -42,7 +43,7 @@ pub struct ServerShape {
     pub frames: Option<u64>,
     /// The frames that the directory has. They are never removed.
     pub stored_frames: u64,
-    pub replica_memory: Option<ReplicaMemory>,
+    pub replica_memory: Option<SizeOrAuto>,
     /// Whether `--data` is in tmpfs.
     pub is_in_memory: bool,
     pub workers: u64,
@@ -69,7 +70,9 @@ impl ServerShape {
         ServerSizes {
             memory,
             frames: self.frames.unwrap_or(usual),
-            replica_memory: self.replica_memory.map(|limit| limit.bytes(memory, self.segment_size)),
+            replica_memory: self
+                .replica_memory
+                .map(|limit| replica_memory_bytes(limit, memory, self.segment_size)),
         }
     }
 
@@ -114,8 +117,7 @@ impl ServerShape {
     /// The bytes of the file with the frames.
     pub fn frame_bytes(&self, sizes: &ServerSizes) -> u64 {
         let frames = sizes.frames.max(self.stored_frames);
-        let bytes = frames.saturating_mul(self.segment_size + HEADER as u64);
-        if self.has_backup { bytes.saturating_add(SUPERBLOCK_AREA as u64) } else { 0 }
+        if self.has_backup { file_len(frames, self.segment_size) } else { 0 }
     }
 
     /// The most RAM that the server can take and the kernel cannot take back.
@@ -130,11 +132,7 @@ impl ServerShape {
     }
 
     pub fn frames_place(&self, sizes: &ServerSizes) -> FramesPlace {
-        if self.is_in_memory {
-            FramesPlace::Memory
-        } else {
-            FramesPlace::Disk(sizes.replica_memory)
-        }
+        frames_place(self.is_in_memory, sizes.replica_memory)
     }
 
     fn resident_copies(&self, sizes: &ServerSizes) -> u64 {
@@ -159,6 +157,11 @@ impl ServerShape {
     }
 }
 
+/// Where frames are. `--replica-memory` has no effect in tmpfs.
+pub(crate) fn frames_place(is_in_memory: bool, replica_memory: Option<u64>) -> FramesPlace {
+    if is_in_memory { FramesPlace::Memory } else { FramesPlace::Disk(replica_memory) }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::option;
@@ -176,7 +179,7 @@ mod tests {
         fn shapes()(
             segment_size in select(vec![2 * MIB, 4 * MIB, 8 * MIB]),
             replicas in 0..=3_u8,
-            replica_memory in option::of(Just(ReplicaMemory::Auto)),
+            replica_memory in option::of(Just(SizeOrAuto::Auto)),
             is_in_memory: bool,
             workers in 1..=2_u64,
             has_tls: bool,

@@ -32,6 +32,24 @@ pub fn value_sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
     }
 }
 
+/// The value of a flag that takes a size or `auto`, such as `--ram`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SizeOrAuto {
+    Auto,
+    Size(Size),
+}
+
+impl FromStr for SizeOrAuto {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            _ => text.parse().map(Self::Size).map_err(|why| format!("{why}; or write auto")),
+        }
+    }
+}
+
 /// A number of bytes. As text, a unit with an `i` is a power of 1,024 and any other a power of 1,000.
 /// Case does not matter, and the `B` may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -25,8 +25,10 @@ use ramkeep_wire::ram::{ServerRam, coordinator_bound};
 use super::args::UpArgs;
 use super::ports::{coordinator_ports, server_ports};
 use crate::credentials::CredentialArgs;
+use crate::disk::replica_memory_bytes;
 use crate::failure::Failure;
 use crate::global::{Global, LogFormat};
+use crate::sizing::frames_place;
 use crate::units::Size;
 use crate::{authority, machine};
 
@@ -146,12 +148,13 @@ fn warn_about_resources(args: &UpArgs, frames: &Path) {
     let backups = u64::from(args.servers + args.backups);
     let has_tls = args.encrypt;
     let limit = args.disk.replica_memory;
-    let replica_memory = limit.map(|it| it.bytes(args.memory.0, segment_size(args).into()));
+    let replica_memory =
+        limit.map(|it| replica_memory_bytes(it, args.memory.0, segment_size(args).into()));
     let server = ServerRam {
         memory: args.memory.0,
         segment_size: segment_size(args).into(),
         frames: bytes_of_frames(args) / backups.max(1),
-        frames_place: machine::frames_place(frames, replica_memory),
+        frames_place: frames_place(machine::is_in_memory(frames), replica_memory),
         workers: args.resources.workers.into(),
         listeners: 1,
         has_tls,
