@@ -25,6 +25,17 @@ impl WallTimer {
         now < self.until && self.began <= now + MAX_STEP_BACK
     }
 
+    /// Like [`Self::is_active`], but a jump back restarts the timer. Use it where an early end would lose something.
+    ///
+    /// The time also seems to jump back without a wrong clock: a thread reads the clock, is paused for a second, and
+    /// then meets a timer that another thread has started meanwhile.
+    pub(crate) fn keeps_running(&mut self, now: WallTime) -> bool {
+        if now < self.began {
+            *self = Self::new(now, self.began.until(self.until).unwrap_or_default());
+        }
+        self.is_active(now)
+    }
+
     pub(crate) fn end_by(&mut self, latest: WallTime) {
         self.until = self.until.min(latest);
     }

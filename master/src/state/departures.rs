@@ -145,7 +145,7 @@ impl Departures {
             !subscribed
                 .timer
                 .get_or_insert(WallTimer::new(now, SUBSCRIPTION_TIMEOUT))
-                .is_active(now)
+                .keeps_running(now)
         };
         for (_, subscribed) in self.tables.extract_if(.., is_unsubscribed) {
             self.bytes -= subscribed.queue.iter().map(|(_, key)| size(key)).sum::<usize>();

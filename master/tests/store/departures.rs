@@ -112,6 +112,17 @@ fn only_the_source_of_an_aborted_move_hands_out_the_expired_keys() {
 }
 
 #[test]
+fn a_thread_that_wakes_with_an_old_time_ends_no_subscription() {
+    let [master, _] = masters();
+    let mut front =
+        Connection { wall: AFTER_DEADLINE + Duration::from_secs(2), ..Connection::default() };
+    let mut taken = keys_in(&front.call(master.store(), ask(Op::Usage, &[0; 8], &request())).value);
+    master.store().remove_overdue(AFTER_DEADLINE);
+    taken.extend(take_departures(&master));
+    assert!(taken == keys());
+}
+
+#[test]
 fn a_master_without_its_lease_hands_out_the_expired_keys_and_nothing_else() {
     let [master, _] = masters();
     let store = master.store();

@@ -49,8 +49,10 @@ pub(crate) fn fields_due_time(object: &Object<'_>) -> Option<WallTime> {
 impl DueHashes {
     /// Lists a hash that is due. Returns when the search should visit it again.
     pub(crate) fn add(&mut self, table: TableId, key: &[u8], now: WallTime) -> Option<WallTime> {
-        let subscribed = self.tables.get_mut(&table).filter(|(timer, _)| timer.is_active(now));
-        let Some((_, keys)) = subscribed else {
+        let subscribed = self.tables.get_mut(&table);
+        let Some(keys) =
+            subscribed.and_then(|(timer, keys)| timer.keeps_running(now).then_some(keys))
+        else {
             self.has_skipped = true;
             return None;
         };
@@ -62,7 +64,8 @@ impl DueHashes {
 
     /// Subscribes to a table. Returns whether the search must look for hashes that were skipped.
     pub(super) fn subscribe(&mut self, table: TableId, now: WallTime) -> bool {
-        for (_, (_, keys)) in self.tables.extract_if(.., |_, (timer, _)| !timer.is_active(now)) {
+        for (_, (_, keys)) in self.tables.extract_if(.., |_, (timer, _)| !timer.keeps_running(now))
+        {
             self.bytes -= keys.iter().map(|key| size(key)).sum::<usize>();
         }
         let is_new = !self.tables.contains_key(&table);
@@ -108,5 +111,6 @@ mod tests {
         assert_eq!(due.add(TABLE, b"h", later), None);
         assert!(due.subscribe(TABLE, later));
         assert_eq!(due.bytes, 0);
+        assert!(due.add(TABLE, b"h", START).is_some(), "a step back ends no subscription");
     }
 }
