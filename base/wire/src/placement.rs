@@ -51,7 +51,8 @@ impl SpreadCause {
 pub struct GrowthLimits {
     /// The bytes of log for which backups have room, and which dead entries may fill under heavy writes.
     pub log_room: u64,
-    /// Whether a table is spreading from this master, so that inserts must not outrun the moves.
+    /// Whether inserts must not outrun the moves that are due from this master, because a table is spreading from it
+    /// or it is nearly full.
     pub slows_inserts: bool,
     /// Whether it has tables that spread when it gets full, so that writers may wait for that even
     /// while balancing is off.

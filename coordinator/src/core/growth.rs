@@ -41,7 +41,7 @@ impl GrowthOrders {
             self.log_room = room(view);
             self.confirmed.retain(|server, _| view.state.live_server(*server).is_ok());
         }
-        let slows_inserts = planner.is_spreading_from(master) && view.has_majority();
+        let slows_inserts = planner.is_pressed(master) && view.has_majority();
         let may_spread = slows_inserts || planner.has_kept_tables(master);
         let limits = GrowthLimits { log_room: self.log_room, slows_inserts, may_spread };
         // A master slows inserts only as long as the leader repeats that.

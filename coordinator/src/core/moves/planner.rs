@@ -70,9 +70,10 @@ pub(in crate::core) struct Planner {
     rests_at: Option<(Slot, u64, Fills)>,
     /// The plan of the last check, which reports show.
     last_plan: Option<DatedPlan>,
-    /// The masters that have kept tables, and those from which a table is about to spread.
+    /// The masters that have kept tables.
     keepers: BTreeSet<ServerId>,
-    spreaders: BTreeSet<ServerId>,
+    /// The [pressed](LayoutPlan::pressed) masters of the last plan.
+    pressed: BTreeSet<ServerId>,
     absence: ServerAbsence,
     departed: DepartedMasters,
     merging: MergeRound,
@@ -81,10 +82,10 @@ pub(in crate::core) struct Planner {
 }
 
 impl Planner {
-    /// Whether moves are about to take parts of a table from this master. After repeated failures they may
-    /// never come, so its clients must not wait for them.
-    pub(in crate::core) fn is_spreading_from(&self, master: ServerId) -> bool {
-        self.spreaders.contains(&master) && self.rounds.retries.failures(master) <= 1
+    /// Whether this master's writers should wait for the moves that are due from it. After repeated failures those
+    /// moves may never come, so nobody waits for them.
+    pub(in crate::core) fn is_pressed(&self, master: ServerId) -> bool {
+        self.pressed.contains(&master) && self.rounds.retries.failures(master) <= 1
     }
 
     pub(in crate::core) fn has_kept_tables(&self, master: ServerId) -> bool {
@@ -130,7 +131,7 @@ impl Planner {
         self.last_plan = None;
         let Ok(fills) = self.fills(view) else {
             // A recovery may wait for long, and nothing moves meanwhile. No client must be slowed for that.
-            return self.spreaders.clear();
+            return self.pressed.clear();
         };
         let priorities = Priorities::of(view, &fills, &self.absence, &self.rounds);
         let last_goal = priorities.last_goal;
@@ -199,10 +200,9 @@ impl Planner {
         let is_calm = layout.tables.iter().all(|table| table.size.growth(view.now) == Growth::None);
         let kept = layout.tables.iter().filter(|table| table.is_kept());
         self.keepers = kept.flat_map(|table| table.tablets).map(|tablet| tablet.owner).collect();
-        // No spread begins while a standby lacks memory, and that may last.
-        let may_spread = view.standbys.overfull().is_none();
-        let spreads = plan.moves.iter().filter(|it| may_spread && it.goal == MoveGoal::Spread);
-        self.spreaders = spreads.map(|it| it.from).collect();
+        // No planned move begins while a standby lacks memory, and that may last.
+        let may_move = view.standbys.overfull().is_none();
+        self.pressed = if may_move { plan.pressed.clone() } else { BTreeSet::new() };
         let rests = plan.is_at_rest() && is_calm && self.rounds.is_fresh(view, fills);
         self.rests_at = inputs.filter(|_| rests);
         plan

@@ -128,7 +128,8 @@ impl OutgoingMoves {
         self.renewed_at = None;
     }
 
-    /// Whether a table spreads from this master. Its next move may have to wait for others.
+    /// Whether the leader is about to spread data from this master: a growing table, or a part of a nearly full log.
+    /// The next move may have to wait for other masters' moves.
     pub(crate) fn is_spreading(&self) -> bool {
         self.limits.slows_inserts
     }

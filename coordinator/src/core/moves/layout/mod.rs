@@ -115,6 +115,9 @@ pub(super) struct LayoutPlan {
     pub(super) waits: BTreeMap<MoveGoal, &'static str>,
     /// Whether a table that spreads is being filled.
     pub(super) is_spread_urgent: bool,
+    /// The masters that writers could fill before their moves get a turn: the sources of a spread, and the sources that
+    /// are nearly full. Such a master slows inserts, and lets writers wait for room instead of refusing them.
+    pub(super) pressed: BTreeSet<ServerId>,
 }
 
 impl LayoutPlan {
@@ -235,7 +238,15 @@ impl<'a> Layout<'a> {
                 && self.growth(table) > Growth::None
                 && table.bytes() > self.min_slack()
         });
-        LayoutPlan { placed, moves, waits: draft.waits, is_spread_urgent }
+        let pressed = moves.iter().filter(|it| self.is_pressing(it)).map(|it| it.from).collect();
+        LayoutPlan { placed, moves, waits: draft.waits, is_spread_urgent, pressed }
+    }
+
+    /// Whether the leader means to begin a move, and the source's writers must not outrun that move.
+    fn is_pressing(&self, planned: &PlannedMove) -> bool {
+        let source = self.index_of(planned.from).map(|at| &self.fills.masters[at]);
+        let is_nearly_full = source.is_some_and(|source| source.headroom() == 0);
+        planned.goal == MoveGoal::Spread || (planned.goal <= self.last_goal && is_nearly_full)
     }
 
     /// Where a master is in `fills.masters`.

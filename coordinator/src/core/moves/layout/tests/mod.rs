@@ -241,6 +241,18 @@ fn every_full_master_is_relieved_before_one_is_even() {
 }
 
 #[test]
+fn writers_wait_for_every_nearly_full_master_whose_move_is_due() {
+    let mut cluster = ModelCluster::new([GIB; 3]);
+    let table = cluster.create(REQUESTED, 3 * GIB);
+    assert_eq!(cluster.plan().pressed.len(), 0, "no master has room, so writers are refused");
+    cluster.join(GIB);
+    assert_eq!(cluster.plan().pressed.len(), 3, "two of these must wait for the only target");
+    cluster.tables[table].bytes = 2 * GIB;
+    let plan = cluster.plan();
+    assert!(!plan.moves.is_empty() && plan.pressed.is_empty());
+}
+
+#[test]
 fn a_master_that_indexes_have_filled_is_relieved_and_stays_so() {
     let mut cluster = ModelCluster::new([GIB; 3]);
     cluster.create(REQUESTED, GIB);
