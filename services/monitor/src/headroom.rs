@@ -12,6 +12,7 @@ pub fn json(headroom: Option<Headroom>) -> Value {
     json!({
         "bytes": headroom.map(|it| it.bytes),
         "objects": headroom.and_then(|it| it.objects),
+        "memory": headroom.map(|it| it.memory),
         "limit": headroom.map(|it| limit_name(it.limit)),
     })
 }
@@ -26,12 +27,15 @@ pub fn limit_name(limit: HeadroomLimit) -> &'static str {
 
 /// The headroom in words, if the leader knows it.
 pub fn text(view: &ClusterView) -> Option<String> {
-    let Headroom { bytes, objects, limit, .. } = view.headroom?;
+    let Headroom { bytes, objects, memory, limit, .. } = view.headroom?;
     let size = size_text(bytes);
     let amount = match objects {
         _ if bytes == 0 => "none".to_owned(),
         Some(objects) => format!("{size} of keys and values, or {objects} objects like today's"),
-        None => format!("{size} of keys and values, in objects of {ASSUMED_PAYLOAD} bytes"),
+        None => format!(
+            "{} of memory, which holds {size} of keys and values in objects of {ASSUMED_PAYLOAD} bytes",
+            size_text(memory)
+        ),
     };
     let lacks = match limit {
         HeadroomLimit::Memory => "memory",

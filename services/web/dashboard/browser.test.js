@@ -112,6 +112,7 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   await shows("#servers td.busy", /^[1-9]\d* %$/);
   await shows("#headroom-bytes", /^[\d.]+ MiB$/);
   await shows("#headroom-objects", /^[\d.]+ k$/);
+  await shows("#headroom-memory", /^[\d.]+ MiB$/);
   await shows("#headroom-limit", run("status").headroom.limit);
   await picture("calm");
 

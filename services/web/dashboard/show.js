@@ -108,9 +108,10 @@ function showSpeed({ tables }, rates) {
 }
 
 /** @param {Cluster} cluster */
-function showHeadroom({ headroom: { bytes, objects, limit }, replicas }) {
+function showHeadroom({ headroom: { bytes, objects, memory, limit }, replicas }) {
   write("#headroom-bytes", bytes === null ? "–" : size(bytes));
   write("#headroom-objects", count(objects));
+  write("#headroom-memory", memory === null ? "–" : size(memory));
   write("#headroom-limit", limit ?? "–");
   const beyond = replicas > 0 ? "the cluster would not ride out a crash" : "writes would fail";
   write("#headroom-note", bytes === null ? "The leader cannot tell at present." : `Beyond that, ${beyond}.`);

@@ -74,7 +74,12 @@ export interface Cluster {
   has_fixed_port: boolean;
   servers: Server[];
   /** As in `status --json`. */
-  headroom: { bytes: number | null; objects: number | null; limit: "memory" | "frames" | "disk" | null };
+  headroom: {
+    bytes: number | null;
+    objects: number | null;
+    memory: number | null;
+    limit: "memory" | "frames" | "disk" | null;
+  };
   /** The backups of each write. */
   replicas: number;
   bounds_us: number[];

@@ -195,16 +195,24 @@ fn takes_its_headroom(
     }
     assert_eq!(figure(&last.1, "bytes"), 0, "{:#}", last.1);
 
-    // The figure of an empty cluster is for objects whose headers take little.
-    let has_large_objects = shape.value(0).len() >= 1_000;
-    let payload = |status: &Value| status["memory"]["payload"].as_u64().unwrap() as usize;
-    for (count, status) in [sampled, half].into_iter().chain(has_large_objects.then_some(empty)) {
-        // The warning has come somewhere in the last step.
-        let taken = payload(&last.1) - payload(&status) - payload(&last.1) / last.0 * step / 2;
-        let ratio = figure(&status, "bytes") as f64 / taken as f64;
-        println!("after {count} objects: {}, which is {ratio:.3} of {taken}", status["headroom"]);
-        assert!((0.9..=1.1).contains(&ratio), "{ratio} after {count} objects: {status}");
+    // The warning has come somewhere in the last step.
+    let assert_right = |name, (count, status): &(usize, Value), used: &dyn Fn(&Value) -> usize| {
+        let taken = used(&last.1) - used(status) - used(&last.1) / last.0 * step / 2;
+        let ratio = figure(status, name) as f64 / taken as f64;
+        println!("after {count} objects: {name} is {ratio:.3} of the {taken} that were taken");
+        assert!((0.9..=1.1).contains(&ratio), "{name}: {ratio} after {count} objects: {status}");
         assert_eq!(status["headroom"]["limit"], limit);
+    };
+    let used = |status: &Value, name: &str| status["memory"][name].as_u64().unwrap() as usize;
+    let payload = |status: &Value| used(status, "payload");
+    let memory =
+        |status: &Value| used(status, "live") + used(status, "reserved") + used(status, "index");
+    for reading in [&sampled, &half] {
+        assert_right("bytes", reading, &payload);
+    }
+    // An empty cluster does not know its objects, so only its figure of memory holds for all of them.
+    for reading in [&empty, &sampled, &half] {
+        assert_right("memory", reading, &memory);
     }
 }
 

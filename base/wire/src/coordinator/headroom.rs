@@ -13,6 +13,9 @@ pub struct Headroom {
     pub bytes: u64,
     /// The number of those objects. `None` in an empty cluster, where [`ASSUMED_PAYLOAD`] applies.
     pub objects: Option<u64>,
+    /// The masters' memory that those objects take, with their headers and indexes. It hardly depends on the size of
+    /// the objects, so it is also right in an empty cluster.
+    pub memory: u64,
     pub limit: HeadroomLimit,
     /// The bytes of keys and values that fit before writes are refused, with no reserve for a loss.
     pub bytes_until_full: u64,

@@ -44,6 +44,7 @@ pub(in crate::core) fn headroom(leader: &LeaderView<'_>) -> Option<Headroom> {
     Some(Headroom {
         bytes: model.payload_of(objects),
         objects: (total.0.objects > 0).then_some(objects),
+        memory: model.memory_of(objects),
         limit: limit_of(&view, kind),
         bytes_until_full: model.payload_of(until_full.0.saturating_sub(leaving)),
     })

@@ -63,6 +63,11 @@ impl<'a> GrowthModel<'a> {
         scaled(self.sample.0.payload, objects as f64 / self.sample.0.objects as f64)
     }
 
+    /// The memory that so many objects take, with their headers and indexes.
+    pub(super) fn memory_of(&self, objects: u64) -> u64 {
+        scaled(self.sample.1.data, objects as f64 / self.sample.0.objects as f64)
+    }
+
     /// An upper bound of the objects that fit.
     pub(super) fn max_objects(&self) -> u64 {
         let free = self.masters.iter().map(|(.., (_, account))| account.free);

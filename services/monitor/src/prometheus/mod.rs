@@ -307,6 +307,8 @@ impl Metrics {
     fn headroom(&mut self, headroom: Headroom) {
         let help = "Further keys and values that fit while a machine may still be lost";
         self.single("headroom_bytes", help, headroom.bytes);
+        let help = "The masters' memory that they take, with their headers and indexes";
+        self.single("headroom_memory_bytes", help, headroom.memory);
         if let Some(objects) = headroom.objects {
             self.single("headroom_objects", "The same in objects like today's", objects);
         }
