@@ -358,8 +358,8 @@ pub(super) fn safety_76_standbys_take_over_a_machine_unless_status_has_warned(
     stage.serves_again(objects)?;
     stage.until_absorbed()?;
     let shortages = full.status()?.shortages;
-    let is_warned = shortages.iter().any(|shortage| {
-        shortage.text.contains("domain") && shortage.text.contains("raise --memory by")
-    });
+    let is_warned = shortages
+        .iter()
+        .any(|shortage| shortage.text.contains("domain") && shortage.text.contains("more --ram"));
     ensure(is_warned, &format!("the warnings are {shortages:?}"))
 }

@@ -211,7 +211,12 @@ impl<'a> AfterLoss<'a> {
         if let Some(each) =
             (lacking * MEMORY_PER_ROOM.0 / MEMORY_PER_ROOM.1).checked_div(self.masters.len() as u64)
         {
-            text += &format!(", or raise --memory by {} MiB on each", each.div_ceil(1 << 20));
+            let memory = each.div_ceil(1 << 20);
+            // The RAM of a server holds its own log, as many bytes for each copy of other logs, and buffers.
+            let ram = memory * (u64::from(self.view.state.replicas()) + 2);
+            text += &format!(
+                ", or give each server about {ram} MiB more --ram ({memory} MiB more --memory, if you set that)"
+            );
         }
         (lacking, text + &self.view.memory_advice(&[&self.masters, self.gone].concat()))
     }

@@ -55,7 +55,8 @@ const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
 const TOLERANCE_DIVISOR: u128 = 8;
 
 /// The reason why a table lacks an owner, while other masters have room.
-const TOO_FULL_FOR_PART: &str = "a master is too full to take its part of a table: remove some of its data, or raise its --memory";
+const TOO_FULL_FOR_PART: &str =
+    "a master is too full to take its part of a table: remove some of its data, or raise its --ram";
 /// The reason of a relief that the trails bar.
 pub(super) const RELIEF_WOULD_RETURN: &str = "a master is nearly full, and the masters with room have given its \
      ranges away before, as they hold much under few keys: add a server, or use `ramkeep move`";
