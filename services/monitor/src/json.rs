@@ -183,6 +183,7 @@ fn memory(stats: &MasterStats) -> Value {
         "tombstones": stats.tombstones,
         "results": stats.results,
         "reserved": stats.reserved,
+        "unused": stats.unused,
         "room": stats.room,
         "index": stats.index,
         "objects": stats.objects,

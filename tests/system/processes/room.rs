@@ -87,8 +87,11 @@ impl Shape {
 }
 
 fn start(memory: u64, servers: usize) -> (Cluster, BlockingClient) {
-    let servers = format!("--servers={servers}");
-    let flags = ["--coordinators=1", "--workers=1", "--poll=never", &servers];
+    start_with(memory, &[&format!("--servers={servers}")])
+}
+
+fn start_with(memory: u64, flags: &[&str]) -> (Cluster, BlockingClient) {
+    let flags = [&["--coordinators=1", "--workers=1", "--poll=never"], flags].concat();
     let cluster = Cluster::start_with(memory, &flags);
     let builder = Client::builder().coordinators(cluster.addresses.clone());
     let builder = builder.poll_mode(PollMode::Never).deadline(Duration::from_secs(60));
@@ -205,8 +208,9 @@ fn takes_its_headroom(
     };
     let used = |status: &Value, name: &str| status["memory"][name].as_u64().unwrap() as usize;
     let payload = |status: &Value| used(status, "payload");
-    let memory =
-        |status: &Value| used(status, "live") + used(status, "reserved") + used(status, "index");
+    let memory = |status: &Value| {
+        ["live", "reserved", "index", "unused"].map(|name| used(status, name)).iter().sum()
+    };
     for reading in [&sampled, &half] {
         assert_right("bytes", reading, &payload);
     }
@@ -216,22 +220,35 @@ fn takes_its_headroom(
     }
 }
 
+/// The same for four masters in failure domains of their own, as in a real cluster.
+fn four_machines_take_their_headroom(memory: u64, shape: Shape, sample: usize) {
+    // `up` starts the first machine, and insists on enough backups.
+    let (cluster, client) = start_with(memory, &["--servers=1", "--backups=2"]);
+    let directory = tempfile::tempdir().unwrap();
+    let _others = ["b", "c", "d"].map(|domain| {
+        let flags = format!("--memory {memory} --domain {domain} --workers 1 --poll never");
+        add_server(&cluster, &directory.path().join(domain), &flags)
+    });
+    cluster.up.until_whole(6).unwrap();
+    takes_its_headroom((cluster, client), shape, sample, "memory");
+}
+
 #[test]
 #[ignore = "slow"]
 fn the_headroom_is_right_for_values_of_100_bytes() {
-    takes_its_headroom(start(32 * MIB, 4), Shape::Values(100), 2_000, "memory");
+    four_machines_take_their_headroom(32 * MIB, Shape::Values(100), 2_000);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_headroom_is_right_for_values_of_100_kilobytes() {
-    takes_its_headroom(start(64 * MIB, 4), Shape::Values(100_000), 4, "memory");
+    four_machines_take_their_headroom(64 * MIB, Shape::Values(100_000), 4);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_headroom_is_right_for_rows_with_two_indexes() {
-    takes_its_headroom(start(48 * MIB, 4), Shape::TwoIndexes(300), 2_000, "memory");
+    four_machines_take_their_headroom(48 * MIB, Shape::TwoIndexes(300), 2_000);
 }
 
 #[test]

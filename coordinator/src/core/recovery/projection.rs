@@ -63,9 +63,13 @@ impl<'a> GrowthModel<'a> {
         scaled(self.sample.0.payload, objects as f64 / self.sample.0.objects as f64)
     }
 
-    /// The memory that so many objects take, with their headers and indexes.
+    /// The memory that so many objects take, with their headers, their indexes and the ends of segments that they leave unused.
     pub(super) fn memory_of(&self, objects: u64) -> u64 {
-        scaled(self.sample.1.data, objects as f64 / self.sample.0.objects as f64)
+        let grown = self.after(objects).masters;
+        let added = self.masters.iter().filter_map(|(id, _, (_, before))| {
+            Some(grown.get(id)?.1.taken().saturating_sub(before.taken()))
+        });
+        added.sum()
     }
 
     /// An upper bound of the objects that fit.
