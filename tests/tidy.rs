@@ -409,14 +409,21 @@ fn no_source_names_a_place_on_somebodys_machine() {
     assert_none("no local paths", &findings);
 }
 
-/// Numbers after `SAFETY`, as in "SAFETY 3", "SAFETY 1, 5, 7" and "SAFETY 11 to 14".
-fn cited_rules(line: &str) -> Vec<usize> {
+/// The names that a text cites, as in "rule `a-b`" and "rules `a-b`, `c-d` and `e-f`". A citation may span comment lines.
+fn cited_rules(text: &str) -> Vec<&str> {
     let mut cited = Vec::new();
-    for part in line.split("SAFETY ").skip(1) {
-        let numbers = part.split([')', '.', ':', ';']).next().unwrap_or_default();
-        let words = numbers.split([' ', ',']);
-        let words = words.filter(|word| !word.is_empty() && *word != "to" && *word != "and");
-        cited.extend(words.map_while(|word| word.parse::<usize>().ok()));
+    let mut is_in_list = false;
+    for word in text.split_whitespace().filter(|word| !word.starts_with("//") && *word != "and") {
+        match word.strip_prefix('`').and_then(|rest| rest.split_once('`')) {
+            Some((name, after)) if is_in_list && name.contains('-') => {
+                cited.push(name);
+                is_in_list = after.is_empty() || after == ",";
+            }
+            _ => {
+                is_in_list =
+                    matches!(word.trim_start_matches('('), "rule" | "rules" | "Rule" | "Rules")
+            }
+        }
     }
     cited
 }
@@ -429,38 +436,39 @@ fn listed_names<'a>(section: &'a toml::Value, list: &str) -> Vec<&'a str> {
 #[test]
 fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
     let rules = include_str!("../docs/safety.md");
-    let is_there = |number: usize| rules.contains(&format!("\n**{number}. "));
+    let is_there = |name: &str| rules.contains(&format!("\n### {name}\n"));
     let all = sources();
-    let cited = all.iter().flat_map(|source| {
-        let lines = source.text.lines();
-        lines.flat_map(|line| cited_rules(line).into_iter().map(|rule| (&source.path, rule)))
-    });
-    let mut findings: Vec<String> = cited
-        .filter(|(_, rule)| !is_there(*rule))
-        .map(|(path, rule)| format!("{path}: SAFETY {rule}"))
-        .collect();
+    let sources = all.iter().filter(|source| source.path != "tests/tidy.rs");
+    let cited =
+        Vec::from_iter(sources.flat_map(|source| {
+            cited_rules(&source.text).into_iter().map(|rule| (&source.path, rule))
+        }));
+    assert!(cited.len() >= 300, "{} citations were found", cited.len());
+    let unknown = cited.into_iter().filter(|(_, rule)| !is_there(rule));
+    let mut findings =
+        Vec::from_iter(unknown.map(|(path, rule)| format!("{path}: no rule {rule}")));
     let names = test_names();
-    let rules: Vec<&str> = rules.split("\n**").skip(1).collect();
+    let rules: Vec<&str> = rules.split("\n### ").skip(1).collect();
     let faults: toml::Table = include_str!("faults.toml").parse().unwrap();
     let broken = faults.values().filter_map(|fault| fault.get("rules")?.as_array());
     let broken = Vec::from_iter(broken.flatten().cloned());
     let mut held_by: toml::Table = include_str!("safety.toml").parse().unwrap();
     for rule in &rules {
-        let (number, _) = rule.split_once('.').unwrap();
-        let Some(section) = held_by.remove(number) else {
-            findings.push(format!("rule {number}: expected a section in tests/safety.toml"));
+        let (title, _) = rule.split_once('\n').unwrap();
+        let Some(section) = held_by.remove(title) else {
+            findings.push(format!("rule {title}: expected a section in tests/safety.toml"));
             continue;
         };
         let tests = listed_names(&section, "tests");
-        let has_fault = broken.contains(&toml::Value::Integer(number.parse().unwrap()));
+        let has_fault = broken.contains(&title.into());
         if tests.is_empty() || !has_fault || !rule.contains("*Story:*") {
-            findings.push(format!("rule {number}: expected a story, a test and a planted fault"));
+            findings.push(format!("rule {title}: expected a story, a test and a planted fault"));
         }
         for name in tests.into_iter().filter(|name| !names.contains(name)) {
-            findings.push(format!("rule {number}: there is no {name}"));
+            findings.push(format!("rule {title}: there is no {name}"));
         }
     }
-    findings.extend(held_by.keys().map(|number| format!("the page has no rule {number}")));
+    findings.extend(held_by.keys().map(|title| format!("the page has no rule {title}")));
     assert!(rules.len() >= 33, "{} rules were found", rules.len());
     assert_none("docs/safety.md and the sources name each other", &findings);
 }

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The backup handles only envelopes that are addressed to this server, and none before the
-//!    server has an id (SAFETY 6).
+//!    server has an id (rule `new-process-new-id`).
 //! 2. Late messages from an earlier connection of a master change nothing. This process numbers the
 //!    connections that it accepts, so a sender cannot pass an old one off as new.
 

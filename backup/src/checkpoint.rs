@@ -14,7 +14,7 @@
 //!
 //! # Invariants
 //! 1. A checkpoint is written only after its bytes are synced, and never over the newest one that
-//!    is synced (SAFETY 44).
+//!    is synced (rule `checkpoint-after-sync`).
 //! 2. Within one boot the certificate slots are authoritative. After a reboot the checkpoint is,
 //!    and a stamped replica without one is lost.
 //! 3. A build that knows no checkpoints reads the file as before. A checkpoint or stamp that such a

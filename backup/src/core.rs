@@ -13,9 +13,9 @@
 //!
 //! # Invariants
 //! 1. A state that is acknowledged as complete is in its frame, under its certificate, before the
-//!    acknowledgement exists. A kill at any moment leaves the last complete state (SAFETY 15).
-//! 2. A fenced master changes nothing here, and frees nothing (SAFETY 5).
-//! 3. Recovery is answered only once the master can hold no lease granted here (SAFETY 5).
+//!    acknowledgement exists. A kill at any moment leaves the last complete state (rule `alternate-certificate-slots`).
+//! 2. A fenced master changes nothing here, and frees nothing (rule `fence-before-listing`).
+//! 3. Recovery is answered only once the master can hold no lease granted here (rule `fence-before-listing`).
 //! 4. Replicas of a crashed master are freed only when the server list marks the master
 //!    `recovered`, or no longer names it, which happens later.
 
@@ -76,7 +76,7 @@ impl<S: FrameStore> Backup<S> {
             is_sealing: false,
         };
         // Checkpoints are numbered in this order, and of two equal copies the higher number wins. The
-        // loser must lose after a reboot too, when its header may return over other bytes (SAFETY 46).
+        // loser must lose after a reboot too, when its header may return over other bytes (rule `sync-before-freeing`).
         found.replicas.sort_by_key(|(_, slot)| slot.sequence);
         planted::hook!(INHERIT_IN_FRAME_ORDER => found.replicas.sort_by_key(|(frame, _)| frame.index()));
         for (frame, slot) in found.replicas {
@@ -86,7 +86,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// The server that used these frames before; enlistment names it, so that it is declared
-    /// crashed (SAFETY 6).
+    /// crashed (rule `new-process-new-id`).
     #[must_use]
     pub fn replaces(&self) -> Option<ServerId> {
         (self.former != ServerId(0)).then_some(self.former)
@@ -475,7 +475,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Permanently stops acknowledging writes and granting leases, and syncs everything as final.
-    /// So the replicas establish the ends of their logs after a reboot (SAFETY 45).
+    /// So the replicas establish the ends of their logs after a reboot (rule `only-final-replica-ends-log`).
     pub fn seal(&mut self) {
         self.is_sealing = true;
         planted::hook!(ACK_AFTER_SEAL => self.is_sealing = false);
@@ -524,8 +524,9 @@ impl<S: FrameStore> Backup<S> {
         self.disk_mut().map(|disk| disk.check(now, syncs)).unwrap_or_default()
     }
 
-    /// Says whether the replicas will outlast this process (SAFETY 136). Only a new sync shows that a disk
-    /// still works, so the caller asks again with the `previous` answer until that sync has ended.
+    /// Says whether the replicas will outlast this process (rule `keep-the-last-copy`). Only a new sync shows
+    /// that a disk still works, so the caller asks again with the `previous` answer until that sync has
+    /// ended.
     pub fn check_directory(
         &mut self,
         now: Micros,

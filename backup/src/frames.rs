@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //! 1. Bytes are written first, then the inactive certificate slot, then its sequence number. The
-//!    backup acknowledges only after [`Frames::certify`] has returned (SAFETY 15).
+//!    backup acknowledges only after [`Frames::certify`] has returned (rule `alternate-certificate-slots`).
 //! 2. Bytes under the newest certificate are never written again while it holds.
 //! 3. A free frame has no valid slot. Freeing clears the older slot first, so that a kill in
 //!    between can't bring back an older state of the replica.

@@ -2,7 +2,7 @@
 //! notices of syncs that a master has requested.
 //!
 //! # Invariants
-//! 1. An acknowledgement leaves only when the state that it describes is synced (SAFETY 45).
+//! 1. An acknowledgement leaves only when the state that it describes is synced (rule `only-final-replica-ends-log`).
 //! 2. Acknowledgements leave in order. A master sends a bounded number of messages without an
 //!    answer, and the connection takes no more while [`MAX_HELD`] wait.
 //! 3. A replica waits for one notice in each batch in progress.

@@ -23,7 +23,7 @@
 //! # Invariants
 //! 1. A slot is valid only if its checksum, which covers the sequence number, matches. Of two valid
 //!    slots, the one with the higher number is the state. So one slot can be rewritten while the
-//!    other holds the state (SAFETY 15).
+//!    other holds the state (rule `alternate-certificate-slots`).
 //! 2. A certificate slot names its own replica. So a reused frame cannot attach an old certificate
 //!    to a new replica.
 //! 3. A new sequence number is above all that are in the file; those of freed frames may return
@@ -177,7 +177,7 @@ pub struct Superblock {
     pub server: ServerId,
     /// Boot id of that server's machine.
     pub boot: BootId,
-    /// The length of the leases that this server granted, in microseconds (SAFETY 7); 0 before the
+    /// The length of the leases that this server granted, in microseconds (rule `leases-allow-for-drift`); 0 before the
     /// first enlistment.
     pub lease_us: u32,
     /// The frames that follow.
@@ -288,7 +288,7 @@ pub struct CertificateSlot {
     pub epoch: ReplicationEpoch,
     /// Bytes of contents under the certificate.
     pub length: u32,
-    /// The boot of the machine that wrote this (SAFETY 14).
+    /// The boot of the machine that wrote this (rule `distrust-frames-after-reboot`).
     pub boot: BootId,
     pub kind: SegmentKind,
     /// Whether the segment is closed.

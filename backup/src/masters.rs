@@ -99,7 +99,7 @@ impl Masters {
         self.lease_us
     }
 
-    /// Forgets the grants to a master that has stopped serving permanently (SAFETY 102).
+    /// Forgets the grants to a master that has stopped serving permanently (rule `stop-before-returning-leases`).
     pub(crate) fn release_lease(&mut self, master: ServerId) {
         if let Some(known) = self.known.get_mut(&master) {
             known.granted_until = Micros::default();
@@ -132,7 +132,7 @@ impl Masters {
     }
 
     /// A master sees its own replicas. Anyone else sees them for recovery: the master is fenced
-    /// here first, and the last lease granted to it has run out (SAFETY 5).
+    /// here first, and the last lease granted to it has run out (rule `fence-before-listing`).
     pub(crate) fn check_access(
         &self,
         now: Micros,

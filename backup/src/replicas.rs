@@ -12,10 +12,10 @@
 //!
 //! # Invariants
 //! 1. A copy in progress is invisible: only a complete state is in an inventory or fetched
-//!    (SAFETY 3).
+//!    (rule `record-backup-change`).
 //! 2. An inherited replica never changes.
 //! 3. Only a closed replica with the master's length and certificate is reattached. On a disk, or
-//!    after a reboot, a checkpoint must cover its bytes (SAFETY 115).
+//!    after a reboot, a checkpoint must cover its bytes (rule `reattach-only-certified`).
 //! 4. A replica without a stamp gets no checkpoint until the server is enlisted. The cluster may
 //!    refuse the directory, which must then be unmodified.
 
@@ -128,7 +128,7 @@ impl ReplicaTable {
     }
 
     /// The number of frames now reserved for recovery. It is 0 while replicas of a fenced master
-    /// are here (SAFETY 24).
+    /// are here (rule `reserve-frames-for-recovery`).
     pub(crate) fn reserved_frames(
         &self,
         storage: &FrameStorage<impl FrameStore>,
@@ -355,7 +355,7 @@ impl ReplicaTable {
         })
     }
 
-    /// Describes an inherited replica. A final checkpoint counts as of this boot (SAFETY 45).
+    /// Describes an inherited replica. A final checkpoint counts as of this boot (rule `only-final-replica-ends-log`).
     fn inherited_info(&self, inherited: &Inherited) -> ReplicaInfo {
         let slot = &inherited.slot;
         ReplicaInfo {

@@ -135,7 +135,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Brings the replica of a crashed master's last head up to the end that the leader chose, and
-    /// syncs it. Otherwise two partitions could replay to different ends (SAFETY 118).
+    /// syncs it. Otherwise two partitions could replay to different ends (rule `one-end-for-all-partitions`).
     fn secure_end(
         &mut self,
         now: Micros,

@@ -9,8 +9,8 @@
 //!               masters are   new replicas      survivors       the cleaner's
 //!               told to clean are refused       are refused     heads are refused
 //! ```
-//! While replicas of a fenced master are here, the reserve is open (SAFETY 24). Only survivors must
-//! then leave 10 frames, for heads.
+//! While replicas of a fenced master are here, the reserve is open (rule `reserve-frames-for-recovery`). Only
+//! survivors must then leave 10 frames, for heads.
 
 use std::time::Duration;
 

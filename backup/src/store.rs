@@ -6,7 +6,7 @@
 //! 2. Areas never move or change size, and start at multiples of 8 bytes.
 //! 3. The contents of a frame are not written while they are lent. Its header page may be.
 //! 4. A page that the disk cannot read becomes zeros, also between two reads. So only a copy is
-//!    verified, here or by the receiver of the bytes (SAFETY 101).
+//!    verified, here or by the receiver of the bytes (rule `copy-then-verify`).
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Kills the process after each byte that it stores. Acknowledged data must survive, and only
-//! certified data may be visible (SAFETY 15).
+//! certified data may be visible (rule `alternate-certificate-slots`).
 
 use ramkeep_backup::{Area, FrameStore, Frames, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};

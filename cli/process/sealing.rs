@@ -4,7 +4,7 @@
 //! 1. The seal never waits for a coordinator. After SIGPWR it begins at once.
 //! 2. An operator is told that the server has stopped only after the seal.
 //! 3. The replicas of other masters are sealed before the server saves its own log, which can take long.
-//! 4. A stop succeeds only if the directory has all last copies (SAFETY 136).
+//! 4. A stop succeeds only if the directory has all last copies (rule `keep-the-last-copy`).
 
 use std::time::{Duration, Instant};
 

@@ -6,10 +6,10 @@
 //! 2. Applying a command twice has the same effect as applying it once. Nonces identify enlistments
 //!    and client leases, replication epochs and floors only rise, and the results of client
 //!    requests ([`Once`]) are kept with the client's lease.
-//! 3. A command on behalf of a server declared crashed is refused (SAFETY 4).
+//! 3. A command on behalf of a server declared crashed is refused (rule `refuse-crashed-servers`).
 //! 4. A recovery command names its attempt. Commands for an abandoned attempt are refused.
 //! 5. A command, its limits and its effect never change, for every release replays old journals.
-//!    Variants are appended, and proposed only once the cluster version allows them (SAFETY 39).
+//!    Variants are appended, and proposed only once the cluster version allows them (rule `decide-by-cluster-version`).
 
 use ramkeep_wire::access::{AccessChange, Holder};
 use ramkeep_wire::certificate::CertificateKey;
@@ -51,7 +51,7 @@ pub enum Command {
     DeclareCrashed { server: ServerId },
     /// A crashed server can neither read nor write any more.
     Fenced { server: ServerId },
-    /// A server's first head is open on its backups (SAFETY 22), or it is a backup only.
+    /// A server's first head is open on its backups (rule `head-before-tablets`), or it is a backup only.
     ServerReady { server: ServerId },
     /// Creates a table, and assigns its tablets to the ready masters.
     CreateTable { name: String, by: Principal },
@@ -74,7 +74,7 @@ pub enum Command {
         epoch: ReplicationEpoch,
         backups: Vec<ServerId>,
     },
-    /// Raises a log's floor. Recovery ignores open replicas below it (SAFETY 13).
+    /// Raises a log's floor. Recovery ignores open replicas below it (rule `ignore-heads-below-floor`).
     RaiseFloor { master: ServerId, segment: SegmentId, epoch: ReplicationEpoch },
     /// Opens a client lease. Renewals are not commands: the leader tracks them in memory, and a new
     /// leader restarts all timers.

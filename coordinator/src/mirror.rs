@@ -3,10 +3,10 @@
 //! ```text
 //!  record   0 length:u32   4 tag:32   36 ciphertext        the plaintext is a `MirrorRecord` in postcard
 //! ```
-//! The state has the key of every log, with which a backup could forge replicas (SAFETY 16). So servers
-//! must neither read a mirror nor change it, while every member of the group must be able to open it,
-//! however long it was away. The keys therefore derive from the id of the Paxos group, which is random,
-//! never changes, and never leaves the coordinators.
+//! The state has the key of every log, with which a backup could forge replicas
+//! (rule `certify-every-segment`). So servers must neither read a mirror nor change it, while every member of
+//! the group must be able to open it, however long it was away. The keys therefore derive from the id of the
+//! Paxos group, which is random, never changes, and never leaves the coordinators.
 //!
 //! The tag is the keyed BLAKE3 hash of the previous tag and the plaintext. It also selects the key
 //! stream, as in SIV, so encryption needs no nonce.

@@ -1,5 +1,5 @@
 //! The end of the master lease. The control plane publishes it, and each reader compares it with
-//! the clock after its lookup (SAFETY 1).
+//! the clock after its lookup (rule `reads-need-lease`).
 //!
 //! # Invariants
 //! 1. The published end is never later than the grants allow. It is lowered before the master sends
@@ -14,7 +14,7 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use ramkeep_wire::Micros;
 
-/// Whether this master may answer reads (SAFETY 1). Checked between the lookup and the answer.
+/// Whether this master may answer reads (rule `reads-need-lease`). Checked between the lookup and the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterLease {
     /// All necessary grants are valid.

@@ -178,7 +178,7 @@ fn the_directories_of_every_release_open_whole() {
         let expected = serde_json::from_slice(&fs::read(release.join(EXPECTED)).unwrap()).unwrap();
         let mut testbed = Testbed::new(TODAY, "");
         Archive::read(&release.join(DIRECTORIES)).unpack(testbed.root());
-        // A head from another boot is no evidence (SAFETY 14).
+        // A head from another boot is no evidence (rule `distrust-frames-after-reboot`).
         let boot = boot_id().unwrap();
         let kinds = SERVERS.map(|name| date_to_boot(&testbed.root().join(name), boot));
         assert!(kinds.concat().contains(&SegmentKind::Survivor));

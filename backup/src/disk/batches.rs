@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. A sync covers what was written before it began. So a batch is closed before its first sync,
-//!    and its checkpoints are written between the two (SAFETY 44).
+//!    and its checkpoints are written between the two (rule `checkpoint-after-sync`).
 //! 2. A state whose frame was freed gets no checkpoint.
 //! 3. Batches reach the disk in order.
 

@@ -4,12 +4,12 @@
 //! # Invariants
 //! 1. A checkpoint is final only if the backup acknowledges nothing beyond it: the backup is
 //!    sealed, the master is fenced, an earlier process wrote the replica, or acknowledgements wait
-//!    for the sync (SAFETY 45).
-//! 2. An inherited replica keeps its frame until the new copy that supersedes it is synced (SAFETY
-//!    46).
+//!    for the sync (rule `only-final-replica-ends-log`).
+//! 2. An inherited replica keeps its frame until the new copy that supersedes it is synced
+//!    (rule `sync-before-freeing`).
 //! 3. After a failed sync the disk's contents are unknown, so nothing more counts as synced.
 //! 4. A killed process may have left its checkpoints in the page cache only. So a replica from this
-//!    boot counts as synced only when this process has synced it (SAFETY 46).
+//!    boot counts as synced only when this process has synced it (rule `sync-before-freeing`).
 
 mod batches;
 mod pace;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The directory's lock is held from before its frame file is looked at until the process ends,
-//!    so that two processes never share frames (SAFETY 6).
+//!    so that two processes never share frames (rule `new-process-new-id`).
 //! 2. A frame file has a whole superblock from the moment it has its name.
 //! 3. An existing file is validated before anything is written to it.
 

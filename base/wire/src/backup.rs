@@ -122,7 +122,7 @@ pub struct ReplicaInfo {
     pub closed: bool,
     /// The certificate of those bytes.
     pub certificate: Certificate,
-    /// The boot of the machine that wrote it last (SAFETY 14).
+    /// The boot of the machine that wrote it last (rule `distrust-frames-after-reboot`).
     pub boot: BootId,
     /// Written before this process started.
     pub inherited: bool,
@@ -142,7 +142,7 @@ pub enum BackupResponse {
     },
     /// No such replica.
     Unknown,
-    /// The master may still hold a lease granted here (SAFETY 5): retry later.
+    /// The master may still hold a lease granted here (rule `fence-before-listing`): retry later.
     NotYet {
         /// The delay before the retry, in microseconds.
         wait_us: u64,

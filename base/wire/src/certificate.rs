@@ -1,6 +1,6 @@
 //! Certificates let a process that has the master's key verify a replica's contents.
 //!
-//! A certificate is keyed BLAKE3 (SAFETY 16) over the segment's contents and a trailer with
+//! A certificate is keyed BLAKE3 (rule `certify-every-segment`) over the segment's contents and a trailer with
 //! cluster, master, segment, kind, epoch, length and closed. Each master has a random key, kept in
 //! the coordinator's state. Backups do not get the key, so they can neither forge nor splice
 //! replicas. Contents come first, so that appending hashes only the new bytes. The trailer has a

@@ -9,7 +9,7 @@
 //! 1. A page stays true: a lease that has ended never starts again.
 //! 2. Every page is bounded. A round has at most one page more than the lease holders at its start
 //!    fill. So the end of every lease is reported within two rounds, however many clients come
-//!    meanwhile (SAFETY 29).
+//!    meanwhile (rule `deliver-every-page`).
 //! 3. The sender keeps no state about receivers.
 
 use std::collections::BTreeSet;

@@ -33,7 +33,7 @@ pub enum DrainObstacle {
 }
 
 /// A master waits this long between learning of a crash and writing with fewer backups. So a
-/// [`Redundancy`] stays true for [`REDUNDANCY_LEASE`] after it was requested (SAFETY 114).
+/// [`Redundancy`] stays true for [`REDUNDANCY_LEASE`] after it was requested (rule `degrade-after-counts-expire`).
 pub const DEGRADE_DELAY: Duration = Duration::from_millis(50);
 /// See [`DEGRADE_DELAY`].
 pub const REDUNDANCY_LEASE: Duration = Duration::from_millis(45);

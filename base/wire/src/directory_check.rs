@@ -1,4 +1,4 @@
-//! What a backup says about its directory to a server that stops (SAFETY 136).
+//! What a backup says about its directory to a server that stops (rule `keep-the-last-copy`).
 //!
 //! These messages are payloads of probes.
 

@@ -6,7 +6,7 @@
 //!  |  u32   |  u16  |  u16  |  u32   |   u32    |    u64      |  u64   |  u64    | length bytes
 //! ```
 //! The checksum is CRC-32C over bytes 0..12, 16..40 and the payload. `to` and `from` are
-//! [`Party`]s: a server refuses what is meant for another ServerId (SAFETY 6).
+//! [`Party`]s: a server refuses what is meant for another ServerId (rule `new-process-new-id`).
 
 use crate::bytes::{FieldWriter, Reader};
 use crate::checksum::{TailSum, crc32c_of, toggle_front};

@@ -1,4 +1,4 @@
-//! Whether servers hold the last copy of anything (SAFETY 136).
+//! Whether servers hold the last copy of anything (rule `keep-the-last-copy`).
 //!
 //! The leader asks before it takes out a server, a server before it stops, and `shutdown` and `status`
 //! before they act or advise. Each brings the copies that it can vouch for. Say that server 1 has

@@ -39,7 +39,7 @@ impl TabletGrant {
     }
 }
 
-/// Where a crashed master's log ends: decided once, before anything of it is replayed (SAFETY 18).
+/// Where a crashed master's log ends: decided once, before anything of it is replayed (rule `plan-before-replay`).
 /// Any replica of the segment that is at least as long has these bytes at its front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
@@ -76,7 +76,7 @@ pub struct LostTablet {
     /// The tablet.
     pub range: TabletGrant,
     /// The crashed owner's log position when it took the tablet over. Earlier entries for the
-    /// tablet are ignored (SAFETY 20).
+    /// tablet are ignored (rule `ignore-entries-before-takeover`).
     pub takeover: LogPosition,
 }
 
@@ -96,7 +96,7 @@ pub struct RecoveredTablet {
 pub struct RecoveryOrder {
     /// The crashed master.
     pub master: ServerId,
-    /// The key that verifies its segments. Only its recovery masters get it (SAFETY 16).
+    /// The key that verifies its segments. Only its recovery masters get it (rule `certify-every-segment`).
     pub key: CertificateKey,
     /// Where the log ends.
     pub end: LogEnd,

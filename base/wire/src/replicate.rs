@@ -26,7 +26,7 @@ pub mod flags {
     /// Nothing follows these bytes.
     pub const CLOSED: u8 = 2;
     /// The replica is whole with these bytes and carries the certificate: recovery may use it.
-    /// Without it the bytes are part of a copy under way, invisible to recovery (SAFETY 3).
+    /// Without it the bytes are part of a copy under way, invisible to recovery (rule `record-backup-change`).
     pub const COMPLETE: u8 = 4;
     /// Asks for a lease grant; set on messages for heads not yet durably closed.
     pub const LEASE: u8 = 8;

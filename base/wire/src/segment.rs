@@ -54,8 +54,9 @@ impl From<CertificateKey> for LogKeys {
 
 impl LogKeys {
     /// Whether a segment that a digest names belongs to the log. The segments of an adoption that
-    /// the coordinators have not decided, or have ended, do not (SAFETY 96). Neither does an item with the bare
-    /// id [`SegmentId::ADOPTED`], with which releases up to 0.1.6 mark a takeover in their digests.
+    /// the coordinators have not decided, or have ended, do not (rule `adopted-keeps-its-origin`). Neither
+    /// does an item with the bare id [`SegmentId::ADOPTED`], with which releases up to 0.1.6 mark a takeover
+    /// in their digests.
     #[must_use]
     pub fn has(&self, segment: SegmentId) -> bool {
         let has_adopted = self.adopted.is_some();

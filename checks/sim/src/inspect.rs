@@ -74,7 +74,7 @@ pub fn master_record(state: &State, master: ServerId) -> Option<MasterRecord> {
 }
 
 /// The most backups that a recorded set of the master's heads lacks. These backups were declared
-/// crashed and are not replaced yet (SAFETY 9).
+/// crashed and are not replaced yet (rule `writes-need-enough-backups`).
 #[must_use]
 pub fn shortfall(state: &State, master: ServerId) -> usize {
     let wanted = state.constants().map_or(0, |c| c.settings.replicas);
@@ -102,7 +102,7 @@ pub fn tablets(state: &State, owner: ServerId) -> Vec<Tablet> {
 }
 
 /// The takeover of the tablet that a key is in; `None` if it is not the master's. Entries before it
-/// are of an earlier owner, or of a replay that was given up (SAFETY 20).
+/// are of an earlier owner, or of a replay that was given up (rule `ignore-entries-before-takeover`).
 pub type Ownership<'a> = dyn Fn(&TableKey) -> Option<LogPosition> + 'a;
 
 /// How the cluster hashes keys.

@@ -1,4 +1,4 @@
-//! The history of objects that expire, and its checker (SAFETY 35). Times are true times.
+//! The history of objects that expire, and its checker (rule `expire-by-tombstone`). Times are true times.
 //!
 //! # Invariants
 //! 1. Each of these keys is created once, with the key or the counter 1 as its value, and no client

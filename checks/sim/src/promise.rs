@@ -24,8 +24,8 @@ pub struct LostCopies {
     pub down: BTreeSet<usize>,
     /// Permanent losses that are not repaired yet.
     pub gone: usize,
-    /// Replicas that the recorded sets of its heads are short of (SAFETY 9), or that are damaged
-    /// wherever they are.
+    /// Replicas that the recorded sets of its heads are short of (rule `writes-need-enough-backups`), or that
+    /// are damaged wherever they are.
     pub shortfall: usize,
 }
 

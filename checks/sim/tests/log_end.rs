@@ -1,4 +1,4 @@
-//! The checker chooses the end of a log by SAFETY 11 to 14, and finds lost writes.
+//! The checker chooses the end of a log by the safety rules, and finds lost writes.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The operator must name exactly the missing data. The coordinator refuses any other request
-//!    (SAFETY 19).
+//!    (rule `accept-loss-by-name`).
 
 mod power;
 mod tearing;

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A commit waits until its locks are synced, but not for a slow, failed or missing disk. Only the
 //!    crashed master knew of such a disk. So any absent backup may have the only synced copy, and a
-//!    power loss is known to tear nothing only if none is absent (SAFETY 75).
+//!    power loss is known to tear nothing only if none is absent (rule `sync-each-commit-step`).
 
 use ramkeep_command_runtime::Printer;
 use ramkeep_monitor::recoveries::absent_backups_text;

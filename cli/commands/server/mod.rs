@@ -1,7 +1,7 @@
 //! `ramkeep server`: one process with a master and a backup, or with one of them.
 //!
 //! # Invariants
-//! 1. The frame directory is locked before this process enlists or listens (SAFETY 6).
+//! 1. The frame directory is locked before this process enlists or listens (rule `new-process-new-id`).
 //! 2. A server that was declared crashed carries no state over to a new identity. Its process
 //!    restarts with only its arguments and its frames, and joins as a new server.
 //! 3. Frames grow only after a coordinator of their cluster has answered (`growth`).

@@ -1,4 +1,4 @@
-//! Checks that each server can keep its last copies, before anything is stopped (SAFETY 136).
+//! Checks that each server can keep its last copies, before anything is stopped (rule `keep-the-last-copy`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -23,7 +23,7 @@
 //!    a caller sleeps, the driver has the sockets or is about to take them.
 //! 3. Calls hold a thread of a runtime for at most `MAX_HOLD` before its timers and IO get a turn.
 //! 4. A driver that its runtime does not run while callers wait is replaced by the watchdog.
-//! 5. A forked child neither locks nor drops a shard that it has inherited (SAFETY 82).
+//! 5. A forked child neither locks nor drops a shard that it has inherited (rule `forked-child-sends-nothing`).
 //! 6. Nothing here uses `crate::api`.
 
 mod admission;

@@ -13,7 +13,8 @@
 //! unlocks it first. So neither starves the other.
 //!
 //! # Invariants
-//! 1. The commit checks that the lock's key has a version which its holder has made (SAFETY 111).
+//! 1. The commit checks that the lock's key has a version which its holder has made
+//!    (rule `commit-only-under-own-lock`).
 //! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.
 //! 3. Callers never take the last permits, so one whose future is not polled holds up no other.
 

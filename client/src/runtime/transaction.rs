@@ -4,7 +4,8 @@
 //! 1. At most one attempt of a transaction commits: another follows only after a conflict.
 //! 2. All attempts share one deadline.
 //! 3. However a transaction ends, its reservations are released at once.
-//! 4. An attempt that has used a table which a restore has replaced ends in a conflict (SAFETY 146).
+//! 4. An attempt that has used a table which a restore has replaced ends in a conflict
+//!    (rule `follow-only-restored-tables`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,17 +3,17 @@
 //!
 //! The client sends prepares and decisions in windows, so that its other operations pass between
 //! them. The prepares of a large commit ask the masters to leave the locks alone for up to 8 s
-//! (SAFETY 103). Such a commit returns only after its decisions.
+//! (rule `give-large-commits-time`). Such a commit returns only after its decisions.
 //!
 //! # Invariants
 //! 1. All prepares of a commit have consecutive rpc ids under one lease.
 //! 2. The client decides only what is certain: a commit after every yes, and an abort after a prepare
 //!    that has never locked and never will. All else is left to the masters.
-//! 3. Commit records are dropped only after every commit is durable (SAFETY 68).
+//! 3. Commit records are dropped only after every commit is durable (rule `keep-commit-record`).
 //! 4. A commit goes on without its caller, so a dropped future leaves no lock behind.
 //! 5. A commit has at most one window under way, so other operations pass between its steps.
 //! 6. A fast commit reports success after unsynced votes, but decides only when they are confirmed. It
-//!    never aborts after that report (SAFETY 119).
+//!    never aborts after that report (rule `fast-commit-syncs-locks`).
 
 use std::collections::BTreeMap;
 

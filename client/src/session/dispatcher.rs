@@ -380,7 +380,7 @@ impl Dispatcher {
         }
         match cluster.routes().route(slot.table, slot.hash) {
             // The table's successor may be restored from a snapshot that has this mutation, so the
-            // caller must not repeat it there (SAFETY 146).
+            // caller must not repeat it there (rule `follow-only-restored-tables`).
             Route::NoTable if slot.uncertain => self.complete(op, Err(MAYBE_APPLIED), calls),
             Route::NoTable => self.complete(op, Err(Error::TableNotFound), calls),
             // The map still names this server, which may not know yet that it owns the tablet.

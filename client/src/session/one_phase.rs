@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Two phases follow only after the master has declined, and never after an unknown outcome
-//!    (SAFETY 117).
+//!    (rule `resent-commit-gets-result`).
 
 use ramkeep_wire::commit::{Commit, CommitPart};
 use ramkeep_wire::data::{Item, Op};

@@ -15,10 +15,10 @@
 //! # Invariants
 //! 1. An attempt reads a key from its master once. Later reads return that, or its own change.
 //! 2. An attempt succeeds only if all its reads were valid at one moment: its prepares check that,
-//!    or else a second read of each key finds it unchanged (SAFETY 69).
+//!    or else a second read of each key finds it unchanged (rule `validate-reads`).
 //! 3. An attempt that breaks a limit sends no prepare.
 //! 4. Every key that may be reserved is tracked until that reservation ends or is released.
-//! 5. An add fails a transaction only if all its reads were valid at that moment (SAFETY 144).
+//! 5. An add fails a transaction only if all its reads were valid at that moment (rule `add-to-committed-value`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -246,7 +246,7 @@ impl Attempt {
     }
 
     /// Takes an earlier state of a key for its read, with the `value` that it had. The end of the attempt
-    /// verifies that state (SAFETY 120).
+    /// verifies that state (rule `verify-cached-keys`).
     pub fn assume(&mut self, key: Bytes, stamp: &Stamp, value: Bytes) {
         let Stamp(table, version, ref token) = *stamp;
         let value = if version == Version(0) { Bytes::copy_from_slice(token) } else { value };

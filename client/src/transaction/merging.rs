@@ -5,7 +5,7 @@
 //! not seen A's write.
 //!
 //! # Invariants
-//! 1. Merged commits share only keys that all of them merely read, at one version (SAFETY 134).
+//! 1. Merged commits share only keys that all of them merely read, at one version (rule `merge-only-disjoint-commits`).
 
 use std::collections::BTreeMap;
 

@@ -10,8 +10,8 @@
 //!
 //! # Invariants
 //! 1. The client that created the key holds the lock, and that version is its token. It renews and
-//!    removes only the version that it has made (SAFETY 107).
-//! 2. A holder counts its time from before it sent its last renewal (SAFETY 107).
+//!    removes only the version that it has made (rule `renew-only-own-lock`).
+//! 2. A holder counts its time from before it sent its last renewal (rule `renew-only-own-lock`).
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@
 //! A wait cannot tell a quiet master from a lost one in time. So it is the probe that reports an outage.
 //!
 //! # Invariants
-//! 1. The feeds cover all hashes when a reset is given, and are all opened anew when one is lost (SAFETY 145).
+//! 1. The feeds cover all hashes when a reset is given, and are all opened anew when one is lost
+//!    (rule `every-change-or-reset`).
 //! 2. A page is asked for only when the caller has taken all earlier changes, so memory is bounded.
 
 use std::collections::VecDeque;

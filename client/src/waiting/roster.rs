@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! 1. A member makes its key before its entry, and never again once the key is gone. So anybody may remove an
-//!    entry whose key is absent, and nobody removes another's entry otherwise (SAFETY 135).
+//!    entry whose key is absent, and nobody removes another's entry otherwise (rule `key-goes-before-roster-entry`).
 //! 2. The roster expires unless a member renews it, so a dead group leaves nothing behind.
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! 1. Each wait names the version that was seen last, and versions never repeat. So no change is missed,
-//!    whichever master gets the wait, and however often it is sent (SAFETY 106).
+//!    whichever master gets the wait, and however often it is sent (rule `park-waits-under-lock`).
 //!
 //! # Connections and expiry
 //! A client sends its waits over connections of their own, which never poll. A watch of an expiring

@@ -2,9 +2,9 @@
 //! the original answers.
 //!
 //! # Invariants
-//! 1. No server takes the identity of a running server (SAFETY 30). The leader probes the original.
-//!    Only a sign of life at least [`MAX_MESSAGE_DELAY`] after the claim counts: the original may have
-//!    sent an earlier one just before it died.
+//! 1. No server takes the identity of a running server (rule `one-process-per-identity`). The leader probes
+//!    the original. Only a sign of life at least [`MAX_MESSAGE_DELAY`] after the claim counts: the original
+//!    may have sent an earlier one just before it died.
 //! 2. A dead original does not block the claim. Its absence from its addresses (except those of the
 //!    claimant) proves its death. A silent original gets the usual time of a suspicion.
 

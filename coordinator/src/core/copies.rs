@@ -2,7 +2,7 @@
 //! drains.
 //!
 //! # Invariants
-//! 1. Each backup that has crashed since a master counted is taken off that count (SAFETY 76).
+//! 1. Each backup that has crashed since a master counted is taken off that count (rule `never-overstate-tolerance`).
 
 use std::collections::BTreeMap;
 

@@ -16,9 +16,9 @@
 //! 1. A heartbeat, a report or any reply clears a suspicion, however late it is.
 //! 2. A server is declared crashed only after it had time to answer several probes and did not.
 //! 3. Silence counts only while this coordinator runs and leads. Timers restart after an election
-//!    or a pause (SAFETY 8), and time without CPU is subtracted ([`Liveness::starved`]).
+//!    or a pause (rule `new-leader-restarts-timers`), and time without CPU is subtracted ([`Liveness::starved`]).
 //! 4. Another server's report only starts a suspicion, at most once per [`MIN_REPORT_INTERVAL`]. The
-//!    leader's own probes decide (SAFETY 10).
+//!    leader's own probes decide (rule `bound-suspicion`).
 //! 5. Where live processes have stalled lately, a silent server gets more time ([`Grace`]).
 //!
 //! # Limits
@@ -141,7 +141,7 @@ impl FailureDetector {
         let grace = self.grace.at(now, suspected, self.watches.len());
         let reported = self.watches.values().filter(|watch| watch.heartbeat.is_some()).count();
         let have_most_reported = 2 * reported > self.watches.len();
-        // Its memory may have a last copy, and no other server could take over (SAFETY 136).
+        // Its memory may have a last copy, and no other server could take over (rule `keep-the-last-copy`).
         let spares_last = state.replicas() > 0
             && self.watches.len() == 1
             && !self.watches.keys().any(|server| self.has_ended(*server));

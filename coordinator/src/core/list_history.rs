@@ -11,7 +11,7 @@
 //! # Invariants
 //! 1. Every list that this leader sends comes from here. So a server has a version that was noted
 //!    here, or one from before the first.
-//! 2. A server whose list is older than what is remembered gets the whole list (SAFETY 55).
+//! 2. A server whose list is older than what is remembered gets the whole list (rule `skip-no-list-change`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};

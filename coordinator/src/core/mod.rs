@@ -11,8 +11,8 @@
 //!    unfinished work. Orders carry the ballot, and are repeated until they are confirmed.
 //! 3. Requests get `NotLeader` until this leader's ballot is decided and applied, and after most
 //!    servers report a higher ballot.
-//! 4. A new leader restarts all timers (SAFETY 8).
-//! 5. Servers hear of a decision only when a rescue would find it (SAFETY 125).
+//! 4. A new leader restarts all timers (rule `new-leader-restarts-timers`).
+//! 5. Servers hear of a decision only when a rescue would find it (rule `store-decision-before-telling`).
 
 mod audit;
 mod backlog;

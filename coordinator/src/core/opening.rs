@@ -10,9 +10,10 @@
 //!
 //! # Invariants
 //! 1. The version rises only while no process of an earlier release is known to run. That process would be cut off
-//!    by an operator who expects a rolling upgrade. An absent process blocks nothing (SAFETY 140).
+//!    by an operator who expects a rolling upgrade. An absent process blocks nothing
+//!    (rule `no-raise-beside-old-release`).
 //! 2. The raise is one decision, so a crash leaves the cluster at either version, and the next leader continues.
-//! 3. A state with an unsettled rescue is never run (SAFETY 141).
+//! 3. A state with an unsettled rescue is never run (rule `refuse-doubtful-state`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

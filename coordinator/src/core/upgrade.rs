@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A raise is proposed only if every member of the group and every live server has lately
-//!    shown this leader that it speaks the version (SAFETY 39, 40).
+//!    shown this leader that it speaks the version (rules `decide-by-cluster-version` and `no-server-below-version`).
 //! 2. A server that is older than the cluster version is refused before anything changes.
 
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //! # Invariants
 //! 1. A reply goes to the session that asked, with the correlation of its request, or nowhere.
 //! 2. A leader's answer lists the coordinators, unless the session has that list already. When the
-//!    list changes, every session that had a list gets the new one, even an idle session (SAFETY
-//!    28).
+//!    list changes, every session that had a list gets the new one, even an idle session
+//!    (rule `announce-coordinators`).
 //! 3. At most [`MAX_UNANSWERED`] requests of one session wait for their answer.
-//! 4. A session gets nothing that is newer than its version (SAFETY 41). It gets the cluster
+//! 4. A session gets nothing that is newer than its version (rule `send-only-known-messages`). It gets the cluster
 //!    version before any answer that is given under it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -246,7 +246,7 @@ impl Gateway {
     }
 
     /// A caller that connected before this coordinator had a cluster may belong to another cluster
-    /// (SAFETY 30).
+    /// (rule `one-process-per-identity`).
     fn check_cluster(&self, session: SessionId) -> Result<(), Refusal> {
         let unknown = ClusterId::default();
         let ours = self.core.state().constants().map_or(unknown, |constants| constants.cluster);

@@ -1,5 +1,5 @@
 //! Checks the old address of a coordinator that starts at a new one. If the coordinator still
-//! answers there, this process has a copy of its directory and must not take part (SAFETY 30).
+//! answers there, this process has a copy of its directory and must not take part (rule `one-process-per-identity`).
 //!
 //! # Invariants
 //! 1. Until the check ends, the gateway sends and receives nothing else.

@@ -20,7 +20,7 @@
 //!    server that has obeyed the new group refuses the lost coordinators. These stop when they
 //!    learn of the new group.
 //! 3. The cluster stays the same, so servers and clients keep working.
-//! 4. The new group issues no id that the lost coordinators may have issued (SAFETY 38).
+//! 4. The new group issues no id that the lost coordinators may have issued (rule `rescue-reuses-no-id`).
 //!
 //! # Limits
 //! - A server learns within half a second that a decision is published. If it stops sooner, and has

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The chosen history has every decision on which an answering server has acted. If there is no such
-//!    history, nothing is chosen (SAFETY 126).
+//!    history, nothing is chosen (rule `rescue-keeps-acted-decisions`).
 //! 2. A server can withhold its mirror or block the choice, but cannot add a decision.
 //!
 //! # Eras

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A crashed master is not recovered while a log needs its segments. So backups keep them, and its
-//!    key stays (SAFETY 98).
+//!    key stays (rule `keep-adopted-until-synced`).
 //! 2. A log has one adoption at a time. It ends when its master says so, or is recovered itself.
 
 use std::collections::BTreeMap;

@@ -202,7 +202,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Raises all versions and ids above any that lost coordinators published (SAFETY 38).
+    /// Raises all versions and ids above any that lost coordinators published (rule `rescue-reuses-no-id`).
     pub(crate) fn skip_versions(&mut self, skipped: u64) {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Once a minimum is set, each short head is remembered until its master's floor has passed it,
-//!    also if it has k backups again. Their disks may still lack its writes (SAFETY 113).
+//!    also if it has k backups again. Their disks may still lack its writes (rule `record-degraded-head`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Remembers the servers that refuse a rescued group (SAFETY 127).
+//! Remembers the servers that refuse a rescued group (rule `lost-decision-bars-server`).
 //!
 //! Their directories may have newer data than the cluster, and another rescue can save it. Such a
 //! server exits, so it cannot tell the next leader. That is why the state keeps its address.

@@ -1,4 +1,4 @@
-//! Losses that operators have accepted (SAFETY 19).
+//! Losses that operators have accepted (rule `accept-loss-by-name`).
 //!
 //! # Invariants
 //! 1. A loss is accepted only for a crashed master whose log is waited for. Accepting

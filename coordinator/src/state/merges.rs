@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A merged tablet has the lowest takeover of its parts. The owner has checked that its log has
-//!    nothing stale of the other parts after that (SAFETY 62).
+//!    nothing stale of the other parts after that (rule `new-takeover-per-move`).
 //! 2. That check holds only for parts that have stayed with the owner since.
 
 use ramkeep_wire::coordinator::{Tablet, TabletState};

@@ -10,10 +10,10 @@
 //!    same order give the same bytes on every peer.
 //! 2. Ids of servers, tables and clients grow and are never used twice.
 //! 3. The tablets of a table cover all hashes, each once.
-//! 4. Nothing changes on behalf of a server declared crashed (SAFETY 4).
+//! 4. Nothing changes on behalf of a server declared crashed (rule `refuse-crashed-servers`).
 //! 5. Every change of the server list raises its version. The same holds for the tablet map.
 //! 6. A refused command changes nothing, except that its result may be stored.
-//! 7. The cluster version never falls, and no live server is older than it (SAFETY 40).
+//! 7. The cluster version never falls, and no live server is older than it (rule `no-server-below-version`).
 
 mod access;
 mod adoptions;
@@ -271,7 +271,7 @@ impl State {
         self.predecessors.successor_of(table).filter(|_| is_gone)
     }
 
-    /// The joining servers that masters neither use nor count as backups (SAFETY 129).
+    /// The joining servers that masters neither use nor count as backups (rule `check-new-servers`).
     #[must_use]
     pub fn probation(&self) -> &BTreeSet<ServerId> {
         self.standing.probation()

@@ -391,7 +391,7 @@ pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Sorts ranges, and merges those that touch. One replay gives them one takeover (SAFETY 62).
+/// Sorts ranges, and merges those that touch. One replay gives them one takeover (rule `new-takeover-per-move`).
 pub(super) fn merged(ranges: &[TabletGrant]) -> Vec<TabletGrant> {
     let mut merged = ranges.to_vec();
     merged.sort_unstable();

@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. A log's end is decided before any replay, and all plans of a recovery have the same end
-//!    (SAFETY 18). The end changes, for tablets that are still down, only when no backup holds it
+//!    (rule `plan-before-replay`). The end changes, for tablets that are still down, only when no backup holds it
 //!    any more or an operator accepts a loss.
 //! 2. A tablet is `Recovering` exactly while a partition has it. It keeps its crashed owner until a
 //!    recovery master has replayed it.

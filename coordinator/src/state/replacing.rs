@@ -4,10 +4,10 @@
 //! 1. One command drops the old tables and promises their names to their successors. All else follows
 //!    without the sender.
 //! 2. The successors get their names in the step in which the old tables go, all at once. By then no
-//!    master serves an old table (SAFETY 74).
+//!    master serves an old table (rule `drop-before-replacing`).
 //! 3. Until then nothing else takes a promised name, and a successor is neither renamed nor dropped.
 //! 4. Clients learn of a successor only when the old table is gone, and never of one for a table that was
-//!    dropped (SAFETY 146).
+//!    dropped (rule `follow-only-restored-tables`).
 
 use std::collections::BTreeMap;
 

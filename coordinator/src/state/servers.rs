@@ -61,9 +61,9 @@ pub struct Server {
     pub memory: u64,
     /// The name in its certificate, if it has one.
     pub name: Option<String>,
-    /// The key that verifies its replicas (SAFETY 16).
+    /// The key that verifies its replicas (rule `certify-every-segment`).
     pub key: CertificateKey,
-    /// The log's floor. Open replicas below it are ignored (SAFETY 13).
+    /// The log's floor. Open replicas below it are ignored (rule `ignore-heads-below-floor`).
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
     /// Recorded sets of backups, by segment.
     pub epochs: BTreeMap<SegmentId, RecordedEpoch>,
@@ -384,7 +384,8 @@ impl Servers {
         wanted: u8,
     ) -> Result<(), Refused> {
         let refuse = |why: String| Err(Refused::Invalid(why));
-        // Without a backup nobody could fence the master: it would read on for ever (SAFETY 9).
+        // Without a backup nobody could fence the master: it would read on for ever
+        // (rule `writes-need-enough-backups`).
         if backups.len() > MAX_REPLICAS || (backups.is_empty() && wanted > 0) {
             return refuse(format!("{} backups for a segment", backups.len()));
         }

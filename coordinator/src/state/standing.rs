@@ -15,7 +15,7 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    /// The joining servers that masters neither use nor count as backups (SAFETY 129).
+    /// The joining servers that masters neither use nor count as backups (rule `check-new-servers`).
     pub(super) fn probation(&self) -> &BTreeSet<ServerId> {
         &self.probation
     }

@@ -29,7 +29,7 @@ fn named(state: &State, name: &str) -> Option<TableId> {
 }
 
 #[test]
-fn safety_74_tables_get_their_names_only_when_no_master_serves_the_old_ones() {
+fn safety_tables_get_their_names_only_when_no_master_serves_the_old_ones() {
     let (mut state, [first, second]) = cluster();
     let [a, b, x, y, z] = ["a", "b", "x", "y", "z"].map(|name| made(&mut state, name));
     let known = state.map_version();
@@ -114,7 +114,7 @@ fn a_free_name_is_taken_at_once_and_that_of_a_dropped_table_when_it_is_gone() {
 }
 
 #[test]
-fn safety_146_a_table_has_a_successor_only_once_a_restore_has_taken_it_away() {
+fn safety_a_table_has_a_successor_only_once_a_restore_has_taken_it_away() {
     let (mut state, servers) = cluster();
     let [first, second, third, other] = ["a", "x", "y", "z"].map(|name| made(&mut state, name));
     for (old, new) in [(first, second), (second, third)] {
@@ -135,6 +135,6 @@ fn safety_146_a_table_has_a_successor_only_once_a_restore_has_taken_it_away() {
 }
 
 planted::caught! {
-    mutants::SUCCESSOR_BEFORE_DROP => safety_146_a_table_has_a_successor_only_once_a_restore_has_taken_it_away,
-    mutants::REPLACE_BEFORE_DROP => safety_74_tables_get_their_names_only_when_no_master_serves_the_old_ones,
+    mutants::SUCCESSOR_BEFORE_DROP => safety_a_table_has_a_successor_only_once_a_restore_has_taken_it_away,
+    mutants::REPLACE_BEFORE_DROP => safety_tables_get_their_names_only_when_no_master_serves_the_old_ones,
 }

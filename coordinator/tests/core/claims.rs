@@ -1,4 +1,4 @@
-//! Copies of servers' directories, started beside their originals or after them (SAFETY 30).
+//! Copies of servers' directories, started beside their originals or after them (rule `one-process-per-identity`).
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, ServerState};

@@ -1,4 +1,4 @@
-//! A partition that does not fit is cut again, or waits for room (SAFETY 26).
+//! A partition that does not fit is cut again, or waits for room (rule `check-room-before-replay`).
 
 use ramkeep_coordinator::limits::RESERVED_TABLETS;
 use ramkeep_wire::ServerId;

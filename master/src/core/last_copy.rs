@@ -1,4 +1,4 @@
-//! The log of a master that stops while no backup has all of it (SAFETY 136).
+//! The log of a master that stops while no backup has all of it (rule `keep-the-last-copy`).
 //!
 //! # Invariants
 //! 1. The master is fenced first, so it acknowledges nothing beyond the log that it hands out.

@@ -110,7 +110,7 @@ struct ControlPlane {
     ballot: Ballot,
     list: ServerList,
     gate: Gate,
-    /// With k = 0: the lease from the coordinator (SAFETY 7).
+    /// With k = 0: the lease from the coordinator (rule `leases-allow-for-drift`).
     granted: Micros,
     outputs: Vec<(ReplicationOutput, Slot)>,
     requests: Vec<Request>,
@@ -237,7 +237,7 @@ impl Master {
         self.lease.is_fenced()
     }
 
-    /// The state of the lease at `now`. Read the clock after the lookup (SAFETY 1).
+    /// The state of the lease at `now`. Read the clock after the lookup (rule `reads-need-lease`).
     #[must_use]
     #[inline]
     pub fn lease(&self, now: Micros) -> MasterLease {

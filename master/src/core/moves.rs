@@ -33,7 +33,7 @@ impl Master {
     }
 
     /// Whether an order may make this master serve a range that has moved away from it. Calls that
-    /// clients sent before must not run then (SAFETY 61).
+    /// clients sent before must not run then (rule `regain-closes-old-connections`).
     #[must_use]
     pub fn regains(&self, command: &OrderCommand) -> bool {
         let is_regained = |range: &TabletGrant| {

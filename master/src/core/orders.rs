@@ -129,7 +129,7 @@ impl Master {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
         }
-        // The target of a move may have served the range and crashed (SAFETY 58).
+        // The target of a move may have served the range and crashed (rule `stay-frozen-until-abort`).
         let tablets = self.store.tablets();
         let mut ranges = order.tablets.iter().map(|lost| lost.range);
         let is_frozen = ranges.any(|range| tablets.is_frozen(range.table, range.first, range.last));
@@ -143,7 +143,7 @@ impl Master {
         let mut recoveries = self.recoveries();
         let inputs = || inputs(self.following.take(id.master));
         let reply = recoveries.handle_order_with(&self.store, order, &control.list, inputs);
-        // The crashed master's replicas are freed after this reply (SAFETY 46).
+        // The crashed master's replicas are freed after this reply (rule `sync-before-freeing`).
         let finished = recoveries.finished(id);
         planted::hook!(RECOVERED_UNSYNCED => let finished = None);
         planted::hook!(RECOVERED_BEFORE_DURABLE => let finished = None);

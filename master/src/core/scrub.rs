@@ -130,7 +130,7 @@ impl ScrubRead {
             return ScrubVerdict::Mismatch;
         }
         match &mut self.copy {
-            // `bytes` may lie in a frame, so a repair verifies the copy that it will use (SAFETY 101).
+            // `bytes` may lie in a frame, so a repair verifies the copy that it will use (rule `copy-then-verify`).
             Some(copy) => {
                 let start = copy.len();
                 copy.extend_from_slice(bytes);

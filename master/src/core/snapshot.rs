@@ -11,9 +11,10 @@
 //! # Invariants
 //! 1. A master takes part in one attempt at a time.
 //! 2. Nothing of a cut is shown before its pause is confirmed, it is durable, and the master has
-//!    held its lease after that pause (SAFETY 52). Its votes must also be synced (SAFETY 75).
+//!    held its lease after that pause (rule `export-only-durable-cuts`). Its votes must also be synced
+//!    (rule `sync-each-commit-step`).
 //! 3. An attempt holds nothing after [`SNAPSHOT_IDLE_TIMEOUT`] without a request, or after writes
-//!    have waited for it longer than it allows (SAFETY 53).
+//!    have waited for it longer than it allows (rule `bound-snapshot-holds`).
 
 use std::time::Duration;
 
@@ -133,7 +134,7 @@ impl Master {
 
     fn snapshot_step(&self, now: Micros, request: &SnapshotRequest) -> SnapshotAnswer {
         let current = &mut *self.snapshot.lock();
-        // A cut has only the segments of the master's own log (SAFETY 97).
+        // A cut has only the segments of the master's own log (rule `include-adopted-segments`).
         let lacks_objects = self.store.tablets().is_adopting()
             && matches!(request.step, SnapshotStep::Prepare { .. } | SnapshotStep::Pause);
         planted::hook!(SNAPSHOT_WHILE_ADOPTED => let lacks_objects = false);

@@ -221,7 +221,7 @@ impl Master {
     }
 
     /// The reply that says a partition is recovered, with these takeovers. The crashed master's
-    /// replicas must stay while the log needs them (SAFETY 98).
+    /// replicas must stay while the log needs them (rule `keep-adopted-until-synced`).
     pub(super) fn recovered(
         &self,
         control: &mut ControlPlane,

@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Adopted segments are not in this master's memory, and are neither replicated nor cleaned.
 //! 2. While they are named, [`SegmentId::ADOPTED`] counts as a segment of the log, with a slot that
-//!    has no memory. So the cleaner keeps the tombstones that name it (SAFETY 95).
+//!    has no memory. So the cleaner keeps the tombstones that name it (rule `keep-adopted-tombstones`).
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{DigestItem, NewEntry};

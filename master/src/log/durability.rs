@@ -15,7 +15,7 @@
 //! # Invariants
 //! 1. A slot's durable length and the durable position only grow while the slot holds the same
 //!    segment; a slot changes its segment only while no reader can see it.
-//! 2. The durable position is in a head (SAFETY 33); everything before it in the log is durable.
+//! 2. The durable position is in a head (rule `durable-position-in-head`); everything before it in the log is durable.
 //! 3. A [`Durable`] exists only for a position that was checked against the durable position.
 //!    Sending a reply requires one.
 //! 4. The synced position is never above the durable one. While no backup has a disk, they are equal.
@@ -37,7 +37,7 @@ impl Durable {
         Self(())
     }
 
-    /// The proof for an adopted object. Its segment was synced on all backups (SAFETY 93).
+    /// The proof for an adopted object. Its segment was synced on all backups (rule `standby-stays-behind-end`).
     pub(crate) fn for_adopted() -> Self {
         Self(())
     }
@@ -91,7 +91,7 @@ pub struct Durability {
     slots: Box<[CachePadded<DurableLength>]>,
     /// A [`LogPosition`]: the log is durable up to here.
     position: CachePadded<AtomicU64>,
-    /// Where the newest removal ends. A miss may be the effect of that removal (SAFETY 2).
+    /// Where the newest removal ends. A miss may be the effect of that removal (rule `miss-waits-for-durable`).
     last_removal: CachePadded<AtomicU64>,
     /// A [`LogPosition`]: the backups' disks have the log at least up to here. It is updated only
     /// while a sync is awaited.

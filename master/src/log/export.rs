@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A cut has the segments that a digest would name, so it reads as the log would be recovered.
-//! 2. Such a segment keeps its slot until it is released or copied aside (SAFETY 53).
+//! 2. Such a segment keeps its slot until it is released or copied aside (rule `bound-snapshot-holds`).
 //! 3. At most one in [`SNAPSHOT_ASIDE_PART`] of the log's segments are copied aside at a time.
 
 use std::collections::BTreeMap;

@@ -19,7 +19,8 @@
 //!
 //! # Invariants
 //! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
-//!    stays on its side of each position at which this master took a tablet (SAFETY 31, 32).
+//!    stays on its side of each position at which this master took a tablet
+//!    (rules `free-sources-after-digest` and `relocate-only-live-entries`).
 //! 2. Sources leave in the order in which their cleaning began. Each leaves with the first digest
 //!    after all survivors with its entries are closed on all their backups.
 //! 3. A digest that omits a segment takes effect when it is durable. Until then the segment keeps
@@ -441,7 +442,8 @@ impl Log {
     ///
     /// One is the open survivor. Another stands in for each source that is leaving, because the reserve is whole again
     /// once that has left. The last segment of the reserve is kept for the digest that frees those sources. A growing index
-    /// can take that one, so a further one is kept unless the `digest_fits` the head (SAFETY 143).
+    /// can take that one, so a further one is kept unless the `digest_fits` the head
+    /// (rule `share-memory-with-cleaner`).
     #[inline]
     pub(crate) fn lent_segments(&self, digest_fits: bool) -> usize {
         let filling = usize::from(self.leaving.is_filling());
@@ -546,7 +548,7 @@ impl Log {
     }
 
     /// The closed segments that a standby may index. A survivor is among them only once a durable digest
-    /// names it, because its copies hide their originals in that index (SAFETY 93).
+    /// names it, because its copies hide their originals in that index (rule `standby-stays-behind-end`).
     pub fn listed_segments(&self) -> impl Iterator<Item = SegmentId> {
         let durable = self.durability.position();
         let CleaningState { unreplicated, unnamed, .. } = &self.leaving;

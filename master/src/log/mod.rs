@@ -25,7 +25,7 @@
 //!    every segment of the log, and the safe version. The cleaner appends further digests that omit
 //!    cleaned segments (`leaving.rs`). The last digest counts.
 //! 2. At most one head before it is not durably closed. That one is sealed, and its certificate is
-//!    in the head's digest. While it is not durably closed, no third head opens (SAFETY 11).
+//!    in the head's digest. While it is not durably closed, no third head opens (rule `open-new-head-first`).
 //! 3. The head gets its active mark when its predecessor is durably closed, and keeps the room for
 //!    it until then.
 //! 4. A group of entries lands in one segment, or not at all.

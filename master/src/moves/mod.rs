@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
+//! 1. A master takes part in one move at a time, and never in one that is over (rule `ignore-late-orders`).
 //! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
 //!
 //! # Limits

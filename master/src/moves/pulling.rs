@@ -1,7 +1,7 @@
 //! The target's pulls: how many are in flight, how large their parts are, and which to repeat.
 //!
 //! # Invariants
-//! 1. Parts leave in the order of their numbers, and none is skipped (SAFETY 57). After a lost
+//! 1. Parts leave in the order of their numbers, and none is skipped (rule `move-commits-only-synced`). After a lost
 //!    answer, the target asks again for that part and for all later ones.
 //! 2. Parts that wait for the replay count against the window.
 

@@ -3,9 +3,9 @@
 //! # Invariants
 //! 1. The last part is made after the freeze, and after all keys that had changed by then.
 //! 2. A part is kept until the target has confirmed it, so a lost reply loses nothing.
-//! 3. Only a decided abort thaws the ranges (SAFETY 58).
+//! 3. Only a decided abort thaws the ranges (rule `stay-frozen-until-abort`).
 //! 4. The last part is made only when this log is synced up to the freeze. A commit may have changed
-//!    a key that leaves together with one that stays (SAFETY 57).
+//!    a key that leaves together with one that stays (rule `move-commits-only-synced`).
 //! 5. The freeze begins only while a leader asks for the move's progress. No other could end it.
 
 use std::collections::VecDeque;
@@ -245,7 +245,7 @@ impl UnackedParts {
 }
 
 /// Adds the next state that follows the objects: completions, ended clients and the safe version
-/// (SAFETY 59).
+/// (rule `completions-move-too`).
 fn hand_over(left: &mut Handover, part: &mut Vec<u8>) -> PullReply {
     while part.len() < PART_BYTES
         && let Some(call) = left.calls.pop()

@@ -3,8 +3,8 @@
 //! # Invariants
 //! 1. One window bounds the pulls, and another what is replayed and not durable. So the clients of
 //!    both masters wait only behind short queues.
-//! 2. The move is reported as done only when all of it is synced (SAFETY 57). It cannot fail after
-//!    that, because the commit may be decided.
+//! 2. The move is reported as done only when all of it is synced (rule `move-commits-only-synced`). It cannot
+//!    fail after that, because the commit may be decided.
 
 use std::time::Duration;
 

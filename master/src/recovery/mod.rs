@@ -28,9 +28,9 @@
 //!    attempt began. So it runs no call that the crashed master would have refused.
 //! 3. Removing an attempt discards what it has replayed, unless its tablets are served. An order ends
 //!    only lower attempts at the same crashed master. It waits for any other replay of its tablets,
-//!    until the coordinators end the obsolete one (SAFETY 36).
+//!    until the coordinators end the obsolete one (rule `end-only-own-replay`).
 //! 4. An [`AttemptId`] alone identifies an attempt. A repeated order, even with other contents,
-//!    neither restarts the attempt nor discards its result (SAFETY 25).
+//!    neither restarts the attempt nor discards its result (rule `repeated-order-restarts-nothing`).
 //! 5. Memory, requests, running recoveries and remembered attempts are all bounded.
 
 pub mod gather;
@@ -188,7 +188,7 @@ impl RecoveryMaster {
         }
         match store.begin_replay(&order.tablets) {
             Ok(replay) => self.start(order, inputs(), replay, list).report(durable),
-            // The other replay may be the one that counts. Only the coordinators know (SAFETY 36).
+            // The other replay may be the one that counts. Only the coordinators know (rule `end-only-own-replay`).
             Err(ReplayError::InUse) => OrderReply::NotReady,
             Err(error) => OrderReply::CannotRecover(format!("the replay failed: {error}")),
         }

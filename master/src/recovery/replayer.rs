@@ -382,7 +382,7 @@ impl Replayer {
             let segment = end.segment().claim().segment;
             return self.fail(format!("the log's end, segment {segment}, has no digest"));
         };
-        // The digest may name segments of an adoption that is undecided or has ended (SAFETY 96).
+        // The digest may name segments of an adoption that is undecided or has ended (rule `adopted-keeps-its-origin`).
         items.retain(|item| self.keys.has(item.segment));
         if let Some(items) = self.adopt(store, &items, &end) {
             self.admitted = true;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A replica counts only if its backup has acknowledged all that is durable in the segment
-//!    (SAFETY 76).
+//!    (rule `never-overstate-tolerance`).
 
 use std::collections::BTreeSet;
 

@@ -13,9 +13,9 @@
 //!
 //! # Invariants
 //! 1. Only the server list lowers the number, and never below the cluster's minimum. Writes wait for a
-//!    full or unreachable backup until the leader has taken it out (SAFETY 112).
+//!    full or unreachable backup until the leader has taken it out (rule `degrade-only-after-crash`).
 //! 2. Nothing counts as durable, closed or synced on fewer than k backups until the coordinators have
-//!    recorded a head with so few (SAFETY 113).
+//!    recorded a head with so few (rule `record-degraded-head`).
 //!
 //! # Timing
 //! A master degrades 50 ms after it learns of a crash. So a front may use the leader's count of

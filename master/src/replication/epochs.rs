@@ -1,4 +1,4 @@
-//! Decides when the coordinators record a head's set of backups (SAFETY 3).
+//! Decides when the coordinators record a head's set of backups (rule `record-backup-change`).
 //!
 //! A record makes all open replicas of lower epochs worthless. So it comes last, when each backup of
 //! the new set holds all that is durable.
@@ -25,7 +25,7 @@ use super::map::ReplicaMap;
 use super::reinstating::needs_no_record;
 use super::segment::ReplicatedSegment;
 
-/// A head's first set of backups needs no record, unless it has fewer than k (SAFETY 113).
+/// A head's first set of backups needs no record, unless it has fewer than k (rule `record-degraded-head`).
 pub(super) fn require_records_of_short_heads(map: &mut ReplicaMap) {
     planted::hook!(SHORT_HEAD_UNRECORDED => return);
     if map.target.of_heads() == map.config.replicas {
@@ -66,7 +66,7 @@ pub(super) fn record_backups(
     send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups });
 }
 
-/// Whether a head must continue with fewer than k backups (SAFETY 9): no spare exists, all
+/// Whether a head must continue with fewer than k backups (rule `writes-need-enough-backups`): no spare exists, all
 /// missing backups were declared crashed or refuse writes for a failed or full disk, and their
 /// grants are about to expire. A backup that is only unreachable may hold the last copy of
 /// acknowledged data, which a new epoch would outdate.

@@ -59,7 +59,7 @@ pub(crate) struct ReplicationConfig {
     /// A slow backup is replaced only if the coordinator answered a request sent within this time,
     /// because the coordinator must record the change.
     pub(crate) coordinator_fresh_us: u64,
-    /// How long writes wait for enough backups before they are refused (SAFETY 9).
+    /// How long writes wait for enough backups before they are refused (rule `writes-need-enough-backups`).
     pub(crate) backup_wait_us: u64,
     /// The bytes that may always be in flight to a head's replica.
     pub(crate) min_head_window: u32,

@@ -17,10 +17,10 @@
 //! 2. The lease needs a grant from every grantor of every head that is not durably closed. A
 //!    grantor is a backup from which a recovery could get the head. A backup is a grantor from the
 //!    first message that would complete its replica until an epoch without it is recorded. So old
-//!    and new backups both count during a change (SAFETY 3), and both heads during a roll over.
+//!    and new backups both count during a change (rule `record-backup-change`), and both heads during a roll over.
 //! 3. Replicas of closed segments need no grant: they cannot be the log's end.
 //!
-//! With k = 0 there is no backup; the coordinator grants the lease (SAFETY 7, `core/reports.rs`).
+//! With k = 0 there is no backup; the coordinator grants the lease (rule `leases-allow-for-drift`, `core/reports.rs`).
 //!
 //! # A backup is lost
 //! If there is no replacement, the head continues with fewer backups, for reads only. This makes

@@ -134,7 +134,7 @@ impl ReplicaMap {
     }
 
     /// Whether a standby may index a segment: it holds a closed replica, and no power failure can take
-    /// the segment from the log (SAFETY 93).
+    /// the segment from the log (rule `standby-stays-behind-end`).
     pub(crate) fn is_ready_on(&self, id: SegmentId, standby: ServerId) -> bool {
         let is_synced = self.segments.get(&id).is_some_and(|segment| segment.was_synced);
         planted::hook!(FOLLOW_UNSYNCED => let is_synced = true);

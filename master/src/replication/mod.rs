@@ -23,11 +23,11 @@
 //!    replication epoch. That epoch is recorded at the coordinator, unless it is the first, or
 //!    leaves no replica behind: `reinstating.rs`.
 //! 2. From the first message of a change of a head's backups until its end, nothing more becomes
-//!    durable in it (SAFETY 3). Each attempt uses a fresh epoch.
+//!    durable in it (rule `record-backup-change`). Each attempt uses a fresh epoch.
 //! 3. A head is closed on its backups only after the next one is open on all of its own; nothing
 //!    is durable in the next one before its active mark is, which is appended only once the
-//!    previous head is closed on all its backups (SAFETY 11).
-//! 4. A replica that replaces another counts only when it is complete (SAFETY 3).
+//!    previous head is closed on all its backups (rule `open-new-head-first`).
+//! 4. A replica that replaces another counts only when it is complete (rule `record-backup-change`).
 //! 5. A segment in neither `ReplicaMap::active` nor `ReplicaMap::lacking` is closed on k backups,
 //!    so far as they live.
 //! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Only a replica that counted as closed when its backup crashed is offered. So none is that was
-//!    known to be damaged, or whose disk had failed (SAFETY 115).
+//!    known to be damaged, or whose disk had failed (rule `reattach-only-certified`).
 //! 2. The offer is the last message of a copy, without bytes. A backup that lacks the replica
 //!    refuses it, and the segment is healed as usual.
 

@@ -1,4 +1,4 @@
-//! Ends a change of a head's backups that the coordinators do not record (SAFETY 3).
+//! Ends a change of a head's backups that the coordinators do not record (rule `record-backup-change`).
 //!
 //! A backup may stall just as the coordinators lose their majority. The master has begun to replace it,
 //! and would serve nothing until they return. But a record only outdates the replicas that a change leaves
@@ -18,7 +18,7 @@
 //!
 //! # Invariants
 //! 1. A change ends without a record only if its set has every grantor, and k or more backups. The
-//!    coordinators must know of each shorter head (SAFETY 113).
+//!    coordinators must know of each shorter head (rule `record-degraded-head`).
 //! 2. Only a head has more than k backups, and each one beyond k is a grantor.
 
 use ramkeep_wire::{Micros, SegmentId};

@@ -10,7 +10,7 @@ use ramkeep_wire::limits::{MAX_REPLICATE_BYTES, MAX_REPLICATES_IN_FLIGHT, MAX_UN
 use ramkeep_wire::replicate::{ReplicateAck, flags};
 use ramkeep_wire::{Micros, ReplicationEpoch, ServerId};
 
-/// Concurrent copies of closed segments that no backup holds, or that were never synced (SAFETY 10).
+/// Concurrent copies of closed segments that no backup holds, or that were never synced (rule `bound-suspicion`).
 pub(super) const MAX_COPIES: usize = 3;
 
 /// Concurrent copies of all other closed segments. These copies take turns anyway.

@@ -321,7 +321,7 @@ impl ReplicatedSegment {
     }
 
     /// Publishes what has become durable. `active_end`: where the head's active mark ends; nothing
-    /// before it counts (SAFETY 11).
+    /// before it counts (rule `open-new-head-first`).
     pub(super) fn advance(
         &mut self,
         k: usize,

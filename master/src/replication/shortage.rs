@@ -1,4 +1,5 @@
-//! Times a shortage of backups or frames, which decides whether writes wait or fail (SAFETY 9).
+//! Times a shortage of backups or frames, which decides whether writes wait or fail
+//! (rule `writes-need-enough-backups`).
 
 use ramkeep_wire::Micros;
 use ramkeep_wire::checkup::TAKE_OUT_TIME;

@@ -1,7 +1,7 @@
 //! Replaces backups that are connected, but too slow.
 //!
 //! Every write waits for the slowest backup of the head, so a hung one must go. But its replacement
-//! needs a copy of the whole head. If the cause is overload, such copies make it worse (SAFETY 10).
+//! needs a copy of the whole head. If the cause is overload, such copies make it worse (rule `bound-suspicion`).
 //! So the pause between replacements grows, and ends only after an equally long quiet time.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::syncing::Syncing;
 
 /// Longest backoff between two replacements of slow backups.
 const MAX_CHANGE_BACKOFF: Duration = Duration::from_secs(30);
-/// Slow backups that are replaced at once before the master backs off (SAFETY 10).
+/// Slow backups that are replaced at once before the master backs off (rule `bound-suspicion`).
 const MAX_SUSPECTED: usize = 2;
 /// A gap between pumps that means this process was idle or paused; a busy master pumps every few
 /// milliseconds. Missing replies are then not the backups' fault.
@@ -53,7 +53,7 @@ impl SlowBackups {
     }
 
     /// Replaces slow backups if spares exist. Backs off, so that an overloaded machine does not add
-    /// copying to its load (SAFETY 10). Requires a recent answer from the coordinator: the change
+    /// copying to its load (rule `bound-suspicion`). Requires a recent answer from the coordinator: the change
     /// must be recorded there, and a slow backup is better than none.
     pub(super) fn run(&mut self, now: Micros, map: &mut ReplicaMap) {
         if !self.may_change_backups(now, map) {

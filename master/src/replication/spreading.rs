@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! 1. The replica is abandoned like that of a slow backup. The replica stays until its replacement
-//!    is synced, so there are never fewer than k copies (SAFETY 56).
+//!    is synced, so there are never fewer than k copies (rule `spread-copies-over-domains`).
 //! 2. One closed segment is relocated at a time, at the pace of healing and after it.
 //! 3. A head is relocated only to another domain or off a draining backup, because writes wait for
 //!    that.

@@ -30,8 +30,8 @@ impl Replication {
         heads.filter_map(|(_, head)| of(head)).min().unwrap_or_default()
     }
 
-    /// Whether the first head is open on all its backups, and synced: tablets may be taken (SAFETY
-    /// 22).
+    /// Whether the first head is open on all its backups, and synced: tablets may be taken
+    /// (rule `head-before-tablets`).
     pub(crate) fn ready(&self) -> bool {
         let is_open = |s: &ReplicatedSegment| {
             s.closed_everywhere || s.open_on_all(self.map.target.required())
@@ -42,7 +42,7 @@ impl Replication {
                 && self.syncing.position(&self.map) > LogPosition::ZERO)
     }
 
-    /// The segment and epoch below which no open replica of this log counts (SAFETY 13): the
+    /// The segment and epoch below which no open replica of this log counts (rule `ignore-heads-below-floor`): the
     /// oldest head that is not durably closed, or an older one in which a power failure may end the
     /// log.
     pub(crate) fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {

@@ -16,13 +16,13 @@
 //!    own head is on disks that far. A power failure leaves the log complete up to there.
 //! 2. A segment is on disks when each of its backups has synced it. A backup whose disk is slow or
 //!    has failed is not waited for, unless no other backup has synced the segment. A head that has
-//!    lost a backup waits for the replacement, as long as a write would (SAFETY 48).
-//! 3. No synced replica is freed before its successor is synced (SAFETY 46). A digest names a survivor
+//!    lost a backup waits for the replacement, as long as a write would (rule `power-loses-only-tail`).
+//! 3. No synced replica is freed before its successor is synced (rule `sync-before-freeing`). A digest names a survivor
 //!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
 //!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
 //!    once it is synced, because the digests until then name it.
 //! 4. A backup whose disk is at its budget is sent no more bytes. While a head is late on all its
-//!    backups, no head is sent further or becomes more durable (SAFETY 47). A backup that replaces
+//!    backups, no head is sent further or becomes more durable (rule `bound-unsynced-data`). A backup that replaces
 //!    another is late until it has synced what no disk had then. Lease renewals go on.
 //!
 //! A backup without a disk never says that a replica is unsynced. With such backups alone, all that

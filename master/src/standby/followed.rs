@@ -5,7 +5,7 @@
 //! 1. The worker never waits for a follower, except to hand it to a failover.
 //! 2. A follower that is invalidated, or that has found a damaged replica, is replaced.
 //! 3. Each loan is renewed periodically. A master may have replaced the replica, and the old frame,
-//!    which is often damaged, would stay pinned (SAFETY 100).
+//!    which is often damaged, would stay pinned (rule `reuse-frame-after-loans`).
 //! 4. A follower's indexes lie in memory that the master could use and does not.
 
 use std::collections::BTreeMap;

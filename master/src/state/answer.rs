@@ -17,7 +17,7 @@ pub struct MutationAnswer {
     /// The new value of a counter.
     pub counter: Option<i64>,
     pub visibility: Visibility,
-    /// Whether an entry was appended. If not, the operation counts as a read (SAFETY 1).
+    /// Whether an entry was appended. If not, the operation counts as a read (rule `reads-need-lease`).
     pub appended: bool,
 }
 

@@ -27,7 +27,7 @@
 //! A call that changed something has a completion in the log, in the group of its effect. The
 //! result of any other call is only in memory. That is safe after a crash: a client that retries
 //! has not seen the result, and late duplicates are lost with the master's connections. A master
-//! that regains a range closes its connections for the same reason (SAFETY 61).
+//! that regains a range closes its connections for the same reason (rule `regain-closes-old-connections`).
 //!
 //! # Why results are kept in this way
 //! The result of a rejected write is saved too. Otherwise a delayed first copy could run after the

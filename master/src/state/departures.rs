@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Keys are kept only while a front asks for those of their table, and each is handed out once.
 //! 2. They move with their ranges, because fronts ask only the owners of a table. The target keeps new
-//!    ones from the commit on, because keys can expire there before a front asks (SAFETY 128).
+//!    ones from the commit on, because keys can expire there before a front asks (rule `events-follow-their-range`).
 //! 3. A recovery cannot tell whether fronts had asked, so it subscribes to its tables.
 //! 4. A master that stops in order lets no further key depart, and waits until the fronts have the others.
 //! 5. A key is handed out only when its removal is durable. So the answer need not wait for the backups or

@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //! 1. A feed has every change of its keys that this master has made from `start` on, in their order. A
-//!    cursor that points elsewhere is unknown, and its watcher starts again (SAFETY 145).
+//!    cursor that points elsewhere is unknown, and its watcher starts again (rule `every-change-or-reset`).
 //! 2. A feed ends before the master stops serving any part of its table, because the next owner's changes
 //!    would be missing.
 //! 3. The feeds take at most half of their memory, and their changes the other half.

@@ -120,7 +120,7 @@ impl Account {
     }
 }
 
-/// The memory that an admitted replay may still use (SAFETY 26).
+/// The memory that an admitted replay may still use (rule `check-room-before-replay`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemoryNeed {
     /// Bytes of the log that stay in use.

@@ -66,7 +66,8 @@ impl<'k> Owned<'k> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnedTablet {
     pub range: TabletGrant,
-    /// The log's end when the tablet was taken. Recovery ignores its earlier entries (SAFETY 20).
+    /// The log's end when the tablet was taken. Recovery ignores its earlier entries
+    /// (rule `ignore-entries-before-takeover`).
     pub takeover: LogPosition,
 }
 

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! 1. A wait is parked under the hold of the writer's lock in which its version was compared, and each
-//!    change of its key ends it (SAFETY 106).
+//!    change of its key ends it (rule `park-waits-under-lock`).
 //! 2. Ending a wait only hands it to its connection, which reads the key as for any other request.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A loop over objects under the lock stops after the object that spends its [`WorkBudget`]
-//!    (SAFETY 83). So a hold does at most `MAX_WORK`, and the work of one object.
+//!    (rule `budget-all-work`). So a hold does at most `MAX_WORK`, and the work of one object.
 //! 2. Work is charged where it is done, so no caller needs to know what an object will cost.
 
 use std::cell::Cell;

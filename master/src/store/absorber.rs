@@ -12,9 +12,9 @@
 //!
 //! # Invariants
 //! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved.
-//!    Until then the leader moves ranges away (SAFETY 26). If it does not, sorted indexes are
+//!    Until then the leader moves ranges away (rule `check-room-before-replay`). If it does not, sorted indexes are
 //!    evicted.
-//! 2. Copying pauses during an outgoing move, because a frozen range must not change (SAFETY 58).
+//! 2. Copying pauses during an outgoing move, because a frozen range must not change (rule `stay-frozen-until-abort`).
 //! 3. A segment counts as copied only if each of its entries was verified.
 //! 4. At first, copying and relief wait for a restart of the crashed server, unless writes, a snapshot or
 //!    an index need them.

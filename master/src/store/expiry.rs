@@ -2,7 +2,7 @@
 //! (`docs/design/expiry.md`).
 //!
 //! # Invariants
-//! 1. An object is absent only when its tombstone is in the log (SAFETY 35). The clock only tells
+//! 1. An object is absent only when its tombstone is in the log (rule `expire-by-tombstone`). The clock only tells
 //!    the owner when to append that tombstone.
 //! 2. Only objects of owned tablets expire, and only while the master accepts mutations. A
 //!    locked key waits for its decision.

@@ -17,10 +17,10 @@
 //! # Invariants
 //! 1. Segments are indexed in ascending order, and never past a missing one. A survivor may arrive
 //!    late, with objects that have since died. So no segment is dropped while there is a gap below
-//!    an indexed segment: it may hold the only evidence of those deaths (SAFETY 91).
+//!    an indexed segment: it may hold the only evidence of those deaths (rule `standby-indexes-in-order`).
 //! 2. Only entries of the master's tablets apply, from their takeovers on. For a new tablet, the
 //!    segments since its takeover are reindexed. A range that returns invalidates the
-//!    follower (SAFETY 94).
+//!    follower (rule `standby-follows-takeovers`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -68,7 +68,7 @@ struct Walk {
     at: usize,
     is_drop: bool,
     /// Whether the replica is a head, and the index has exactly the segments that were listed before it. Each of its
-    /// overwrites then names the segment in which the index has their key (SAFETY 142).
+    /// overwrites then names the segment in which the index has their key (rule `replace-unread-only-if-unique`).
     is_next_head: bool,
 }
 
@@ -404,7 +404,7 @@ impl Follower {
     }
 
     /// Consumes the follower for a failover of `tablets`, given the log's last `digest`. `None` if
-    /// the index is unusable for that (SAFETY 93).
+    /// the index is unusable for that (rule `standby-stays-behind-end`).
     pub(crate) fn into_data(
         self,
         digest: &[DigestItem],

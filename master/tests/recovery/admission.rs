@@ -1,4 +1,4 @@
-//! A replay either gets all the memory that it needs or appends nothing (SAFETY 26).
+//! A replay either gets all the memory that it needs or appends nothing (rule `check-room-before-replay`).
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};

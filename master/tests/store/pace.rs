@@ -43,7 +43,8 @@ fn the_cleaner_leaves_writers_their_margin_while_its_survivors_wait() {
     assert!(last.is_sorted() && !last[0].is_zero(), "they slow down before they stop: {last:?}");
 }
 
-/// A growing index can take one segment at any write. The digest needs another, or room in the head (SAFETY 143).
+/// A growing index can take one segment at any write. The digest needs another, or room in the head
+/// (rule `share-memory-with-cleaner`).
 #[test]
 fn writers_leave_room_for_the_digest_that_frees_the_sources() {
     const SEGMENT: u32 = 16 << 10;

@@ -1,4 +1,4 @@
-//! Replay of one store's log into others (SAFETY 20 and 21).
+//! Replay of one store's log into others (rules `ignore-entries-before-takeover` and `replay-writes-own-tombstones`).
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn write(store: &Store, key: &[u8]) {
     assert_eq!(put(store, TABLE, key, b"v"), Status::Ok);
 }
 
-/// SAFETY 20.
+/// Rule `ignore-entries-before-takeover`.
 #[test]
 fn a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left() {
     let master = store(true, SEGMENT, 50);
@@ -66,7 +66,7 @@ fn a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left() {
     assert_eq!(objects_of(&everything, &keys).len(), 2, "the log does hold it");
 }
 
-/// SAFETY 21.
+/// Rule `replay-writes-own-tombstones`.
 #[test]
 fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_segment() {
     let master = store(true, SEGMENT, 50);

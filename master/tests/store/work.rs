@@ -1,4 +1,4 @@
-//! Every hold of the writer's lock has a budget of work (SAFETY 83). The tests count work, not time.
+//! Every hold of the writer's lock has a budget of work (rule `budget-all-work`). The tests count work, not time.
 
 use std::time::Duration;
 

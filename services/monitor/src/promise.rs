@@ -8,8 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76). No master counts those
-//!    of adopted segments.
+//! 1. Nothing is promised for data whose copies nobody has counted (rule `never-overstate-tolerance`). No
+//!    master counts those of adopted segments.
 
 use std::fmt;
 

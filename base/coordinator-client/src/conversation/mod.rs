@@ -20,7 +20,7 @@
 //! 4. [`Unanswered::maybe_applied`] is false only when no send of the request was, or will be,
 //!    carried out.
 //! 5. A process joins the cluster of the first leader that answers. It then rejects the answers of
-//!    other clusters (SAFETY 30).
+//!    other clusters (rule `one-process-per-identity`).
 //! 6. Under [`Sequencing::Under`] a mutation keeps client and sequence over all its sends: the
 //!    coordinators run it once. It gets another sequence only once it is certain that it was not
 //!    run.

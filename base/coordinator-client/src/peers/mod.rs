@@ -3,8 +3,9 @@
 //!
 //! # Invariants
 //! 1. A coordinator keeps its number as long as it is listed, and no other ever gets that number.
-//! 2. A leader's member list replaces the known list, unless that is of a later generation (SAFETY
-//!    28). Configured addresses stay, but are tried only when no known member answers.
+//! 2. A leader's member list replaces the known list, unless that is of a later generation
+//!    (rule `announce-coordinators`). Configured addresses stay, but are tried only when no known member
+//!    answers.
 //! 3. An answer with a lower ballot than an accepted answer is rejected.
 //! 4. The process backs off after as many failed attempts as it knows coordinators. So a redirect
 //!    loop, or a group without a leader, causes requests at a bounded rate.

@@ -1,4 +1,4 @@
-//! Only the first leader that answers decides which cluster a process joins (SAFETY 30).
+//! Only the first leader that answers decides which cluster a process joins (rule `one-process-per-identity`).
 
 use ramkeep_coordinator_client::Sequencing;
 use ramkeep_wire::ClusterId;

@@ -1,4 +1,4 @@
-//! The leader's member list replaces the known coordinators (SAFETY 28).
+//! The leader's member list replaces the known coordinators (rule `announce-coordinators`).
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The clock of a process. Only the deadlines of objects use another, [`wall`].
 //!
-//! [`now`] counts the time that a machine is suspended (`CLOCK_BOOTTIME`, SAFETY 7): a lease must
+//! [`now`] counts the time that a machine is suspended (`CLOCK_BOOTTIME`, rule `leases-allow-for-drift`): a lease must
 //! run out while its holder sleeps. Read through the vDSO, it costs about as much as a cache miss.
 
 use ramkeep_wire::{Micros, WallTime};

@@ -178,7 +178,7 @@ pub(crate) struct PartyInCluster {
     pub(crate) cluster: ClusterId,
 }
 
-/// Checks that both sides belong to one cluster (SAFETY 30). A side may lack a cluster only on a
+/// Checks that both sides belong to one cluster (rule `one-process-per-identity`). A side may lack a cluster only on a
 /// connection to a coordinator, where it forms a group or learns its cluster. An enlisted server
 /// never makes such a connection.
 pub(crate) fn check_same_cluster(
@@ -217,7 +217,7 @@ impl IdentityMismatch {
     }
 }
 
-/// Whether an envelope addressed to `to` is for `me`. `NONE` addresses any process (SAFETY 6).
+/// Whether an envelope addressed to `to` is for `me`. `NONE` addresses any process (rule `new-process-new-id`).
 pub(crate) fn is_for(me: Party, to: Party) -> bool {
     planted::hook!(IGNORE_SERVER_ID => return true);
     to == Party::NONE || to == me

@@ -27,7 +27,7 @@ pub enum Answer {
         /// The new identity.
         server: ServerId,
         cluster: ClusterId,
-        /// The key that verifies the new master's replicas. The server keeps it secret (SAFETY 16).
+        /// The key that verifies the new master's replicas. The server keeps it secret (rule `certify-every-segment`).
         key: CertificateKey,
         secrets: Secrets,
         /// The cluster's constants.
@@ -38,7 +38,7 @@ pub enum Answer {
     Heard {
         /// Set only by [`Answer::with_whole_list`].
         list: Option<ServerList>,
-        /// To a master without backups (k = 0): the master lease, microseconds (SAFETY 7). The
+        /// To a master without backups (k = 0): the master lease, microseconds (rule `leases-allow-for-drift`). The
         /// master counts it from when it sent the report, the coordinator from when it came. 0:
         /// none.
         lease_us: u32,

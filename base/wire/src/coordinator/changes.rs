@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! 1. Changes apply only to a list that is no older than their start. On any other they would hide
-//!    a crash, or a master whose replicas a backup must keep (SAFETY 55).
+//!    a crash, or a master whose replicas a backup must keep (rule `skip-no-list-change`).
 
 use serde::{Deserialize, Serialize};
 

@@ -161,9 +161,9 @@ pub struct Heartbeat {
     pub server: ServerId,
     /// The version of the sender's server list.
     pub list: ListVersion,
-    /// Its master has a head open on its backups (SAFETY 22), or it is a backup only.
+    /// Its master has a head open on its backups (rule `head-before-tablets`), or it is a backup only.
     pub ready: bool,
-    /// Recovery ignores open replicas of its log below this segment and epoch (SAFETY 13).
+    /// Recovery ignores open replicas of its log below this segment and epoch (rule `ignore-heads-below-floor`).
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
     /// Its master's figures.
     pub master: Option<MasterStats>,

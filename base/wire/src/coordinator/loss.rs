@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{LogPosition, SegmentId, ServerId};
 
 /// The missing parts of a crashed master's log, and the backups that may have them. To give them
-/// up, an operator must name exactly these (SAFETY 19).
+/// up, an operator must name exactly these (rule `accept-loss-by-name`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
     /// Crashed backups whose frames have not come back, in order. They may hold the missing parts.

@@ -36,7 +36,7 @@ pub struct Tablet {
     /// The master that owns it.
     pub owner: ServerId,
     /// The owner's log position when it took the tablet over; its earlier entries for the range
-    /// don't count (SAFETY 20).
+    /// don't count (rule `ignore-entries-before-takeover`).
     pub takeover: LogPosition,
     /// The tablet's state.
     pub state: TabletState,

@@ -42,7 +42,7 @@ pub const CRASH_HOLD: Duration = Duration::from_secs(5);
 pub struct Settings {
     /// Backup copies of each segment.
     pub replicas: u8,
-    /// Length of a master lease (SAFETY 7).
+    /// Length of a master lease (rule `leases-allow-for-drift`).
     pub lease_us: u32,
     /// How long an operation waits for enough backups before it is refused.
     pub backup_wait_us: u32,

@@ -31,7 +31,7 @@ pub struct Enlist {
     pub roles: Roles,
     /// Where it listens: `host:port` or `unix:/path`. The first is for clients.
     pub addresses: Vec<String>,
-    /// The previous owner of its frame directory, which this request declares crashed (SAFETY 6).
+    /// The previous owner of its frame directory, which this request declares crashed (rule `new-process-new-id`).
     pub replaces: Option<ServerId>,
     /// The boot of its machine.
     pub boot: BootId,

@@ -1,4 +1,4 @@
-//! Dated reads: an answer that tells since when a key has had its state (SAFETY 104).
+//! Dated reads: an answer that tells since when a key has had its state (rule `settle-reads-by-timestamp`).
 //!
 //! ```text
 //!  master u64 | since u64 | now u64 | state u8 | value

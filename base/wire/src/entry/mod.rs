@@ -210,7 +210,7 @@ pub enum Entry<'a> {
     /// The segments of the log.
     Digest(Digest<'a>),
     /// Marks this head as active: the previous head, named here, is closed on all its backups
-    /// (SAFETY 11).
+    /// (rule `open-new-head-first`).
     Active(SegmentId),
 }
 

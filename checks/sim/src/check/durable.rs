@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Replay is in any order: the highest version of a key wins, a tombstone wins over the object
 //!    of its version.
-//! 2. Entries before a tablet's takeover do not count (SAFETY 20).
+//! 2. Entries before a tablet's takeover do not count (rule `ignore-entries-before-takeover`).
 //! 3. Whatever a completed operation saw or made is in the replayed log, or superseded there.
 
 use std::collections::BTreeMap;

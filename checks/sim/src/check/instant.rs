@@ -1,4 +1,4 @@
-//! Checks a snapshot: it must show all keys as they were at one instant (SAFETY 50).
+//! Checks a snapshot: it must show all keys as they were at one instant (rule `snapshot-at-one-instant`).
 //!
 //! The snapshot enters the history as a read of every key. All these reads begin and end at the
 //! instant, with no event between them, so the checkers of single keys also check the order across

@@ -1,4 +1,4 @@
-//! Checks a master's right to answer (SAFETY 1), using true time and a view of all processes.
+//! Checks a master's right to answer (rule `reads-need-lease`), using true time and a view of all processes.
 //!
 //! # Invariants
 //! 1. When a master sends a reply that appended nothing, no other master can have the right to

@@ -1,4 +1,4 @@
-//! Choosing the end of a dead master's log from what backups hold: SAFETY 11 to 14 as a pure
+//! Choosing the end of a dead master's log from what backups hold: the safety rules for the end of the log as a pure
 //! function, written down independently of any role so that it can check them.
 //!
 //! # Invariants
@@ -11,7 +11,7 @@
 //!    replica may have been rolled back, the longest is taken, open or closed, as in a real
 //!    recovery.
 //! 5. The adopted segments of a digest count only while the coordinators have that adoption. They are
-//!    verified under the name and key of the master that wrote them (SAFETY 96).
+//!    verified under the name and key of the master that wrote them (rule `adopted-keeps-its-origin`).
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub struct MasterRecord {
     pub cluster: ClusterId,
     pub master: ServerId,
     pub key: CertificateKey,
-    /// Below this no open replica counts (SAFETY 13).
+    /// Below this no open replica counts (rule `ignore-heads-below-floor`).
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
     /// Replication epochs recorded for its heads.
     pub epochs: BTreeMap<SegmentId, ReplicationEpoch>,
@@ -52,7 +52,7 @@ pub struct FoundReplica<'a> {
     pub backup: ServerId,
     /// The metadata that the backup reports.
     pub info: ReplicaInfo,
-    /// Its machine has booted since it was written (SAFETY 14).
+    /// Its machine has booted since it was written (rule `distrust-frames-after-reboot`).
     pub before_reboot: bool,
     /// The bytes of the replica.
     pub contents: &'a [u8],

@@ -1,4 +1,5 @@
-//! Checks a history from which power failures may have cut the tails of logs (SAFETY 48, 49).
+//! Checks a history from which power failures may have cut the tails of logs (rules `power-loses-only-tail`
+//! and `reuse-no-lost-version`).
 //!
 //! # Invariants
 //! 1. A recovery replays exactly what the crashed master's log had before its end, and a move what

@@ -2,7 +2,7 @@
 //! and later the sick machines are repaired. No fault destroys a directory, so all data stays somewhere.
 //!
 //! # Invariants, each a finding when it does not hold
-//! 1. No loss is offered while every directory can be reached (SAFETY 136). A directory on a failed disk
+//! 1. No loss is offered while every directory can be reached (rule `keep-the-last-copy`). A directory on a failed disk
 //!    can be reached only as long as its process runs, so the cluster must not end that one too early.
 //! 2. All keys take writes within [`WRITES_AFTER_REPAIR`] of the repair.
 

@@ -10,7 +10,7 @@ use crate::schedule::Event;
 use crate::world::{Death, World};
 use crate::{inspect, promise};
 
-/// A single copy tolerates none of these (SAFETY 16, 34).
+/// A single copy tolerates none of these (rules `certify-every-segment` and `trust-no-single-backup`).
 pub(super) const BAD_BACKUP_FAULTS: [Fault; 5] =
     [Fault::DamageFrames, Fault::OldPages, Fault::SpoilReplicas, Fault::RolledBack, Fault::Lies];
 /// The longest times for which a host is away, in microseconds.

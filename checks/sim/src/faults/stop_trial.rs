@@ -2,7 +2,8 @@
 //! each bad directory is replaced with an empty one.
 //!
 //! # Invariants, each a finding when it does not hold
-//! 1. All keys take writes within [`WRITES_AFTER_START`] of the start, and nobody accepts a loss (SAFETY 136).
+//! 1. All keys take writes within [`WRITES_AFTER_START`] of the start, and nobody accepts a loss
+//!    (rule `keep-the-last-copy`).
 //! 2. `shutdown` refuses only if something is wrong with a directory.
 
 use std::collections::{BTreeMap, BTreeSet};

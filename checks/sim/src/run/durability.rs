@@ -17,7 +17,7 @@ use crate::{faults, inspect};
 
 impl Run {
     /// Checks durability right after each death. Saves a master's record when it is declared
-    /// crashed, because its recovery uses that record (SAFETY 4).
+    /// crashed, because its recovery uses that record (rule `refuse-crashed-servers`).
     pub(super) fn observe_deaths(&mut self) {
         let slot = self.world.group.slot();
         if self.slot != slot

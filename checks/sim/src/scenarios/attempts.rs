@@ -1,4 +1,4 @@
-//! SAFETY 36: obsolete attempts of a recovery.
+//! Rule `end-only-own-replay`: obsolete attempts of a recovery.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const KEYS: usize = 24;
 
 /// *The thread of attempt 1 stalls before its first step. Attempt 2 finishes on the same master and is
 /// decided. Then the thread goes on.*
-pub(super) fn safety_36_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines) -> Played {
+pub(super) fn safety_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     let id = stage.server_of(recovery_master);
@@ -39,7 +39,7 @@ pub(super) fn safety_36_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines
 /// *An order to replay a range of M is delayed. The range goes to another master, which crashes,
 /// and R replays that master's log. Then the order reaches R, while another partition of M is
 /// still stuck.*
-pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines) -> Played {
+pub(super) fn safety_a_late_order_leaves_a_finished_replay_alone(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_small_partitions(3, lines)?;
     let recovery_master = stage.add_master()?;
     let stuck = stage.add_master()?;

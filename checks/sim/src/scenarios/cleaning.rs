@@ -81,7 +81,7 @@ impl Overwriter {
     }
 }
 
-pub(super) fn safety_143_no_writer_waits_for_a_slow_sync_at_a_quarter_of_the_full_rate(
+pub(super) fn safety_no_writer_waits_for_a_slow_sync_at_a_quarter_of_the_full_rate(
     lines: Lines,
 ) -> Played {
     let mut writer = Overwriter::new(lines)?;
@@ -102,7 +102,7 @@ pub(super) fn safety_143_no_writer_waits_for_a_slow_sync_at_a_quarter_of_the_ful
     writer.stage.close()
 }
 
-pub(super) fn safety_143_a_disk_that_is_too_slow_slows_the_writers_evenly(lines: Lines) -> Played {
+pub(super) fn safety_a_disk_that_is_too_slow_slows_the_writers_evenly(lines: Lines) -> Played {
     let mut writer = Overwriter::new(lines)?;
     let usual = writer.at_full_speed(Duration::from_secs(1))?;
     writer.change_disks(|disk| disk.rate /= 16);

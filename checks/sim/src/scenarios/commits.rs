@@ -71,9 +71,7 @@ impl ScenarioStage {
     }
 }
 
-pub(super) fn safety_118_all_backups_get_the_end_before_a_partition_is_served(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_all_backups_get_the_end_before_a_partition_is_served(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_small_partitions(5, lines)?;
     let ([long, _], stalled) = stage.recover_one_half(false)?;
     stage.kill(long);
@@ -83,7 +81,7 @@ pub(super) fn safety_118_all_backups_get_the_end_before_a_partition_is_served(
     stage.reads("part0", "new")
 }
 
-pub(super) fn safety_118_a_second_end_is_a_loss_to_accept(lines: Lines) -> Played {
+pub(super) fn safety_a_second_end_is_a_loss_to_accept(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_small_partitions(5, lines)?;
     let ([long, short], stalled) = stage.recover_one_half(true)?;
     stage.kill(long);
@@ -101,7 +99,7 @@ pub(super) fn safety_118_a_second_end_is_a_loss_to_accept(lines: Lines) -> Playe
     stage.has_all_or_none()
 }
 
-pub(super) fn safety_57_a_move_waits_for_the_disks_of_its_source(lines: Lines) -> Played {
+pub(super) fn safety_a_move_waits_for_the_disks_of_its_source(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(LONG_SYNC_INTERVAL), 1, 6, lines)?;
     let source_disks = stage.backups_of(stage.head());
     let target = loop {

@@ -70,7 +70,7 @@ impl ScenarioStage {
     }
 }
 
-pub(super) fn safety_56_any_two_of_three_domains_may_be_lost(lines: Lines) -> Played {
+pub(super) fn safety_any_two_of_three_domains_may_be_lost(lines: Lines) -> Played {
     let mut stage = ScenarioStage::in_domains(3, 8, lines)?;
     stage.fill_segments(12)?;
     for other in stage.backups.clone() {
@@ -81,7 +81,7 @@ pub(super) fn safety_56_any_two_of_three_domains_may_be_lost(lines: Lines) -> Pl
     stage.outlives_its_rack()
 }
 
-pub(super) fn safety_56_copies_spread_to_a_domain_that_comes_late(lines: Lines) -> Played {
+pub(super) fn safety_copies_spread_to_a_domain_that_comes_late(lines: Lines) -> Played {
     let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
     stage.fill_segments(8)?;
     ensure(stage.lacking() == 0, "one domain is all that there is")?;
@@ -101,7 +101,7 @@ pub(super) fn safety_56_copies_spread_to_a_domain_that_comes_late(lines: Lines) 
 
 /// *A better domain comes while a replica is on its way to a newcomer. The master takes the replica
 /// from the newcomer and gives it back, for ever.*
-pub(super) fn safety_56_a_replica_that_went_to_a_newcomer_spreads_too(lines: Lines) -> Played {
+pub(super) fn safety_a_replica_that_went_to_a_newcomer_spreads_too(lines: Lines) -> Played {
     let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
     stage.ask(Request::SetBalancing(true))?;
     stage.fill_segments(12)?;
@@ -120,7 +120,7 @@ pub(super) fn safety_56_a_replica_that_went_to_a_newcomer_spreads_too(lines: Lin
 
 /// *A bit flips on the only backup of a domain. The master avoids that backup and yet wants its
 /// domain, so it copies the segment for ever.*
-pub(super) fn safety_56_a_damaged_replica_is_replaced_in_its_domain(lines: Lines) -> Played {
+pub(super) fn safety_a_damaged_replica_is_replaced_in_its_domain(lines: Lines) -> Played {
     let mut stage = ScenarioStage::in_domains(1, 3, lines)?;
     let first = stage.head();
     stage.fill_segments(2)?;
@@ -175,7 +175,7 @@ fn fill_copyset(frames: u32, lines: Lines) -> Played {
     stage.close()
 }
 
-pub(super) fn safety_55_a_change_costs_bytes_in_proportion_to_the_servers(lines: Lines) -> Played {
+pub(super) fn safety_a_change_costs_bytes_in_proportion_to_the_servers(lines: Lines) -> Played {
     a_rack_is_lost(40, 8, lines).map(drop)
 }
 

@@ -1,4 +1,4 @@
-//! SAFETY 37: a table is dropped while a worker of its master stalls in the middle of a batch.
+//! Rule `check-owner-after-lookup`: a table is dropped while a worker of its master stalls in the middle of a batch.
 //!
 //! A simulated process never stops while it handles an input, so these scenarios play the worker.
 
@@ -22,7 +22,7 @@ const KEYS: usize = 100;
 
 /// *The worker has checked that it owns the table. The table is dropped and swept. The worker then
 /// finds no object.*
-pub(super) fn safety_37_a_read_that_races_a_drop_calls_nothing_absent(lines: Lines) -> Played {
+pub(super) fn safety_a_read_that_races_a_drop_calls_nothing_absent(lines: Lines) -> Played {
     let mut stage = filled(lines)?;
     let keys = keys();
     let reads: Vec<_> = keys.iter().map(|key| (key.as_bytes(), &[][..])).collect();
@@ -34,7 +34,7 @@ pub(super) fn safety_37_a_read_that_races_a_drop_calls_nothing_absent(lines: Lin
 }
 
 /// *The same in the last step of a page, which then lacks objects.*
-pub(super) fn safety_37_a_scan_that_races_a_drop_leaves_nothing_out(lines: Lines) -> Played {
+pub(super) fn safety_a_scan_that_races_a_drop_leaves_nothing_out(lines: Lines) -> Played {
     let mut stage = filled(lines)?;
     let mut cursor = Vec::new();
     ScanCursor {

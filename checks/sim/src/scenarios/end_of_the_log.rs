@@ -1,4 +1,4 @@
-//! SAFETY 11 to 15: where the log ends, and what counts as evidence for it.
+//! The safety rules for where the log ends, and what counts as evidence for it.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ fn open_segments(held: &[HeldSegments]) -> BTreeSet<SegmentId> {
 
 /// S2 opens on all its backups, S1 closes on all of its own, then S2 gets its active mark, only
 /// then is anything acknowledged in S2; never a third open head.
-pub(super) fn safety_11_no_third_head_and_nothing_acknowledged_before_the_old_one_closes(
+pub(super) fn safety_no_third_head_and_nothing_acknowledged_before_the_old_one_closes(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
@@ -51,7 +51,7 @@ pub(super) fn safety_11_no_third_head_and_nothing_acknowledged_before_the_old_on
 
 /// *one stale frame of S1 truncates the log at S1; recovery hears C with S2 first, reads S1 from an
 /// unfenced A while S1's last bytes are in flight.*
-pub(super) fn safety_12_the_end_can_be_chosen_at_every_moment(lines: Lines) -> Played {
+pub(super) fn safety_the_end_can_be_chosen_at_every_moment(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(5, lines)?;
     for round in 0..6 {
         for number in 0..6 {
@@ -73,7 +73,7 @@ pub(super) fn safety_12_the_end_can_be_chosen_at_every_moment(lines: Lines) -> P
 }
 
 /// An old head's open replica comes back long after that head was closed elsewhere.
-pub(super) fn safety_13_open_replicas_below_the_floor_never_count(lines: Lines) -> Played {
+pub(super) fn safety_open_replicas_below_the_floor_never_count(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "old")?;
     let head = stage.head();
@@ -104,7 +104,7 @@ pub(super) fn safety_13_open_replicas_below_the_floor_never_count(lines: Lines) 
 
 /// Frames on disk from before a reboot are never evidence for the end by themselves: old pages may
 /// have come back.
-pub(super) fn safety_14_pages_from_before_a_reboot_are_no_evidence(lines: Lines) -> Played {
+pub(super) fn safety_pages_from_before_a_reboot_are_no_evidence(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "first")?;
     let machine = stage.backups[0];
@@ -148,7 +148,7 @@ pub(super) fn safety_14_pages_from_before_a_reboot_are_no_evidence(lines: Lines)
 
 /// *everything is killed while a certificate is being rewritten; no valid copy of acknowledged
 /// bytes is left.*
-pub(super) fn safety_15_a_kill_at_any_byte_leaves_what_was_acknowledged(lines: Lines) -> Played {
+pub(super) fn safety_a_kill_at_any_byte_leaves_what_was_acknowledged(lines: Lines) -> Played {
     for bytes in (0..400).step_by(9) {
         let mut stage = ScenarioStage::new(2, lines)?;
         stage.write("k", "first")?;

@@ -1,4 +1,4 @@
-//! SAFETY 4 and 6: crashed masters and restarted backups.
+//! Rules `refuse-crashed-servers` and `new-process-new-id`: crashed masters and restarted backups.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::trace::Lines;
 
 /// *crash(M) in slot 10, M's epoch change in slot 11; M acknowledges on a set that recovery doesn't
 /// know.*
-pub(super) fn safety_04_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
+pub(super) fn safety_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let master = stage.master;
@@ -42,7 +42,7 @@ pub(super) fn safety_04_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
 }
 
 /// A master can't go on with a backup that forgot what it had promised.
-pub(super) fn safety_06_a_restarted_backup_is_not_the_one_before(lines: Lines) -> Played {
+pub(super) fn safety_a_restarted_backup_is_not_the_one_before(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     // Nobody can tell the master that there is a new server at the old address.

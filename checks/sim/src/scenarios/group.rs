@@ -52,9 +52,7 @@ fn tables_can_be_made(stage: &mut ScenarioStage) -> Played {
 
 /// The whole group is down for half a minute. Reads and writes go on, and afterwards no server is
 /// declared crashed.
-pub(super) fn safety_08_nobody_is_dead_for_silence_while_there_was_no_leader(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_nobody_is_dead_for_silence_while_there_was_no_leader(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     // The second client fetches the map too.
@@ -82,7 +80,7 @@ pub(super) fn safety_08_nobody_is_dead_for_silence_while_there_was_no_leader(
 
 /// The coordinators are cut off from each other and from all servers. The leader must not count
 /// that time as silence of the servers.
-pub(super) fn safety_08_a_group_that_was_cut_off_declares_nobody_dead(lines: Lines) -> Played {
+pub(super) fn safety_a_group_that_was_cut_off_declares_nobody_dead(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     // The second client fetches the map too.

@@ -33,9 +33,7 @@ fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
 
 /// Servers and clients have only ever talked to the leader. The other two are replaced at new
 /// addresses, then it dies: everybody finds those that are left.
-pub(super) fn safety_28_coordinators_that_took_the_places_of_others_are_found(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_coordinators_that_took_the_places_of_others_are_found(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let leader = stage.leader()?;
@@ -64,9 +62,7 @@ fn changes_backups(mut stage: ScenarioStage) -> Played {
 /// Two of three coordinators stop, and one of them restarts at a new address. It is found only when
 /// the third is given that address. The group records the address, so the other stopped coordinator
 /// learns it too.
-pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_moved_coordinator_is_found_once_one_other_was_told(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let told = stage.leader()?;
@@ -103,7 +99,7 @@ pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
 }
 
 /// A coordinator's directory is copied, and the copy started elsewhere: it takes part in nothing.
-pub(super) fn safety_30_a_copy_of_a_coordinators_directory_takes_part_in_nothing(
+pub(super) fn safety_a_copy_of_a_coordinators_directory_takes_part_in_nothing(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
@@ -120,7 +116,7 @@ pub(super) fn safety_30_a_copy_of_a_coordinators_directory_takes_part_in_nothing
 }
 
 /// A server's directory is copied, and copies started elsewhere: the original lives on.
-pub(super) fn safety_30_copies_of_a_servers_directory_kill_nobody(lines: Lines) -> Played {
+pub(super) fn safety_copies_of_a_servers_directory_kill_nobody(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.backups[0];

@@ -16,7 +16,7 @@ const NARROW: LinkShape =
     LinkShape { megabits: 4, round_trip: Duration::from_millis(20), burst: 1_500 };
 
 /// The two other servers are lost with their disks. The third stalls, stops in order, and its machine goes off.
-pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) -> Played {
+pub(super) fn safety_a_server_without_backups_saves_its_log(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let mut lost = stage.backups.clone();
     let survivor = lost.remove(0);
@@ -46,7 +46,7 @@ pub(super) fn safety_136_a_server_without_backups_saves_its_log(lines: Lines) ->
 
 /// Server 3 is down, so server 2 is the only backup of server 1. Server 1 dies, the disk of server 2
 /// fails, and 1 and 3 return. The leader races the recovery, which the narrow links make slow.
-pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
+pub(super) fn safety_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
     for away in [500, 5_000] {
         let mut stage = three_hosts(lines)?;
         stage.overwrite(120, 120)?;
@@ -70,9 +70,7 @@ pub(super) fn safety_136_a_failed_disk_with_a_last_copy_is_not_taken_out(lines: 
 }
 
 /// The same, but server 2 has lost its directory, and its port closes when the two others are back.
-pub(super) fn safety_136_a_lost_directory_with_a_last_copy_is_not_taken_out(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_lost_directory_with_a_last_copy_is_not_taken_out(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let hosts = stage.backups.clone();
     stage.kill(hosts[2]);
@@ -128,7 +126,7 @@ fn play_plan(mut stage: ScenarioStage, plan: StopPlan) -> Result<StopTrial, Stri
 }
 
 /// Two servers answer every probe, but their directories are gone. `shutdown` refuses if that of the third is too.
-pub(super) fn safety_136_a_backup_without_its_directory_does_not_count(lines: Lines) -> Played {
+pub(super) fn safety_a_backup_without_its_directory_does_not_count(lines: Lines) -> Played {
     use DirectoryFault::LostDirectory;
     let stop = |faults| play_stop(faults, StopManner::Shutdown, [0, 1, 2], Duration::ZERO, lines);
     ensure(
@@ -139,13 +137,13 @@ pub(super) fn safety_136_a_backup_without_its_directory_does_not_count(lines: Li
 }
 
 /// Two disks fail at the moment of the stop, so no sync has shown that yet.
-pub(super) fn safety_136_a_disk_counts_only_after_a_new_sync(lines: Lines) -> Played {
+pub(super) fn safety_a_disk_counts_only_after_a_new_sync(lines: Lines) -> Played {
     let faults = [DirectoryFault::FailedDisk; 2];
     play_stop(&faults, StopManner::CoordinatorsFirst, [0, 1, 2], Duration::ZERO, lines).map(drop)
 }
 
 /// The only server with a sound directory stops first. The others would have time to take over its data.
-pub(super) fn safety_136_nobody_takes_over_from_the_last_sound_directory(lines: Lines) -> Played {
+pub(super) fn safety_nobody_takes_over_from_the_last_sound_directory(lines: Lines) -> Played {
     for fault in [DirectoryFault::LostDirectory, DirectoryFault::FailedDisk] {
         play_stop(&[fault; 2], StopManner::ServersFirst, [0, 1, 2], Duration::from_secs(9), lines)?;
     }
@@ -154,9 +152,7 @@ pub(super) fn safety_136_nobody_takes_over_from_the_last_sound_directory(lines: 
 
 /// A master is killed just before `shutdown`, and its two backups have lost their directories. A fourth
 /// server has joined since it wrote its log, so the others have a place for their own logs.
-pub(super) fn safety_136_shutdown_counts_the_log_of_a_master_that_is_silent(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_shutdown_counts_the_log_of_a_master_that_is_silent(lines: Lines) -> Played {
     use DirectoryFault::{Killed, LostDirectory};
     let (stage, hosts) = with_a_newcomer(lines)?;
     let has_data = |at: &usize| stage.world.master(*at).is_some_and(|master| master.tablets() > 0);
@@ -174,7 +170,7 @@ pub(super) fn safety_136_shutdown_counts_the_log_of_a_master_that_is_silent(
 
 /// Only one of four servers has a sound directory, and it is a backup of all others. If it stopped first,
 /// the newcomer would take its place.
-pub(super) fn safety_136_shutdown_stops_the_sound_directories_last(lines: Lines) -> Played {
+pub(super) fn safety_shutdown_stops_the_sound_directories_last(lines: Lines) -> Played {
     let (stage, hosts) = with_a_newcomer(lines)?;
     let plan = StopPlan {
         calm: Duration::ZERO,
@@ -189,9 +185,7 @@ pub(super) fn safety_136_shutdown_stops_the_sound_directories_last(lines: Lines)
 }
 
 /// Two of four servers lose their directories, and at that moment the two others get SIGTERM.
-pub(super) fn safety_136_one_of_the_last_two_sound_directories_stays_listed(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_one_of_the_last_two_sound_directories_stays_listed(lines: Lines) -> Played {
     for fault in [DirectoryFault::LostDirectory, DirectoryFault::FailedDisk] {
         let (stage, hosts) = with_a_newcomer(lines)?;
         let gaps = [0, 9, 0, 0].map(Duration::from_secs);

@@ -1,4 +1,5 @@
-//! SAFETY 1, 5, 7 and 8: master leases. The master loses its lease while a client keeps reading.
+//! Rules `reads-need-lease`, `fence-before-listing`, `leases-allow-for-drift` and
+//! `new-leader-restarts-timers`: master leases. The master loses its lease while a client keeps reading.
 //! `crate::right` reports any answer that it gives after that.
 
 use std::time::Duration;
@@ -16,7 +17,7 @@ const LONG: u64 = 60_000;
 
 /// *R removed k; zombie M answers write-if-absent with "exists".* M sleeps until it is dead and
 /// replaced; acknowledgements from before wait in its sockets, and so do questions.
-pub(super) fn safety_01_a_zombie_that_wakes_up_answers_nothing(lines: Lines) -> Played {
+pub(super) fn safety_a_zombie_that_wakes_up_answers_nothing(lines: Lines) -> Played {
     // The moments lie between two renewals of the lease.
     (0..25).step_by(6).try_for_each(|moment| wake_a_zombie(lines, moment))
 }
@@ -36,7 +37,7 @@ fn wake_a_zombie(lines: Lines, pause_after_ms: u64) -> Played {
 }
 
 /// Only clients can reach the master.
-pub(super) fn safety_01_a_master_cut_off_from_all_but_a_client_stops_answering(
+pub(super) fn safety_a_master_cut_off_from_all_but_a_client_stops_answering(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
@@ -53,7 +54,7 @@ pub(super) fn safety_01_a_master_cut_off_from_all_but_a_client_stops_answering(
 }
 
 /// A grant arrives late. The lease counts from the time of the request.
-pub(super) fn safety_01_a_grant_that_comes_late_counts_from_when_it_was_asked_for(
+pub(super) fn safety_a_grant_that_comes_late_counts_from_when_it_was_asked_for(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::serving(2, lines)?;
@@ -71,7 +72,7 @@ pub(super) fn safety_01_a_grant_that_comes_late_counts_from_when_it_was_asked_fo
 }
 
 /// The largest allowed clock drift: the master's clock is slow, the backups' clocks are fast.
-pub(super) fn safety_07_clock_rates_at_the_bound_change_nothing(lines: Lines) -> Played {
+pub(super) fn safety_clock_rates_at_the_bound_change_nothing(lines: Lines) -> Played {
     for late in 0..12 {
         let mut stage = ScenarioStage::serving(2, lines)?;
         stage.world.set_rate(stage.master, -MAX_DRIFT_PPM);
@@ -89,7 +90,7 @@ pub(super) fn safety_07_clock_rates_at_the_bound_change_nothing(lines: Lines) ->
 }
 
 /// Until the record is confirmed, the old backups could be taken for the end as well.
-pub(super) fn safety_03_old_and_new_backups_are_needed_while_a_change_is_under_way(
+pub(super) fn safety_old_and_new_backups_are_needed_while_a_change_is_under_way(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::serving(4, lines)?;
@@ -111,9 +112,7 @@ pub(super) fn safety_03_old_and_new_backups_are_needed_while_a_change_is_under_w
 }
 
 /// While the log rolls over, the old head could be taken for the end as well as the new one.
-pub(super) fn safety_01_old_and_new_head_are_needed_while_the_log_rolls_over(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_old_and_new_head_are_needed_while_the_log_rolls_over(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(6, lines)?;
     for _ in 0..20 {
         let old = stage.head();
@@ -139,7 +138,7 @@ pub(super) fn safety_01_old_and_new_head_are_needed_while_the_log_rolls_over(
 
 /// *Inventory first, then acknowledging while waiting: acknowledged bytes are missing.* A backup
 /// that fences a master waits out what it granted it.
-pub(super) fn safety_05_a_backup_waits_out_its_grant(lines: Lines) -> Played {
+pub(super) fn safety_a_backup_waits_out_its_grant(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(2, lines)?;
     let backups = stage.backups.clone();
     stage.cut_from_backups(stage.master, OneWay, LONG);
@@ -154,7 +153,7 @@ pub(super) fn safety_05_a_backup_waits_out_its_grant(lines: Lines) -> Played {
 }
 
 /// A backup that restarts has forgotten what it granted; it waits as if it had granted just before.
-pub(super) fn safety_06_a_restarted_backup_waits_for_what_it_has_forgotten(lines: Lines) -> Played {
+pub(super) fn safety_a_restarted_backup_waits_for_what_it_has_forgotten(lines: Lines) -> Played {
     for late in [0, 3, 7, 11, 20] {
         let mut stage = ScenarioStage::serving(3, lines)?;
         let head = stage.head();
@@ -175,7 +174,7 @@ pub(super) fn safety_06_a_restarted_backup_waits_for_what_it_has_forgotten(lines
 
 /// Without backups the coordinator grants the lease, and takes a master for fenced only when its
 /// grant is over.
-pub(super) fn safety_07_without_backups_the_coordinator_grants(lines: Lines) -> Played {
+pub(super) fn safety_without_backups_the_coordinator_grants(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with(0, 1, lines)?;
     stage.write("k", "v")?;
     stage.pass(1_000);
@@ -201,7 +200,7 @@ pub(super) fn safety_07_without_backups_the_coordinator_grants(lines: Lines) -> 
 
 /// With healthy backups, reads and writes go on without a coordinator. The outage does not count as
 /// silence of the servers.
-pub(super) fn safety_08_without_a_coordinator_everything_goes_on(lines: Lines) -> Played {
+pub(super) fn safety_without_a_coordinator_everything_goes_on(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(3, lines)?;
     stage.kill(stage.coordinator);
     for minute in 0..10 {
@@ -224,7 +223,7 @@ pub(super) fn safety_08_without_a_coordinator_everything_goes_on(lines: Lines) -
 }
 
 /// A backup that dies, stops or is cut off is replaced before the lease of the old set runs out.
-pub(super) fn safety_10_a_lost_backup_is_not_seen_by_readers(lines: Lines) -> Played {
+pub(super) fn safety_a_lost_backup_is_not_seen_by_readers(lines: Lines) -> Played {
     let mut stage = ScenarioStage::serving(usize::from(REPLICAS) + 3, lines)?;
     let head = stage.head();
     for loss in 0..3 {

@@ -10,7 +10,7 @@ pub(super) fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
 }
 
 /// *A backup says to one master after the other that it was declared crashed.*
-pub(super) fn safety_34_no_backup_ends_a_master(lines: Lines) -> Played {
+pub(super) fn safety_no_backup_ends_a_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     let liar = stage.backups_of(stage.head())[0];
     lies(&mut stage, liar, Lie::Fences);
@@ -23,7 +23,7 @@ pub(super) fn safety_34_no_backup_ends_a_master(lines: Lines) -> Played {
 }
 
 /// *A backup that lives never shows what it has of a dead master: its data never come back.*
-pub(super) fn safety_34_a_backup_that_lists_nothing_is_left_out(lines: Lines) -> Played {
+pub(super) fn safety_a_backup_that_lists_nothing_is_left_out(lines: Lines) -> Played {
     for way in [Lie::Delays, Lie::Stalls, Lie::Trickles] {
         // The leader and the recovery master prefer different copies.
         for copy in 0..2 {
@@ -47,7 +47,7 @@ fn recovers_despite(way: Lie, copy: usize, lines: Lines) -> Played {
 }
 
 /// *A backup changes what it holds, and nobody learns which one.*
-pub(super) fn safety_34_a_backup_that_forges_is_named(lines: Lines) -> Played {
+pub(super) fn safety_a_backup_that_forges_is_named(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
     let first = stage.head();

@@ -104,7 +104,7 @@ pub(super) fn machine_two_of_three_write_and_return_to_three_copies(lines: Lines
     Ok(())
 }
 
-pub(super) fn safety_76_a_degraded_cluster_survives_the_one_loss_that_it_promises(
+pub(super) fn safety_a_degraded_cluster_survives_the_one_loss_that_it_promises(
     lines: Lines,
 ) -> Played {
     for second in 0..2 {
@@ -123,7 +123,7 @@ pub(super) fn safety_76_a_degraded_cluster_survives_the_one_loss_that_it_promise
     Ok(())
 }
 
-pub(super) fn safety_112_an_unreachable_backup_degrades_no_write(lines: Lines) -> Played {
+pub(super) fn safety_an_unreachable_backup_degrades_no_write(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
     let key = stage.key_of_master()?;
     stage.cut(stage.master, stage.backups[2], Direction::Both, 1_000);
@@ -138,7 +138,7 @@ pub(super) fn safety_112_an_unreachable_backup_degrades_no_write(lines: Lines) -
     stage.close()
 }
 
-pub(super) fn safety_112_the_minimum_holds_when_it_changes(lines: Lines) -> Played {
+pub(super) fn safety_the_minimum_holds_when_it_changes(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
     stage.kill(stage.backups[2]);
     stage.takes(CHANGED)?;
@@ -151,7 +151,7 @@ pub(super) fn safety_112_the_minimum_holds_when_it_changes(lines: Lines) -> Play
     stage.close()
 }
 
-pub(super) fn safety_113_a_short_head_takes_no_write_before_it_is_recorded(lines: Lines) -> Played {
+pub(super) fn safety_a_short_head_takes_no_write_before_it_is_recorded(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
     stage.kill(stage.backups[2]);
     stage.takes(CHANGED)?;
@@ -166,7 +166,7 @@ pub(super) fn safety_113_a_short_head_takes_no_write_before_it_is_recorded(lines
     stage.close()
 }
 
-pub(super) fn safety_113_a_stale_replica_makes_no_power_loss(lines: Lines) -> Played {
+pub(super) fn safety_a_stale_replica_makes_no_power_loss(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(Some(disk(40)), lines)?;
     let key = stage.key_of_master()?;
     let master = stage.master_id();
@@ -187,9 +187,7 @@ pub(super) fn safety_113_a_stale_replica_makes_no_power_loss(lines: Lines) -> Pl
     stage.close()
 }
 
-pub(super) fn safety_114_no_write_is_degraded_within_the_lease_of_an_answer(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_no_write_is_degraded_within_the_lease_of_an_answer(lines: Lines) -> Played {
     let mut stage = ScenarioStage::of_three(None, lines)?;
     let key = stage.key_of_master()?;
     let crashed = stage.server_of(stage.backups[2]);
@@ -340,9 +338,7 @@ fn fill_machines(most: usize, lines: Lines) -> Result<(ScenarioStage, Objects), 
     Ok((stage, objects))
 }
 
-pub(super) fn safety_76_standbys_take_over_a_machine_unless_status_has_warned(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_standbys_take_over_a_machine_unless_status_has_warned(lines: Lines) -> Played {
     let (mut full, most) = fill_machines(usize::MAX, lines)?;
     let (mut stage, objects) = fill_machines(most.count, lines)?;
     stage.until_all_have_standbys()?;

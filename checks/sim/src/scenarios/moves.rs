@@ -48,7 +48,7 @@ impl ScenarioStage {
     }
 }
 
-pub(super) fn safety_57_changes_follow_the_walk(lines: Lines) -> Played {
+pub(super) fn safety_changes_follow_the_walk(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     (0..5).try_for_each(|_| stage.write("often", "written"))?;
     stage.remove("often")?;
@@ -74,7 +74,7 @@ pub(super) fn safety_57_changes_follow_the_walk(lines: Lines) -> Played {
     stage.close()
 }
 
-pub(super) fn safety_57_no_commit_before_the_target_is_synced(lines: Lines) -> Played {
+pub(super) fn safety_no_commit_before_the_target_is_synced(lines: Lines) -> Played {
     let (mut stage, target) =
         ScenarioStage::on_disks(disk(LONG_SYNC_INTERVAL), 2, 3, lines)?.with_target()?;
     let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
@@ -87,7 +87,7 @@ pub(super) fn safety_57_no_commit_before_the_target_is_synced(lines: Lines) -> P
     stage.until("the target is swept", |stage| stage.objects(target) == 0)
 }
 
-pub(super) fn safety_57_a_crash_at_any_message_leaves_one_owner(lines: Lines) -> Played {
+pub(super) fn safety_a_crash_at_any_message_leaves_one_owner(lines: Lines) -> Played {
     for victim in 0..4 {
         for events in (0..).step_by(CRASH_STRIDE) {
             let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
@@ -111,7 +111,7 @@ pub(super) fn safety_57_a_crash_at_any_message_leaves_one_owner(lines: Lines) ->
     Ok(())
 }
 
-pub(super) fn safety_58_only_a_decision_thaws_the_source(lines: Lines) -> Played {
+pub(super) fn safety_only_a_decision_thaws_the_source(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let id = stage.commit_unheard(target)?;
     stage.pause(stage.coordinator, Duration::from_secs(3));
@@ -123,7 +123,7 @@ pub(super) fn safety_58_only_a_decision_thaws_the_source(lines: Lines) -> Played
     stage.close()
 }
 
-pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) -> Played {
+pub(super) fn safety_a_frozen_range_is_not_taken_for_recovered(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     stage.commit_unheard(target)?;
     let range = stage.quarters(0, 3);
@@ -143,7 +143,7 @@ pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) 
     ensure(reply == OrderReply::NotReady, &format!("it answers {reply:?}"))
 }
 
-pub(super) fn safety_59_a_call_runs_once_across_a_move(lines: Lines) -> Played {
+pub(super) fn safety_a_call_runs_once_across_a_move(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let client = stage.clients[0];
     let before = stage.objects(stage.master);
@@ -159,7 +159,7 @@ pub(super) fn safety_59_a_call_runs_once_across_a_move(lines: Lines) -> Played {
     }
 }
 
-pub(super) fn safety_60_late_orders_change_nothing(lines: Lines) -> Played {
+pub(super) fn safety_late_orders_change_nothing(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let range = stage.quarters(0, 3);
     let source = stage.master;
@@ -178,7 +178,7 @@ pub(super) fn safety_60_late_orders_change_nothing(lines: Lines) -> Played {
     stage.close()
 }
 
-pub(super) fn safety_61_a_late_call_does_not_run_when_its_range_is_back(lines: Lines) -> Played {
+pub(super) fn safety_a_late_call_does_not_run_when_its_range_is_back(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     stage.move_table(stage.master, target)?;
     // It goes to the source first, and then finds nothing at the target. That leaves no completion.
@@ -193,9 +193,7 @@ pub(super) fn safety_61_a_late_call_does_not_run_when_its_range_is_back(lines: L
     stage.close()
 }
 
-pub(super) fn safety_62_a_range_that_comes_back_is_merged_and_revives_nothing(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_range_that_comes_back_is_merged_and_revives_nothing(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     for (quarter, tablets) in [(1, 3), (0, 3), (3, 4), (2, 4)] {
         let id = stage.begin_move(stage.quarters(quarter, quarter), stage.master, target)?;
@@ -211,7 +209,7 @@ pub(super) fn safety_62_a_range_that_comes_back_is_merged_and_revives_nothing(
     stage.close()
 }
 
-pub(super) fn safety_62_neighbours_merge_unless_the_log_has_stale_entries(lines: Lines) -> Played {
+pub(super) fn safety_neighbours_merge_unless_the_log_has_stale_entries(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let source = stage.master;
     for quarter in 0..3 {

@@ -42,14 +42,14 @@ fn play_on_each(sickness: Sickness, told: &str, lines: Lines) -> Played {
     })
 }
 
-pub(super) fn safety_137_a_machine_that_loses_large_messages_is_taken_out(lines: Lines) -> Played {
+pub(super) fn safety_a_machine_that_loses_large_messages_is_taken_out(lines: Lines) -> Played {
     play_on_each(Sickness::LargeInbound, "wrong MTU", lines)?;
     play_on_each(Sickness::LargeBothWays, "wrong MTU", lines)
 }
 
 /// The server beside the leader ends too, so the leader reads a large head from a healthy backup. That stalls
 /// their connection. The fault begins at each second between two regular tests of the leader.
-pub(super) fn safety_137_a_leader_that_loses_large_messages_takes_out_no_other_server(
+pub(super) fn safety_a_leader_that_loses_large_messages_takes_out_no_other_server(
     lines: Lines,
 ) -> Played {
     (0..5).try_for_each(|calm| {
@@ -73,7 +73,7 @@ pub(super) fn safety_137_a_leader_that_loses_large_messages_takes_out_no_other_s
     })
 }
 
-pub(super) fn safety_137_a_machine_without_new_connections_is_taken_out(lines: Lines) -> Played {
+pub(super) fn safety_a_machine_without_new_connections_is_taken_out(lines: Lines) -> Played {
     play_on_each(Sickness::NoNewConnections, "a new connection", lines)
 }
 
@@ -93,7 +93,7 @@ fn elect(stage: &mut ScenarioStage, host: usize) -> Played {
     Err("it is never elected".to_owned())
 }
 
-pub(super) fn safety_137_a_leader_without_new_connections_steps_down(lines: Lines) -> Played {
+pub(super) fn safety_a_leader_without_new_connections_steps_down(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let sick = hosts(&stage)?[0];
     // The second time, it has won an election soon after it has stepped down.
@@ -108,7 +108,7 @@ pub(super) fn safety_137_a_leader_without_new_connections_steps_down(lines: Line
     stage.close()
 }
 
-pub(super) fn safety_132_a_cut_between_the_followers_is_named(lines: Lines) -> Played {
+pub(super) fn safety_a_cut_between_the_followers_is_named(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let leader = stage.leader()?;
     let followers = Vec::from_iter(stage.world.coordinator_machines().filter(|at| *at != leader));

@@ -129,7 +129,7 @@ impl ScenarioStage {
     }
 }
 
-pub(super) fn safety_44_a_cut_in_mid_sync_leaves_what_was_synced(lines: Lines) -> Played {
+pub(super) fn safety_a_cut_in_mid_sync_leaves_what_was_synced(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(400), 1, 1, lines)?;
     for round in 0..4 {
         let value = format!("synced in round {round}");
@@ -145,7 +145,7 @@ pub(super) fn safety_44_a_cut_in_mid_sync_leaves_what_was_synced(lines: Lines) -
     stage.close()
 }
 
-pub(super) fn safety_45_a_sudden_failure_is_never_silent(lines: Lines) -> Played {
+pub(super) fn safety_a_sudden_failure_is_never_silent(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.write("new", "not synced")?;
     stage.blackout(NONE);
@@ -155,7 +155,7 @@ pub(super) fn safety_45_a_sudden_failure_is_never_silent(lines: Lines) -> Played
     stage.close()
 }
 
-pub(super) fn safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody(lines: Lines) -> Played {
+pub(super) fn safety_a_seal_under_writes_loses_nothing_and_asks_nobody(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 2, lines)?;
     stage.write("new", "before the seal")?;
     for backup in stage.backups.clone() {
@@ -169,7 +169,7 @@ pub(super) fn safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody(lines:
     stage.close()
 }
 
-pub(super) fn safety_45_with_sync_every_0_nothing_is_lost_or_asked(lines: Lines) -> Played {
+pub(super) fn safety_with_sync_every_0_nothing_is_lost_or_asked(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(0), 2, 3, lines)?;
     stage.write("new", "acknowledged")?;
     stage.blackout(NONE);
@@ -178,7 +178,7 @@ pub(super) fn safety_45_with_sync_every_0_nothing_is_lost_or_asked(lines: Lines)
     stage.close()
 }
 
-pub(super) fn safety_45_a_general_stop_declares_no_crash(lines: Lines) -> Played {
+pub(super) fn safety_a_general_stop_declares_no_crash(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.write("new", "before the stop")?;
     stage.ask(Request::HoldCrashes)?;
@@ -195,15 +195,15 @@ pub(super) fn safety_45_a_general_stop_declares_no_crash(lines: Lines) -> Played
     stage.close()
 }
 
-pub(super) fn safety_46_an_inherited_replica_outlives_its_unsynced_copy(lines: Lines) -> Played {
+pub(super) fn safety_an_inherited_replica_outlives_its_unsynced_copy(lines: Lines) -> Played {
     ScenarioStage::heal_on_stalled_disks(1, lines)
 }
 
-pub(super) fn safety_46_an_abandoned_replica_outlives_its_unsynced_copy(lines: Lines) -> Played {
+pub(super) fn safety_an_abandoned_replica_outlives_its_unsynced_copy(lines: Lines) -> Played {
     ScenarioStage::heal_on_stalled_disks(2, lines)
 }
 
-pub(super) fn safety_46_a_cleaned_segment_outlives_an_unsynced_digest(lines: Lines) -> Played {
+pub(super) fn safety_a_cleaned_segment_outlives_an_unsynced_digest(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_garbage(2, 3, lines)?;
     stage.clean_on_stalled_disks()?;
     // A new connection begins with the list of the segments to keep.
@@ -213,7 +213,7 @@ pub(super) fn safety_46_a_cleaned_segment_outlives_an_unsynced_digest(lines: Lin
     stage.keeps_overwritten_key()
 }
 
-pub(super) fn safety_46_a_restarted_backup_frees_a_segment_that_waited(lines: Lines) -> Played {
+pub(super) fn safety_a_restarted_backup_frees_a_segment_that_waited(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_garbage(2, 2, lines)?;
     stage.clean_on_stalled_disks()?;
     let backup = stage.backups[0];
@@ -230,7 +230,7 @@ pub(super) fn safety_46_a_restarted_backup_frees_a_segment_that_waited(lines: Li
     stage.close()
 }
 
-pub(super) fn safety_46_no_digest_names_an_unsynced_survivor(lines: Lines) -> Played {
+pub(super) fn safety_no_digest_names_an_unsynced_survivor(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 8, lines)?;
     stage.clean_all();
     for number in 0..40 {
@@ -247,7 +247,7 @@ pub(super) fn safety_46_no_digest_names_an_unsynced_survivor(lines: Lines) -> Pl
     stage.keeps_old_key()
 }
 
-pub(super) fn safety_46_an_unsynced_head_stays_in_the_log(lines: Lines) -> Played {
+pub(super) fn safety_an_unsynced_head_stays_in_the_log(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_garbage(1, 4, lines)?;
     let stalled = stage.backups_of(stage.head());
     stage.stall_only(&stalled);
@@ -260,7 +260,7 @@ pub(super) fn safety_46_an_unsynced_head_stays_in_the_log(lines: Lines) -> Playe
     stage.keeps_overwritten_key()
 }
 
-pub(super) fn safety_46_a_crashed_log_outlives_an_unsynced_replay(lines: Lines) -> Played {
+pub(super) fn safety_a_crashed_log_outlives_an_unsynced_replay(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.add_master()?;
     stage.pass(100);
@@ -270,7 +270,7 @@ pub(super) fn safety_46_a_crashed_log_outlives_an_unsynced_replay(lines: Lines) 
     stage.keeps_old_key()
 }
 
-pub(super) fn safety_47_writes_wait_while_all_disks_are_late(lines: Lines) -> Played {
+pub(super) fn safety_writes_wait_while_all_disks_are_late(lines: Lines) -> Played {
     let sync_every = 100;
     let mut stage = ScenarioStage::on_disks(disk(sync_every), 2, 3, lines)?;
     stage.stall_all();
@@ -285,7 +285,7 @@ pub(super) fn safety_47_writes_wait_while_all_disks_are_late(lines: Lines) -> Pl
     stage.close()
 }
 
-pub(super) fn safety_47_a_new_backup_does_not_make_old_writes_young(lines: Lines) -> Played {
+pub(super) fn safety_a_new_backup_does_not_make_old_writes_young(lines: Lines) -> Played {
     let sync_every = 400;
     let mut stage = ScenarioStage::on_disks(disk(sync_every), 1, 2, lines)?;
     stage.stall_all();
@@ -302,7 +302,7 @@ pub(super) fn safety_47_a_new_backup_does_not_make_old_writes_young(lines: Lines
     stage.close()
 }
 
-pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Played {
+pub(super) fn safety_a_slow_disk_seals_within_its_battery(lines: Lines) -> Played {
     let mut slow = disk(LONG_SYNC_INTERVAL);
     let battery = Duration::from_secs(1);
     slow.rate = 200_000;
@@ -330,7 +330,7 @@ pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Pl
     stage.close()
 }
 
-pub(super) fn safety_47_a_head_leaves_the_one_disk_at_its_budget(lines: Lines) -> Played {
+pub(super) fn safety_a_head_leaves_the_one_disk_at_its_budget(lines: Lines) -> Played {
     let mut tight = disk(LONG_SYNC_INTERVAL);
     tight.options.replica_memory = Some(4 << 10);
     let mut stage = ScenarioStage::on_disks(tight, 2, 3, lines)?;
@@ -351,7 +351,7 @@ pub(super) fn safety_47_a_head_leaves_the_one_disk_at_its_budget(lines: Lines) -
     stage.keeps_overwritten_key()
 }
 
-pub(super) fn safety_09_reads_go_on_beside_a_backup_that_cannot_sync(lines: Lines) -> Played {
+pub(super) fn safety_reads_go_on_beside_a_backup_that_cannot_sync(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(0), 2, 2, lines)?;
     stage.write("old", "synced")?;
     let broken = stage.backups[0];
@@ -370,7 +370,7 @@ pub(super) fn safety_09_reads_go_on_beside_a_backup_that_cannot_sync(lines: Line
     stage.keeps_old_key()
 }
 
-pub(super) fn safety_48_the_floor_stays_with_the_synced_head(lines: Lines) -> Played {
+pub(super) fn safety_the_floor_stays_with_the_synced_head(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.stall_all();
     stage.roll()?;
@@ -378,7 +378,7 @@ pub(super) fn safety_48_the_floor_stays_with_the_synced_head(lines: Lines) -> Pl
     stage.keeps_old_key()
 }
 
-pub(super) fn safety_48_an_older_loss_is_no_power_loss(lines: Lines) -> Played {
+pub(super) fn safety_an_older_loss_is_no_power_loss(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 1, lines)?;
     let backup = stage.backups[0];
     let older = stage.world.copy_frames(backup).ok_or("it has frames")?;
@@ -394,7 +394,7 @@ pub(super) fn safety_48_an_older_loss_is_no_power_loss(lines: Lines) -> Played {
     ensure(stage.power_losses().is_empty(), "it is no power loss")
 }
 
-pub(super) fn safety_48_no_prefix_while_all_backups_of_a_head_may_be_away(lines: Lines) -> Played {
+pub(super) fn safety_no_prefix_while_all_backups_of_a_head_may_be_away(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(LONG_SYNC_INTERVAL), 1, 3, lines)?;
     stage.write("old", "synced")?;
     let first = stage.backups_of(stage.head());
@@ -415,13 +415,13 @@ pub(super) fn safety_48_no_prefix_while_all_backups_of_a_head_may_be_away(lines:
     stage.close()
 }
 
-pub(super) fn safety_48_an_open_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
+pub(super) fn safety_an_open_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     let (backup, end) = stage.sync_on_one_disk()?;
     stage.waits_for_replacement(backup, end)
 }
 
-pub(super) fn safety_48_a_closed_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
+pub(super) fn safety_a_closed_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     let (backup, end) = stage.sync_on_one_disk()?;
     stage.roll()?;
@@ -429,7 +429,7 @@ pub(super) fn safety_48_a_closed_head_is_not_synced_by_losing_a_backup(lines: Li
     stage.waits_for_replacement(backup, end)
 }
 
-pub(super) fn safety_48_a_head_without_a_spare_is_synced_after_a_while(lines: Lines) -> Played {
+pub(super) fn safety_a_head_without_a_spare_is_synced_after_a_while(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 2, lines)?;
     let (backup, end) = stage.sync_on_one_disk()?;
     stage.kill(backup);
@@ -440,7 +440,7 @@ pub(super) fn safety_48_a_head_without_a_spare_is_synced_after_a_while(lines: Li
     stage.close()
 }
 
-pub(super) fn safety_49_a_lost_version_is_not_given_out_again(lines: Lines) -> Played {
+pub(super) fn safety_a_lost_version_is_not_given_out_again(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
     stage.write("old", "lost")?;
     stage.blackout(NONE);
@@ -450,7 +450,7 @@ pub(super) fn safety_49_a_lost_version_is_not_given_out_again(lines: Lines) -> P
     stage.close()
 }
 
-pub(super) fn safety_49_versions_jump_only_when_the_jump_is_synced(lines: Lines) -> Played {
+pub(super) fn safety_versions_jump_only_when_the_jump_is_synced(lines: Lines) -> Played {
     const KEYS: usize = 8;
     let mut stage = ScenarioStage::on_disks(disk(LONG_SYNC_INTERVAL), 2, 3, lines)?;
     let [lost, _] = stage.share_table(KEYS)?;
@@ -477,7 +477,7 @@ pub(super) fn safety_49_versions_jump_only_when_the_jump_is_synced(lines: Lines)
     stage.close()
 }
 
-pub(super) fn safety_48_a_server_that_never_learned_its_id_is_not_awaited(lines: Lines) -> Played {
+pub(super) fn safety_a_server_that_never_learned_its_id_is_not_awaited(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 1, lines)?;
     let servers =
         |stage: &ScenarioStage| stage.state().map_or(0, |all| all.servers().iter().count());
@@ -489,7 +489,7 @@ pub(super) fn safety_48_a_server_that_never_learned_its_id_is_not_awaited(lines:
 }
 
 /// A server loses power while its request to enlist is under way, and its successor's comes first.
-pub(super) fn safety_48_a_server_that_enlists_too_late_is_not_awaited(lines: Lines) -> Played {
+pub(super) fn safety_a_server_that_enlists_too_late_is_not_awaited(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 1, lines)?;
     let backup = stage.backups[0];
     let master = stage.master;

@@ -130,7 +130,7 @@ impl ScenarioStage {
     }
 }
 
-pub(super) fn safety_76_a_domain_without_frames_is_not_promised(lines: Lines) -> Played {
+pub(super) fn safety_a_domain_without_frames_is_not_promised(lines: Lines) -> Played {
     let mut plans = servers_in("aabbc");
     plans[4].frames = 8;
     let objects = Objects { count: 100, bytes: 1_600 };
@@ -152,7 +152,7 @@ pub(super) fn safety_76_a_domain_without_frames_is_not_promised(lines: Lines) ->
     Ok(())
 }
 
-pub(super) fn safety_76_a_crashed_backup_is_no_copy(lines: Lines) -> Played {
+pub(super) fn safety_a_crashed_backup_is_no_copy(lines: Lines) -> Played {
     let objects = Objects { count: 40, bytes: 800 };
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write_objects(0..objects.count, objects.bytes)?;
@@ -174,7 +174,7 @@ pub(super) fn safety_76_a_crashed_backup_is_no_copy(lines: Lines) -> Played {
     stage.outlives(&[stage.master, stage.backups[1]], objects)
 }
 
-pub(super) fn safety_76_a_drained_server_is_no_room_for_a_recovery(lines: Lines) -> Played {
+pub(super) fn safety_a_drained_server_is_no_room_for_a_recovery(lines: Lines) -> Played {
     let mut plans = servers_in("abcd");
     plans.iter_mut().for_each(|plan| plan.segments = 30);
     let mut stage = ScenarioStage::of_servers(&plans, lines)?;
@@ -221,7 +221,7 @@ fn draw_some<T>(rng: &mut Rng, mut all: Vec<T>, count: usize) -> Vec<T> {
     (0..count).map(take).collect()
 }
 
-pub(super) fn safety_76_drawn_clusters_survive_the_promised_losses(lines: Lines) -> Played {
+pub(super) fn safety_drawn_clusters_survive_the_promised_losses(lines: Lines) -> Played {
     let play = |seed| {
         let mut rng = Rng::new(seed);
         let plans = draw_servers(&mut rng);
@@ -278,7 +278,7 @@ fn fill_while_promised(
     Ok((stage, objects))
 }
 
-pub(super) fn safety_76_drawn_clusters_recover_in_the_promised_room(lines: Lines) -> Played {
+pub(super) fn safety_drawn_clusters_recover_in_the_promised_room(lines: Lines) -> Played {
     let play = |seed| {
         let (_, most) = fill_while_promised(seed, usize::MAX, lines)?;
         ensure(most.count > 0, "a nearly empty cluster has room")?;

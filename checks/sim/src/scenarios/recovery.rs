@@ -1,4 +1,4 @@
-//! SAFETY 5 and 12 to 24: the recovery of a dead master.
+//! The safety rules for the recovery of a dead master.
 
 use ramkeep_backup::{Area, FrameStore, MemoryStore};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Refused, Request};
@@ -48,7 +48,7 @@ fn is_crashed(stage: &ScenarioStage, server: ServerId) -> bool {
 
 /// A master that can't reach the coordinators is declared crashed and goes on: its backups take
 /// nothing from it any more.
-pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Played {
+pub(super) fn safety_what_a_zombie_writes_is_not_taken(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("k", "before")?;
@@ -76,7 +76,7 @@ pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Playe
 
 /// *A backup whose newest certificate is torn, or whose frame comes back as it was, shows an old,
 /// shorter and valid replica of the end.*
-pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> Played {
+pub(super) fn safety_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("k", "first")?;
@@ -94,7 +94,7 @@ pub(super) fn safety_12_an_old_shorter_copy_takes_nothing_away(lines: Lines) -> 
 
 /// A segment that nobody holds any more keeps the tablets down, and everything is served once it is
 /// back.
-pub(super) fn safety_12_a_missing_segment_keeps_the_tablets_down(lines: Lines) -> Played {
+pub(super) fn safety_a_missing_segment_keeps_the_tablets_down(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let recovery_master = stage.add_master()?;
     let (dead, holders, disks) = lose_a_segment(&mut stage, |_| SegmentId(1))?;
@@ -148,7 +148,7 @@ fn lose_a_segment(
 
 /// Both backups of the head are lost; on one of them, old pages come back after its machine has
 /// booted.
-pub(super) fn safety_14_old_pages_are_not_served(lines: Lines) -> Played {
+pub(super) fn safety_old_pages_are_not_served(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.add_master()?;
     stage.write("k", "first")?;
@@ -172,7 +172,7 @@ pub(super) fn safety_14_old_pages_are_not_served(lines: Lines) -> Played {
 
 /// One good replica of each segment is left, on a random backup. Recovery succeeds and uses no
 /// damaged replica.
-pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) -> Played {
+pub(super) fn safety_one_honest_copy_of_each_segment_is_enough(lines: Lines) -> Played {
     for seed in 0..4 {
         let mut stage = ScenarioStage::new(4, lines)?;
         let recovery_master = stage.add_master()?;
@@ -193,7 +193,7 @@ pub(super) fn safety_16_one_honest_copy_of_each_segment_is_enough(lines: Lines) 
 }
 
 /// A copy of a living master is damaged: it is found, and replaced before the honest one is lost.
-pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lines) -> Played {
+pub(super) fn safety_a_damaged_copy_of_a_living_master_is_replaced(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("k", "in the first segment")?;
@@ -224,7 +224,7 @@ pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lin
 
 /// *R takes ownership, the dead master's replicas are freed, R dies: what it had replayed is
 /// durable.*
-pub(super) fn safety_17_what_a_recovery_master_owns_is_durable(lines: Lines) -> Played {
+pub(super) fn safety_what_a_recovery_master_owns_is_durable(lines: Lines) -> Played {
     // At one of these speeds the leader asks between the replay's end and its replication.
     let mut slowness = (200..=600).step_by(50);
     slowness.try_for_each(|times| a_recovery_master_dies_at_once(times, lines))
@@ -256,7 +256,7 @@ fn a_recovery_master_dies_at_once(slowness: u64, lines: Lines) -> Played {
 }
 
 /// The leader dies right after the plan is decided, and the next one: the end stays what it was.
-pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
+pub(super) fn safety_a_plan_outlives_leaders(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let recovery_master = stage.add_master()?;
     for number in 0..30 {
@@ -285,7 +285,7 @@ pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
 }
 
 /// An operator must name a loss exactly to accept it. Then the remaining data is served.
-pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Played {
+pub(super) fn safety_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let recovery_master = stage.add_master()?;
     let first = stage.head();
@@ -318,7 +318,7 @@ pub(super) fn safety_19_a_loss_is_accepted_only_as_a_whole(lines: Lines) -> Play
 }
 
 /// *The tail is given up, then the backups fall silent, and the whole log counts as the tail.*
-pub(super) fn safety_19_a_lost_tail_does_not_grow_while_backups_are_silent(lines: Lines) -> Played {
+pub(super) fn safety_a_lost_tail_does_not_grow_while_backups_are_silent(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(6, lines)?;
     let recovery_master = stage.add_master()?;
     let (master, ..) = lose_a_segment(&mut stage, ScenarioStage::head)?;
@@ -347,7 +347,7 @@ fn missing(stage: &mut ScenarioStage) -> Result<Loss, String> {
 
 /// *R's log still has k from a first attempt.* What an abandoned replay left stands before the
 /// takeover.
-pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) -> Played {
+pub(super) fn safety_what_an_abandoned_try_left_does_not_count(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("k", "v")?;
@@ -383,7 +383,7 @@ pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) 
 /// *One bit flipped in each copy of a closed segment; recovery repeats for ever and fills the
 /// recovery master.* Status names the segment, recovery is not retried until something changes, and
 /// an operator accepts the loss.
-pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
+pub(super) fn safety_damage_is_named_and_tried_once(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(5, 4, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("old", "v")?;
@@ -433,7 +433,7 @@ fn flip_one(stage: &mut ScenarioStage, machine: usize, master: ServerId, segment
 }
 
 /// *k@5 is in R's log, M's tombstone names M's segment; k is back after R's own recovery.*
-pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines: Lines) -> Played {
+pub(super) fn safety_what_was_removed_stays_removed_over_two_recoveries(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     for round in 0..3 {
@@ -458,7 +458,7 @@ pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines
 }
 
 /// A master without a head that is open on its backups gets nothing.
-pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Lines) -> Played {
+pub(super) fn safety_a_master_gets_tablets_only_with_an_open_head(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "v")?;
     let recovery_master = stage.begin_master();
@@ -477,7 +477,7 @@ pub(super) fn safety_22_a_master_gets_tablets_only_with_an_open_head(lines: Line
 }
 
 /// Everything can be removed from a full master, and stays removed.
-pub(super) fn safety_23_everything_can_be_removed_from_a_full_master(lines: Lines) -> Played {
+pub(super) fn safety_everything_can_be_removed_from_a_full_master(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     let keys = stage.fill()?;
@@ -494,7 +494,7 @@ pub(super) fn safety_23_everything_can_be_removed_from_a_full_master(lines: Line
 }
 
 /// However long a few keys are overwritten, backups have frames left for a recovery.
-pub(super) fn safety_24_frames_are_kept_for_recovery(lines: Lines) -> Played {
+pub(super) fn safety_frames_are_kept_for_recovery(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_frames(24, 3, lines)?;
     let recovery_master = stage.add_master()?;
     stage.overwrite(5, 2_000)?;

@@ -1,4 +1,5 @@
-//! SAFETY 2, 3, 9 and 10: replication and changes of backups.
+//! Rules `miss-waits-for-durable`, `record-backup-change`, `writes-need-enough-backups` and
+//! `bound-suspicion`: replication and changes of backups.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::world::Death;
 
 /// *remove(k) is appended, not durable; a read says absent; M dies, the surviving replica lacks the
 /// tombstone; k is back.*
-pub(super) fn safety_02_a_miss_waits_for_the_removal_that_it_saw(lines: Lines) -> Played {
+pub(super) fn safety_a_miss_waits_for_the_removal_that_it_saw(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write("k", "v")?;
     let backup = stage.backups[0];
@@ -32,7 +33,7 @@ pub(super) fn safety_02_a_miss_waits_for_the_removal_that_it_saw(lines: Lines) -
 
 /// *epoch 2 tried with C, C is cut, epoch 2 again with D and recorded; M dies; C's stale copy is
 /// taken for the end.*
-pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Lines) -> Played {
+pub(super) fn safety_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -64,9 +65,7 @@ pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Line
 
 /// From before the first message of a change until its record is confirmed, nothing is
 /// acknowledged.
-pub(super) fn safety_03_nothing_is_acknowledged_before_the_epoch_is_recorded(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_nothing_is_acknowledged_before_the_epoch_is_recorded(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -94,7 +93,7 @@ pub(super) fn safety_03_nothing_is_acknowledged_before_the_epoch_is_recorded(
 
 /// *A backup stalls as the coordinators fail; its replacement cannot be recorded; the master serves
 /// nothing until they return.*
-pub(super) fn safety_03_a_backup_that_stalls_as_the_coordinators_fail_is_taken_back(
+pub(super) fn safety_a_backup_that_stalls_as_the_coordinators_fail_is_taken_back(
     lines: Lines,
 ) -> Played {
     for is_decided in [false, true] {
@@ -127,9 +126,7 @@ pub(super) fn safety_03_a_backup_that_stalls_as_the_coordinators_fail_is_taken_b
 }
 
 /// *The record fails, and M goes on with B and D; M dies with both; C's short replica is the end.*
-pub(super) fn safety_03_a_failed_record_is_no_reason_to_leave_a_backup_behind(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_failed_record_is_no_reason_to_leave_a_backup_behind(lines: Lines) -> Played {
     let (mut stage, stalled) = replacing_without_answer(false, 2 * OUTAGE_MS, lines)?;
     stage.pass(OUTAGE_MS / 2);
     ensure(!stage.backups_of(stage.head()).contains(&stalled), "a silent backup stays out")?;
@@ -169,7 +166,7 @@ fn replacing_without_answer(
 }
 
 /// Once a backup holds an epoch, what was sent under an older one changes nothing there.
-pub(super) fn safety_03_late_bytes_of_an_older_epoch_change_nothing(lines: Lines) -> Played {
+pub(super) fn safety_late_bytes_of_an_older_epoch_change_nothing(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.write("k", "before")?;
     let head = stage.head();
@@ -194,7 +191,7 @@ pub(super) fn safety_03_late_bytes_of_an_older_epoch_change_nothing(lines: Lines
 }
 
 /// A late request to record an older epoch does not undo a newer record.
-pub(super) fn safety_03_a_record_that_comes_late_is_refused(lines: Lines) -> Played {
+pub(super) fn safety_a_record_that_comes_late_is_refused(lines: Lines) -> Played {
     // The request must arrive after the next change is recorded, but before the floor rises and
     // refuses it anyway. One of these delays hits that window, whenever heartbeats leave.
     for wait in [0, 13, 26, 39] {
@@ -236,7 +233,7 @@ fn a_record_so_late(wait: u64, late: u64, lines: Lines) -> Played {
 
 /// With no replacement to be had reads go on, writes are refused with a clear error until k backups
 /// are there again.
-pub(super) fn safety_09_with_one_backup_too_few_reads_go_on_and_writes_are_refused(
+pub(super) fn safety_with_one_backup_too_few_reads_go_on_and_writes_are_refused(
     lines: Lines,
 ) -> Played {
     let mut stage = ScenarioStage::new(2, lines)?;
@@ -267,7 +264,7 @@ pub(super) fn safety_09_with_one_backup_too_few_reads_go_on_and_writes_are_refus
 }
 
 /// Slow backups cause only a bounded number of backup changes.
-pub(super) fn safety_10_suspicion_is_bounded(lines: Lines) -> Played {
+pub(super) fn safety_suspicion_is_bounded(lines: Lines) -> Played {
     const CHANGES: u32 = 8;
     let mut stage = ScenarioStage::new(5, lines)?;
     stage.write("k", "v")?;

@@ -61,9 +61,7 @@ impl ScenarioStage {
 
 /// *A master crashes while no mirror reaches its disk. Then the coordinators are lost, and the backups
 /// restart.*
-pub(super) fn safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_no_server_acts_on_a_decision_that_a_rescue_would_lose(lines: Lines) -> Played {
     let (mut stage, _) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
     stage.pass(1_000);
     let leader = stage.leader()?;
@@ -87,7 +85,7 @@ pub(super) fn safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose(
 }
 
 /// *A coordinator is down, and the disk of one backup hangs.*
-pub(super) fn safety_125_a_silent_mirror_delays_the_cluster_once(lines: Lines) -> Played {
+pub(super) fn safety_a_silent_mirror_delays_the_cluster_once(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 2, lines)?;
     let leader = stage.leader()?;
     stage.kill(stage.coordinators[usize::from(stage.coordinators[0] == leader)]);
@@ -105,7 +103,7 @@ pub(super) fn safety_125_a_silent_mirror_delays_the_cluster_once(lines: Lines) -
 }
 
 /// *The third machine is down, and the others go on. They may restart, and the third may be back.*
-pub(super) fn safety_126_a_rescue_continues_from_the_servers(lines: Lines) -> Played {
+pub(super) fn safety_a_rescue_continues_from_the_servers(lines: Lines) -> Played {
     for (restarts, is_back) in [(false, false), (true, false), (true, true)] {
         let mut stage = ScenarioStage::without_third_machine(None, lines)?;
         if restarts {
@@ -128,7 +126,7 @@ pub(super) fn safety_126_a_rescue_continues_from_the_servers(lines: Lines) -> Pl
 }
 
 /// *The power fails everywhere, and takes the disks of two coordinators with it.*
-pub(super) fn safety_126_a_rescue_reads_mirrors_from_disks(lines: Lines) -> Played {
+pub(super) fn safety_a_rescue_reads_mirrors_from_disks(lines: Lines) -> Played {
     let mut stage = ScenarioStage::without_third_machine(Some(disk(100)), lines)?;
     stage.pass(1_000);
     stage.blackout(0);
@@ -142,7 +140,7 @@ pub(super) fn safety_126_a_rescue_reads_mirrors_from_disks(lines: Lines) -> Play
 }
 
 /// *A rescue asks only the stale server. The others run meanwhile, or start later.*
-pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lines) -> Played {
+pub(super) fn safety_servers_refuse_a_rescue_that_has_missed_them(lines: Lines) -> Played {
     for keep_running in [false, true] {
         let mut stage = ScenarioStage::without_third_machine(None, lines)?;
         let [first, second, stale] = stage.backups[..] else {
@@ -179,9 +177,7 @@ pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lin
 }
 
 /// *Only a master answers. It keeps no mirror, but its server list shows what the survivor has missed.*
-pub(super) fn safety_126_a_rescue_stops_before_a_newer_server_without_a_mirror(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_rescue_stops_before_a_newer_server_without_a_mirror(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_group(3, 3, lines)?;
     stage.write("x", "old")?;
     stage.kill(stage.survivor());
@@ -195,7 +191,7 @@ pub(super) fn safety_126_a_rescue_stops_before_a_newer_server_without_a_mirror(
 
 /// *A rescue asks only the stale server, and the others refuse its group. The leader restarts, and new
 /// servers join, on which the stale replicas could be replayed.*
-pub(super) fn safety_127_no_old_replica_is_replayed_past_a_diverged_server(lines: Lines) -> Played {
+pub(super) fn safety_no_old_replica_is_replayed_past_a_diverged_server(lines: Lines) -> Played {
     let mut stage = ScenarioStage::without_third_machine(None, lines)?;
     let [first, second, stale] = stage.backups[..] else {
         return Err("there are three".into());

@@ -80,7 +80,7 @@ pub(super) fn has_all_keys(stage: &mut ScenarioStage) -> Played {
     (0..KEYS).try_for_each(|key| stage.reads(&format!("k{key}"), &value))
 }
 
-pub(super) fn safety_129_a_server_that_returns_behind_a_closed_port_stops_no_write(
+pub(super) fn safety_a_server_that_returns_behind_a_closed_port_stops_no_write(
     lines: Lines,
 ) -> Played {
     play(Sickness::ClosedPort, Some(2 * SECOND), "gets no data, because the leader cannot", lines)
@@ -95,13 +95,13 @@ pub(super) fn sick_two_of_three_go_on_without_a_disk(lines: Lines) -> Played {
     play(Sickness::FullDisk, None, "gets no data, because its disk is full", lines)
 }
 
-pub(super) fn safety_132_a_cluster_with_a_hung_disk_is_not_whole(lines: Lines) -> Played {
+pub(super) fn safety_a_cluster_with_a_hung_disk_is_not_whole(lines: Lines) -> Played {
     play(Sickness::HungJournal, None, "has stored nothing", lines)?;
     play(Sickness::HungDisk, None, "is slow", lines)
 }
 
 /// The server beside the follower is down, so no link between servers shows the cut.
-pub(super) fn safety_132_a_follower_that_a_server_cannot_reach_is_named(lines: Lines) -> Played {
+pub(super) fn safety_a_follower_that_a_server_cannot_reach_is_named(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let leader = stage.world.leaders_host().ok_or("nobody leads")?;
     let hosts = Vec::from_iter(stage.backups.iter().copied().filter(|at| *at != leader));
@@ -129,13 +129,11 @@ pub(super) fn checkups(stage: &ScenarioStage) -> Result<CheckupReport, String> {
 }
 
 /// The operator's first recheck ends while the server is away.
-pub(super) fn safety_132_a_server_that_returns_with_a_hung_disk_is_rechecked(
-    lines: Lines,
-) -> Played {
+pub(super) fn safety_a_server_that_returns_with_a_hung_disk_is_rechecked(lines: Lines) -> Played {
     play(Sickness::HungDisk, Some(2 * SECOND), "disk", lines)
 }
 
-pub(super) fn safety_131_a_wrong_clock_does_not_change_a_masters_time(lines: Lines) -> Played {
+pub(super) fn safety_a_wrong_clock_does_not_change_a_masters_time(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     let hosts = stage.backups.clone();
     let time_of = |stage: &mut ScenarioStage, machine| {
@@ -170,7 +168,7 @@ pub(super) fn safety_131_a_wrong_clock_does_not_change_a_masters_time(lines: Lin
 }
 
 /// One disk is always the first to be full.
-pub(super) fn safety_130_disks_that_fill_together_cost_no_copy(lines: Lines) -> Played {
+pub(super) fn safety_disks_that_fill_together_cost_no_copy(lines: Lines) -> Played {
     let mut stage = three_hosts(lines)?;
     for (machine, room) in stage.backups.clone().into_iter().zip([28, 36, 36]) {
         set_free_frames(&mut stage.world, machine, room);
@@ -209,7 +207,7 @@ fn are_excluded(stage: &ScenarioStage, count: usize, reason: &str) -> Played {
 }
 
 /// Two servers start first: on two machines of which one is behind, or on one that is ahead.
-pub(super) fn safety_133_a_cold_start_waits_until_the_time_is_known(lines: Lines) -> Played {
+pub(super) fn safety_a_cold_start_waits_until_the_time_is_known(lines: Lines) -> Played {
     for (domains, seconds, reason) in [
         ("abc", [-7_200, 0], "no majority says"),
         ("abc", [-3, 0], "no majority says"),

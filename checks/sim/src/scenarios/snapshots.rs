@@ -116,7 +116,7 @@ impl ScenarioStage {
 }
 
 /// *One master is far from the operator. A writer goes from one master to the other.*
-pub(super) fn safety_50_all_masters_are_cut_at_one_instant(lines: Lines) -> Played {
+pub(super) fn safety_all_masters_are_cut_at_one_instant(lines: Lines) -> Played {
     let (mut stage, masters) = ScenarioStage::with_two_masters(lines)?;
     for far in masters {
         let operator = stage.begin_snapshot(SnapshotOrder::PLAIN);
@@ -129,7 +129,7 @@ pub(super) fn safety_50_all_masters_are_cut_at_one_instant(lines: Lines) -> Play
 }
 
 /// *The request to pause reaches one master only when the other has resumed by itself.*
-pub(super) fn safety_50_a_pause_ends_by_itself_and_voids_its_try(lines: Lines) -> Played {
+pub(super) fn safety_a_pause_ends_by_itself_and_voids_its_try(lines: Lines) -> Played {
     let (mut stage, [near, far]) = ScenarioStage::with_two_masters(lines)?;
     let operator = stage.begin_snapshot(SnapshotOrder::PLAIN);
     stage.slow_down(operator, far, 100);
@@ -143,7 +143,7 @@ pub(super) fn safety_50_a_pause_ends_by_itself_and_voids_its_try(lines: Lines) -
 }
 
 /// *A table is created while the masters pause.*
-pub(super) fn safety_51_a_change_of_the_map_voids_the_try(lines: Lines) -> Played {
+pub(super) fn safety_a_change_of_the_map_voids_the_try(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(KEYS, KEYS)?;
     let operator = stage.begin_snapshot(SnapshotOrder::PLAIN);
@@ -159,7 +159,7 @@ pub(super) fn safety_51_a_change_of_the_map_voids_the_try(lines: Lines) -> Playe
 }
 
 /// *The cut has a write that never reaches a backup, and the master dies.*
-pub(super) fn safety_52_a_cut_that_is_not_durable_is_not_exported(lines: Lines) -> Played {
+pub(super) fn safety_a_cut_that_is_not_durable_is_not_exported(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let next = stage.add_master()?;
     stage.write("key", "durable")?;
@@ -178,7 +178,7 @@ pub(super) fn safety_52_a_cut_that_is_not_durable_is_not_exported(lines: Lines) 
 }
 
 /// *The master is nearly full and overwritten all the time. The store is slower than its cleaner.*
-pub(super) fn safety_53_a_slow_store_slows_writes_and_gets_every_segment(lines: Lines) -> Played {
+pub(super) fn safety_a_slow_store_slows_writes_and_gets_every_segment(lines: Lines) -> Played {
     for replicas in [0, 2] {
         let mut stage = ScenarioStage::with(replicas, 3, lines)?;
         let keys = stage.nearly_fill()?;
@@ -193,7 +193,7 @@ pub(super) fn safety_53_a_slow_store_slows_writes_and_gets_every_segment(lines: 
 }
 
 /// *The store hangs, and the master runs out of memory for writes.*
-pub(super) fn safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write(lines: Lines) -> Played {
+pub(super) fn safety_a_store_that_hangs_fails_the_snapshot_and_no_write(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     let keys = stage.nearly_fill()?;
     let order = slow(60_000);
@@ -209,7 +209,7 @@ pub(super) fn safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write(lines
 }
 
 /// *The operator's process is killed, and the next one starts at once.*
-pub(super) fn safety_53_a_killed_operator_leaves_nothing_behind(lines: Lines) -> Played {
+pub(super) fn safety_a_killed_operator_leaves_nothing_behind(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(40, 40)?;
     let killed = stage.begin_snapshot(slow(1_000));
@@ -225,7 +225,7 @@ pub(super) fn safety_53_a_killed_operator_leaves_nothing_behind(lines: Lines) ->
 }
 
 /// *A bit flips in a segment before it is fetched.*
-pub(super) fn safety_54_corrupt_memory_is_not_stored(lines: Lines) -> Played {
+pub(super) fn safety_corrupt_memory_is_not_stored(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(40, 40)?;
     let operator =

@@ -60,7 +60,7 @@ fn on_disks() -> StandbyPlan {
 }
 
 /// *The only backup of the last segments syncs nothing. The power fails after the takeover.*
-pub(super) fn safety_93_an_unsynced_segment_is_replayed_and_not_adopted(lines: Lines) -> Played {
+pub(super) fn safety_an_unsynced_segment_is_replayed_and_not_adopted(lines: Lines) -> Played {
     let plan = StandbyPlan { replicas: 1, ..on_disks() };
     let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
     stage.stall_only(&[standby]);
@@ -73,7 +73,7 @@ pub(super) fn safety_93_an_unsynced_segment_is_replayed_and_not_adopted(lines: L
     stage.close()
 }
 
-pub(super) fn safety_96_a_second_crash_is_recovered_from_both_logs(lines: Lines) -> Played {
+pub(super) fn safety_a_second_crash_is_recovered_from_both_logs(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
     let crashed = stage.master_id();
     stage.fail_over(standby)?;
@@ -88,7 +88,7 @@ pub(super) fn safety_96_a_second_crash_is_recovered_from_both_logs(lines: Lines)
 }
 
 /// *The standby has a tablet of its own, and crashes before the leader hears of its takeover.*
-pub(super) fn safety_96_an_undecided_adoption_is_no_part_of_a_log(lines: Lines) -> Played {
+pub(super) fn safety_an_undecided_adoption_is_no_part_of_a_log(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
     let id = stage.begin_move(stage.quarters(0, 1), stage.master, standby)?;
     stage.until_moved(id)?;
@@ -106,7 +106,7 @@ pub(super) fn safety_96_an_undecided_adoption_is_no_part_of_a_log(lines: Lines) 
 }
 
 /// *Half of the table leaves the standby and comes back, without a key that was removed meanwhile.*
-pub(super) fn safety_97_a_move_takes_adopted_objects_along(lines: Lines) -> Played {
+pub(super) fn safety_a_move_takes_adopted_objects_along(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
     stage.fail_over(standby)?;
     let other = stage.add_master()?;
@@ -127,7 +127,7 @@ pub(super) fn safety_97_a_move_takes_adopted_objects_along(lines: Lines) -> Play
     stage.close()
 }
 
-pub(super) fn safety_97_a_snapshot_waits_for_the_end_of_an_adoption(lines: Lines) -> Played {
+pub(super) fn safety_a_snapshot_waits_for_the_end_of_an_adoption(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
     stage.fail_over(standby)?;
     let operator = stage.world.add_snapshot_taker();
@@ -143,7 +143,7 @@ pub(super) fn safety_97_a_snapshot_waits_for_the_end_of_an_adoption(lines: Lines
 }
 
 /// *The standby's copies are durable, but no disk has them when the power fails.*
-pub(super) fn safety_98_adopted_segments_outlive_unsynced_copies(lines: Lines) -> Played {
+pub(super) fn safety_adopted_segments_outlive_unsynced_copies(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(on_disks(), lines)?;
     stage.fail_over(standby)?;
     stage.until_synced()?;
@@ -157,7 +157,7 @@ pub(super) fn safety_98_adopted_segments_outlive_unsynced_copies(lines: Lines) -
 }
 
 /// *The power fails, and the only machine with the adopted segments comes back late.*
-pub(super) fn safety_98_a_missing_adopted_segment_is_no_power_loss(lines: Lines) -> Played {
+pub(super) fn safety_a_missing_adopted_segment_is_no_power_loss(lines: Lines) -> Played {
     let plan = StandbyPlan { replicas: 1, ..on_disks() };
     let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
     // The standby's log gets a whole head from before its takeover.
@@ -175,7 +175,7 @@ pub(super) fn safety_98_a_missing_adopted_segment_is_no_power_loss(lines: Lines)
 }
 
 /// *A bit flips in a value that is only in an adopted segment.*
-pub(super) fn safety_101_a_damaged_adopted_replica_is_fetched_again(lines: Lines) -> Played {
+pub(super) fn safety_a_damaged_adopted_replica_is_fetched_again(lines: Lines) -> Played {
     let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
     let crashed = stage.master_id();
     stage.fail_over(standby)?;
@@ -201,7 +201,7 @@ pub(super) fn safety_101_a_damaged_adopted_replica_is_fetched_again(lines: Lines
 
 /// *A page in the middle of a value becomes zeros just after a client's read or the copying has read it.
 /// Later the standby crashes, so its log must be intact too.*
-pub(super) fn safety_101_a_page_that_fails_after_a_read_changes_no_value(lines: Lines) -> Played {
+pub(super) fn safety_a_page_that_fails_after_a_read_changes_no_value(lines: Lines) -> Played {
     // An entry takes two reads. The copying first passes some entries that are no objects.
     for (is_read_first, earlier_reads) in
         [(true, 0), (true, 1), (false, 20), (false, 21), (false, 23)]
@@ -231,7 +231,7 @@ pub(super) fn safety_101_a_page_that_fails_after_a_read_changes_no_value(lines: 
 }
 
 /// *The master that leaves hears nothing more from the cluster, but a client still reaches it.*
-pub(super) fn safety_102_a_master_that_leaves_answers_nothing(lines: Lines) -> Played {
+pub(super) fn safety_a_master_that_leaves_answers_nothing(lines: Lines) -> Played {
     let plan = StandbyPlan { lease_us: 400_000, ..StandbyPlan::USUAL };
     let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
     stage.reads("x", "old")?;
@@ -244,7 +244,7 @@ pub(super) fn safety_102_a_master_that_leaves_answers_nothing(lines: Lines) -> P
     stage.close()
 }
 
-pub(super) fn safety_102_nobody_waits_for_a_lease_that_was_returned(lines: Lines) -> Played {
+pub(super) fn safety_nobody_waits_for_a_lease_that_was_returned(lines: Lines) -> Played {
     let plan = StandbyPlan { lease_us: 400_000, ..StandbyPlan::USUAL };
     let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
     stage.write("x", "renews the lease")?;

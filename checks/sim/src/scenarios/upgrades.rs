@@ -88,7 +88,7 @@ fn replaced(group: u32, lines: Lines) -> Result<ScenarioStage, String> {
 }
 
 /// The leader is new and one follower is old, or silent. A raise would stop that follower for good.
-pub(super) fn safety_39_no_raise_while_a_coordinator_is_old_or_silent(lines: Lines) -> Played {
+pub(super) fn safety_no_raise_while_a_coordinator_is_old_or_silent(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     let follower = stage.follower()?;
     stage.kill(follower);
@@ -105,7 +105,7 @@ pub(super) fn safety_39_no_raise_while_a_coordinator_is_old_or_silent(lines: Lin
 
 /// New leaders enlist servers, make tables and take snapshots. The old release reads all of that,
 /// and comes to the same state.
-pub(super) fn safety_39_the_old_release_takes_back_what_the_new_one_wrote(lines: Lines) -> Played {
+pub(super) fn safety_the_old_release_takes_back_what_the_new_one_wrote(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     stage.change_tables()?;
     let follower = stage.follower()?;
@@ -118,7 +118,7 @@ pub(super) fn safety_39_the_old_release_takes_back_what_the_new_one_wrote(lines:
 }
 
 /// Every coordinator starts again from a snapshot that was taken after the raise.
-pub(super) fn safety_39_a_raise_outlives_snapshots_and_restarts(lines: Lines) -> Played {
+pub(super) fn safety_a_raise_outlives_snapshots_and_restarts(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     stage.finish(NEW)?;
     stage.change_tables()?;
@@ -130,7 +130,7 @@ pub(super) fn safety_39_a_raise_outlives_snapshots_and_restarts(lines: Lines) ->
 }
 
 /// One server is old. After the raise it returns with its directory, and is refused.
-pub(super) fn safety_40_no_raise_while_a_server_is_old_and_no_old_server_after(
+pub(super) fn safety_no_raise_while_a_server_is_old_and_no_old_server_after(
     lines: Lines,
 ) -> Played {
     let mut stage = replaced(1, lines)?;
@@ -147,7 +147,7 @@ pub(super) fn safety_40_no_raise_while_a_server_is_old_and_no_old_server_after(
 }
 
 /// An old server's enlistment is proposed, and not yet decided, when the leader checks the servers.
-pub(super) fn safety_40_an_old_server_that_enlists_first_voids_the_raise(lines: Lines) -> Played {
+pub(super) fn safety_an_old_server_that_enlists_first_voids_the_raise(lines: Lines) -> Played {
     let mut stage = replaced(1, lines)?;
     stage.slow_down_decisions();
     let list = stage.state()?.list_version();
@@ -160,7 +160,7 @@ pub(super) fn safety_40_an_old_server_that_enlists_first_voids_the_raise(lines: 
 }
 
 /// An old server asks to enlist while the raise is proposed, and not yet decided.
-pub(super) fn safety_40_an_old_server_that_enlists_behind_the_raise_is_refused(
+pub(super) fn safety_an_old_server_that_enlists_behind_the_raise_is_refused(
     lines: Lines,
 ) -> Played {
     let mut stage = replaced(1, lines)?;
@@ -175,7 +175,7 @@ pub(super) fn safety_40_an_old_server_that_enlists_behind_the_raise_is_refused(
 }
 
 /// Old clients keep their connections through the raise, and others come after it.
-pub(super) fn safety_41_old_clients_are_sent_nothing_new(lines: Lines) -> Played {
+pub(super) fn safety_old_clients_are_sent_nothing_new(lines: Lines) -> Played {
     let mut stage = replaced(3, lines)?;
     stage.finish(NEW)?;
     stage.change_tables()?;

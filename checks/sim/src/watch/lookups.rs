@@ -22,7 +22,7 @@ impl WatchedRequests {
         }
     }
 
-    /// Whether the envelopes in `out` answer a lookup (SAFETY 1).
+    /// Whether the envelopes in `out` answer a lookup (rule `reads-need-lease`).
     pub(super) fn answers_lookup(&mut self, out: &[u8]) -> bool {
         let mut rest = out;
         let mut answered_lookup = false;

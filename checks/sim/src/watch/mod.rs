@@ -115,7 +115,7 @@ impl ServerWatch {
     }
 
     /// Checks that a backup that confirms a server list has fenced all crashed servers in it
-    /// (SAFETY 5).
+    /// (rule `fence-before-listing`).
     fn has_fenced<S: FrameStore>(&mut self, order: &[u8], backup: Option<&Backup<S>>) {
         let order = postcards::decode::<Order>(order).map(|order| order.command);
         let (version, entries) = match order {

@@ -184,7 +184,7 @@ pub struct World {
     pub left: BTreeMap<ServerId, MasterStats>,
     /// Crash points that the driver has not handled yet.
     pub reached: Vec<Reached>,
-    /// Violations by processes, such as answers without a lease (SAFETY 1).
+    /// Violations by processes, such as answers without a lease (rule `reads-need-lease`).
     pub violations: Vec<String>,
     /// Which releases run.
     pub releases: Releases,

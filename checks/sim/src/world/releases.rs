@@ -4,8 +4,8 @@
 //! checks what the real binary would choke on.
 //!
 //! # Invariants, each a finding when it does not hold
-//! 1. No process is sent anything that is newer than its release (SAFETY 41).
-//! 2. No living server is older than the cluster version (SAFETY 40).
+//! 1. No process is sent anything that is newer than its release (rule `send-only-known-messages`).
+//! 2. No living server is older than the cluster version (rule `no-server-below-version`).
 
 use std::collections::BTreeMap;
 

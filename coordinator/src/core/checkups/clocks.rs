@@ -1,4 +1,4 @@
-//! Finds the time that most machines show, and tells it to the others (SAFETY 131).
+//! Finds the time that most machines show, and tells it to the others (rule `ignore-wrong-clock`).
 //!
 //! Answers arrive at different moments, so each reading is kept as its lead over the leader's monotonic
 //! clock. Say that three wall clocks lead it by 500.0 s, 500.1 s and 7,700 s. Then the cluster's time
@@ -8,7 +8,7 @@
 //! Without a majority of close clocks, the masters keep the time that they have. After a cold start
 //! they have none, and a guess would expire objects early. So the servers stay on probation while
 //! their clocks differ by 2 s or more, or while only one of three or more machines with data has
-//! started (SAFETY 133). `status` says which. Otherwise they take the earliest clock. Once all of
+//! started (rule `never-guess-the-time`). `status` says which. Otherwise they take the earliest clock. Once all of
 //! three or more machines have started, no majority is left to wait for, and they may differ by 30
 //! s. One of two machines starts by its own clock, because the other may never return.
 
@@ -34,7 +34,7 @@ struct ClockLeads {
     estimate: i64,
 }
 
-/// Why the cluster has no time after a cold start (SAFETY 133).
+/// Why the cluster has no time after a cold start (rule `never-guess-the-time`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::core) enum UnknownTime {
     #[error(

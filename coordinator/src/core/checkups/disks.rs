@@ -4,7 +4,7 @@
 //! 1. A server is taken out for its disk only if masters have no other backup to put in its place,
 //!    and the remaining backups still reach the minimum for a write.
 //! 2. If the disk is only full, all sound disks must also be clearly larger. Disks of one size fill
-//!    together, and taking out the first would only lose a copy (SAFETY 130).
+//!    together, and taking out the first would only lose a copy (rule `keep-equally-full-disks`).
 
 use std::collections::BTreeMap;
 
@@ -129,14 +129,14 @@ impl Disks {
         self.0.entry(server).and_modify(|watch| watch.has_lost_directory = true);
     }
 
-    /// Whether a server says that its replicas may end with its process (SAFETY 136).
+    /// Whether a server says that its replicas may end with its process (rule `keep-the-last-copy`).
     pub(in crate::core) fn may_lose_replicas(&self, server: ServerId) -> bool {
         self.0.get(&server).is_some_and(|it| it.has_lost_directory || it.fault(false).is_some())
     }
 
     /// The backups whose directories outlast their processes, if there are others. One of them must stay
     /// listed. Those others would take over its data and go on, and their own stop would then lose
-    /// everything (SAFETY 136).
+    /// everything (rule `keep-the-last-copy`).
     pub(in crate::core) fn scarce_directories(&self, state: &State) -> Vec<ServerId> {
         planted::hook!(GIVE_UP_LAST_DIRECTORY => return Vec::new());
         let backups = || self.0.iter().filter(|(_, watch)| watch.is_backup);

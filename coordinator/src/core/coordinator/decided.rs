@@ -126,7 +126,7 @@ impl Coordinator {
     /// After this peer's own `Lead`, starts answering requests and restarts all timers. If there is
     /// no cluster, the leader first makes one. If the cluster's version is too low, it first opens the cluster.
     /// Both wait for the `Lead`, because only then does the leader know the whole state. The old members of an
-    /// existing cluster could not read a new build's bootstrap (SAFETY 39).
+    /// existing cluster could not read a new build's bootstrap (rule `decide-by-cluster-version`).
     fn led(&mut self, command: &Command) {
         let ballot = self.state.ballot();
         let begins = match command {

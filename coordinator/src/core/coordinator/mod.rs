@@ -236,7 +236,7 @@ impl Coordinator {
     }
 
     /// The address that the group has for this directory, if it differs from the current address.
-    /// Another process may still run there with the original directory (SAFETY 30).
+    /// Another process may still run there with the original directory (rule `one-process-per-identity`).
     #[must_use]
     pub fn previous_address(&self) -> Option<String> {
         let setup = self.consensus.node().setup();

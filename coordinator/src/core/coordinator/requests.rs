@@ -249,7 +249,7 @@ impl Coordinator {
         };
         let is_on_probation = self.leader.cuts.is_on_probation(server);
         let commands = self.leader.reported.commands(&report, found, is_on_probation);
-        // Without backups only the coordinator can grant the master lease (SAFETY 7). Grants stop
+        // Without backups only the coordinator can grant the master lease (rule `leases-allow-for-drift`). Grants stop
         // when a crash is decided, and the fence waits for the last one to expire.
         let lease_us = match self.state.settings() {
             Some(settings) if settings.replicas == 0 && found.roles.master => settings.lease_us,
@@ -413,7 +413,7 @@ impl Coordinator {
     }
 
     /// Enlists a server with a mirror, unless it has diverged. Its first server list would make it free
-    /// the replicas of the masters that the rescue has lost (SAFETY 127).
+    /// the replicas of the masters that the rescue has lost (rule `lost-decision-bars-server`).
     fn enlist_after(&mut self, server: Enlisting, published: DecisionId) {
         planted::hook!(ENLIST_THE_DIVERGED => return self.enlist(server));
         if !self.state.lineage().has_lost(published) {

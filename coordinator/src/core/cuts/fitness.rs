@@ -1,9 +1,9 @@
 //! Decides from the failing links and disks which servers cannot do their job, and whether the rest can.
 //!
 //! # Invariants
-//! 1. The report of a single server makes no other server unfit (SAFETY 87).
+//! 1. The report of a single server makes no other server unfit (rule `one-report-is-no-crash`).
 //! 2. Only unfit servers are chosen, at most k of them, and only if the rest then works
-//!    (SAFETY 88).
+//!    (rule `exclude-only-if-recoverable`).
 //!
 //! # The choice
 //! One bad link between two servers takes out one of them only if it keeps keys locked, or leaves

@@ -17,7 +17,8 @@
 //!    no peer between those gaps.
 //! 2. A link must fail for as long as the failure detector's longest timeout.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
-//!    (SAFETY 88). A server that may not start again must hold no other last copy either (SAFETY 136).
+//!    (rule `exclude-only-if-recoverable`). A server that may not start again must hold no other last copy
+//!    either (rule `keep-the-last-copy`).
 //! 4. While all links and disks work and nobody is on probation, nothing here runs.
 //!
 //! # Limits

@@ -12,8 +12,8 @@
 //! servers.
 //!
 //! # Invariants
-//! 1. A server on probation stays joining, so it gets no tablets (SAFETY 89).
-//! 2. The state has every new server on probation, and masters do not count it (SAFETY 129).
+//! 1. A server on probation stays joining, so it gets no tablets (rule `probation-after-exclusion`).
+//! 2. The state has every new server on probation, and masters do not count it (rule `check-new-servers`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

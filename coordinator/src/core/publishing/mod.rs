@@ -1,4 +1,4 @@
-//! Holds back the effects of a decision until a rescue would find it (SAFETY 125).
+//! Holds back the effects of a decision until a rescue would find it (rule `store-decision-before-telling`).
 //!
 //! Two of three coordinators suffice to decide, and both may then be lost. Say that they give the
 //! tablets of a crashed master to its standby while the third is away. If the standby served at once,

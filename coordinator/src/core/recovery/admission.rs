@@ -16,11 +16,11 @@
 //! 1. A plan's needs count against later plans before any heartbeat shows them. A new leader
 //!    estimates them from the replies of the recovery masters.
 //! 2. Several logs are replayed at once only if there are frames for all their copies. Otherwise
-//!    each frees its old replicas before the next begins (SAFETY 24). A stuck recovery reserves
-//!    neither frames nor memory.
+//!    each frees its old replicas before the next begins (rule `reserve-frames-for-recovery`). A stuck
+//!    recovery reserves neither frames nor memory.
 //! 3. A log is not planned while it is known not to fit. Recovery masters check their room before
 //!    they append anything. A partition that did not fit is split again by its measured size, with a
-//!    larger margin each time (SAFETY 26).
+//!    larger margin each time (rule `check-room-before-replay`).
 
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::copies::COLD_START_WAIT;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Only room that a recovery would use counts. That of a draining server does not, unless too
-//!    few others are left (SAFETY 76).
+//!    few others are left (rule `never-overstate-tolerance`).
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};

@@ -1,4 +1,5 @@
-//! Holds back recoveries while a server that a rescue has missed may have newer data (SAFETY 127).
+//! Holds back recoveries while a server that a rescue has missed may have newer data
+//! (rule `lost-decision-bars-server`).
 //!
 //! Say that backup C goes down, and M writes on with backup B. A rescue that asks only C still takes
 //! C's replica for the end of M's log. Once B has refused to join, the leader knows better, and must not

@@ -1,7 +1,7 @@
 //! Predicts what the cluster would lack after the loss of a server, or of a whole failure domain.
 //!
 //! # Invariants
-//! 1. Nothing of a lost server counts as room (SAFETY 76).
+//! 1. Nothing of a lost server counts as room (rule `never-overstate-tolerance`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

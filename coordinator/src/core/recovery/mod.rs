@@ -22,8 +22,9 @@
 //! 1. This state is not replicated. A new leader rebuilds it from the decisions in the replicated
 //!    state.
 //! 2. The leader asks backups only after all backups from before the crash know of it, and so
-//!    refuse the master (SAFETY 5, 12). A backup that enlisted later is asked once it knows too,
-//!    and delays the search by at most [`NEW_BACKUP_TIMEOUT`](crate::limits::NEW_BACKUP_TIMEOUT).
+//!    refuse the master (rules `fence-before-listing` and `active-head-ends-log`). A backup that enlisted
+//!    later is asked once it knows too, and delays the search by at most
+//!    [`NEW_BACKUP_TIMEOUT`](crate::limits::NEW_BACKUP_TIMEOUT).
 //! 3. A log with a decided end is searched again only when a replay fails. If no backup holds that
 //!    end any more, and another end is verified, the plan is abandoned.
 //! 4. The numbers of searches and queries in flight are bounded.

@@ -136,7 +136,8 @@ pub(super) struct RecoveryProgress {
     pub(super) allotted: Option<PlanResources>,
     /// The sizes by which the masters of that plan replay without measuring.
     pub(super) estimates: BTreeMap<ServerId, Estimate>,
-    /// An attempt has failed or did not fit, so all later ones go without an estimate (SAFETY 64).
+    /// An attempt has failed or did not fit, so all later ones go without an estimate
+    /// (rule `estimate-only-first-attempts`).
     pub(super) has_failed: bool,
     /// The earliest time of the next step.
     pub(super) next_step: Micros,

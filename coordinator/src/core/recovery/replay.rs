@@ -40,8 +40,8 @@ impl Recoveries {
             OrderReply::Recovered(at) | OrderReply::Adopted(at)
                 if at.len() == recovery.tablets.len() =>
             {
-                // The order is repeated, so this reply comes again once the end is secured (SAFETY
-                // 118).
+                // The order is repeated, so this reply comes again once the end is secured
+                // (rule `one-end-for-all-partitions`).
                 if replay.proposed
                     || progress.securing.as_ref().is_some_and(|securing| !securing.is_done())
                 {

@@ -1,6 +1,6 @@
 //! Copies the chosen end of a log to every live backup, and waits for their disks, before any of several
 //! partitions serves. Otherwise the only replica with that end could be lost, and a later partition would
-//! replay to an earlier end. A commit with keys in both would then be half applied (SAFETY 118).
+//! replay to an earlier end. A commit with keys in both would then be half applied (rule `one-end-for-all-partitions`).
 //!
 //! # Limits
 //! - The leader skips a backup that cannot take the end, or takes over 4 s. If the end is lost even

@@ -28,7 +28,7 @@ impl RecoveryView<'_> {
         masters.find(|(id, _)| is_unreported(*id)).map(|(id, _)| id)
     }
 
-    /// Counts the frames that standbys need for the data that they are copying (SAFETY 24).
+    /// Counts the frames that standbys need for the data that they are copying (rule `reserve-frames-for-recovery`).
     pub(super) fn budget_adoptions(&self, budget: &mut Budget) {
         for (by, progress) in self.standbys.absorbing().filter(|(_, progress)| progress.excess == 0)
         {

@@ -25,7 +25,8 @@
 //! 3. At most `MAX_FETCHES` segments are being fetched or wait for the replayer. At most
 //!    [`MAX_BACKUP_REQUESTS`] requests are in flight.
 //! 4. The replay starts only after admission. If the whole log fits in memory, admission is
-//!    immediate. Otherwise the log is verified and measured first, then fetched again (SAFETY 26).
+//!    immediate. Otherwise the log is verified and measured first, then fetched again
+//!    (rule `check-room-before-replay`).
 
 mod fetching;
 mod missing;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. The bytes of a frame leave this file only as copies that it has verified (SAFETY 101).
+//! 1. The bytes of a frame leave this file only as copies that it has verified (rule `copy-then-verify`).
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@
 //!    adopted segments. An adopted object is copied into the log before anything changes it
 //!    (`store/engine/copying.rs`).
 //! 2. Each digest names the adopted segments until all their live objects are earlier in the log. So
-//!    every prefix of the log is complete (SAFETY 98).
+//!    every prefix of the log is complete (rule `keep-adopted-until-synced`).
 //! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
 
 mod lent;
@@ -181,7 +181,7 @@ impl Adoptions {
         self.active.is_none() && self.ended.is_none() && log.can_adopt(segments)
     }
 
-    /// Adopts segments. The quotas count their objects from now on (SAFETY 97).
+    /// Adopts segments. The quotas count their objects from now on (rule `include-adopted-segments`).
     pub(crate) fn begin(
         &mut self,
         quotas: &mut Quotas,

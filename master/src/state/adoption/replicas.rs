@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. The index names at most one entry of a key: that of the highest version. At equal versions a
 //!    tombstone wins, and then the later copy. So the order of indexing does not matter.
-//! 2. Only verified copies of entries are used, even to compare or hash a key (SAFETY 101).
+//! 2. Only verified copies of entries are used, even to compare or hash a key (rule `copy-then-verify`).
 //! 3. The sorted indexes follow the objects that the index names.
 
 use std::cell::RefCell;
@@ -306,7 +306,8 @@ impl ReplicaIndex {
     }
 
     /// The last entry of `new`'s key, if the index alone shows it: no other entry in its slot has the same tag. That
-    /// entry lies anywhere in the frames, so reading it would take most of a standby's time (SAFETY 142).
+    /// entry lies anywhere in the frames, so reading it would take most of a standby's time
+    /// (rule `replace-unread-only-if-unique`).
     fn only_candidate(&self, new: &NewKeyEntry<'_>) -> Option<Reference> {
         let slot = new.last_in?;
         let mut first = None;

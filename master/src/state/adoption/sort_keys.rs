@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A built index has the sort key of each adopted object that is not in the log. A range reads
-//!    it together with the master's own index, or waits until the copying ends (SAFETY 97).
+//!    it together with the master's own index, or waits until the copying ends (rule `include-adopted-segments`).
 //! 2. It may have stale sort keys. A range checks each against its object, and removes stale ones.
 
 use ramkeep_wire::TableId;

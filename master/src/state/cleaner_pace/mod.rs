@@ -96,7 +96,8 @@ impl CleanerPace {
     #[inline]
     pub(crate) fn review(&mut self, log: &Log, free: FreeSpace, written: u64) -> Duration {
         // Scarce frames end a log with its present head, which writers must fill before the cleaner can go on. A snapshot
-        // that holds up the cleaner has a limit on the wait of each write, which pauses would exceed (SAFETY 53).
+        // that holds up the cleaner has a limit on the wait of each write, which pauses would exceed
+        // (rule `bound-snapshot-holds`).
         let is_exempt = log.frames.are_scarce() || log.waits_for_export();
         let to_memory = if is_exempt { Margin::UNLIMITED } else { free.margin() };
         let to_ceiling = self.margin_to_ceiling(log);

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Each key of the ranges is ahead of the cursor, is marked dirty, or was sent in its current
-//!    state (SAFETY 57).
+//!    state (rule `move-commits-only-synced`).
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! 1. An open claim is part of every answer. So of two masters that survey at once, at least one
-//!    sees the other's claim, and the allowances add up to the quota at most (SAFETY 122).
+//!    sees the other's claim, and the allowances add up to the quota at most (rule `claim-quota-first`).
 //! 2. A write is refused only by a survey that began after the write arrived.
 //! 3. An estimate causes no refusal and no eviction, unless the last count was near the quota.
 //!

@@ -1,5 +1,5 @@
 //! Lets a transaction exceed the memory or a quota by a fixed amount, if its client declares that it frees
-//! as much elsewhere. Only removed data makes that amount available again (SAFETY 80).
+//! as much elsewhere. Only removed data makes that amount available again (rule `bound-growth-when-full`).
 
 /// The amount by which usage has exceeded its limit.
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A replay or restore that would fit without the indexes always fits: they are evicted, the
-//!    largest first (SAFETY 84). A client's write never evicts an index.
+//!    largest first (rule `indexes-yield-memory`). A client's write never evicts an index.
 //! 2. An evicted index counts as free space at once. The log grows into it as it is freed.
 //! 3. An evicted index is rebuilt only after free space has grown or its table has shrunk.
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A key stays locked from its yes vote until its decision is applied. Nothing else changes a
-//!    locked key, and nothing reads a key that is locked for a change (SAFETY 66).
+//!    locked key, and nothing reads a key that is locked for a change (rule `locked-keys-stay-unchanged`).
 //! 2. Locks and commit records are objects in the log. [`Records`] only mirrors the index.
 //!
 //! # Limits

@@ -1,9 +1,9 @@
 //! Admits the reads of transactions, and lets them validate later that a key is unchanged.
 //!
 //! # Invariants
-//! 1. Two misses of a key have the same token only if the key had no object in between (SAFETY 69).
+//! 1. Two misses of a key have the same token only if the key had no object in between (rule `validate-reads`).
 //! 2. The clock of dated reads is the log's position plus the number of takeovers. So each change
-//!    and each takeover is later than every time reported before it (SAFETY 104).
+//!    and each takeover is later than every time reported before it (rule `settle-reads-by-timestamp`).
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //! writer's lock. Under the lock, the live ones are copied and updated in the index.
 //!
 //! # Invariants
-//! 1. No copy of an object that lost the race against a writer is in a survivor (SAFETY 32).
+//! 1. No copy of an object that lost the race against a writer is in a survivor (rule `relocate-only-live-entries`).
 //! 2. A tombstone or completion is relocated only if a recovery may need it. Its tablet must be
 //!    served or replayed here, and it must follow the takeover. A tombstone lives while its object
 //!    is in the log, a completion while its client may retry.

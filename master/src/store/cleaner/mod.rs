@@ -25,7 +25,7 @@
 //! 3. A survivor has content only of segments with lower ids ([`crate::log`]).
 //! 4. A corrupt segment stays until a backup supplies an intact copy. The cleaner then relocates
 //!    from that copy.
-//! 5. A segment leaves unread only if it has no live object, tombstone or completion (SAFETY 65).
+//! 5. A segment leaves unread only if it has no live object, tombstone or completion (rule `free-unread-only-if-dead`).
 //!
 //! The cleaner has no thread of its own: the shell or the simulator drives it.
 //!

@@ -4,9 +4,9 @@
 //! # Invariants
 //! 1. A call is looked up, run and saved under one hold of the writer's lock.
 //! 2. The answer to a call that has run is a read: it waits for what the first run appended, and
-//!    for the master lease (SAFETY 1).
+//!    for the master lease (rule `reads-need-lease`).
 //! 3. A participant is called gone only when its prepare can never run: the log has a result for
-//!    it, its client has finished the call, or the client's lease has ended (SAFETY 67).
+//!    it, its client has finished the call, or the client's lease has ended (rule `log-no-vote-first`).
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::state::{
 
 impl Writer {
     /// Runs a mutation. A repeated call gets its saved result instead, which counts as a read
-    /// (SAFETY 1). If `gate` is set, new calls are refused with that status.
+    /// (rule `reads-need-lease`). If `gate` is set, new calls are refused with that status.
     #[inline]
     pub(crate) fn call(
         &mut self,
@@ -196,7 +196,7 @@ impl Store {
     }
 
     /// The votes of participants. They count only if the master lease is held afterwards, and once
-    /// they are synced (SAFETY 75).
+    /// they are synced (rule `sync-each-commit-step`).
     #[must_use]
     pub fn votes(&self, participants: &[Participant]) -> Votes {
         let mut writer = self.writer();
@@ -215,7 +215,7 @@ impl Store {
     }
 
     /// Blocks new locks in these tables. Returns whether none of their records is left, so that a
-    /// drop breaks no transaction's atomicity (SAFETY 71).
+    /// drop breaks no transaction's atomicity (rule `drop-waits-for-locks`).
     pub fn close_tables(&self, tables: &[TableId]) -> bool {
         let are_closed = self.writer().transactions.records.close_tables(tables, &self.tablets());
         planted::hook!(DROP_IGNORES_LOCKS => return true);

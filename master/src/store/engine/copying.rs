@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. Nothing can be appended to an adopted segment, and none is cleaned. So a key whose adopted object
 //!    dies gets a tombstone that names `SegmentId::ADOPTED`, which stays until the adoption ends
-//!    (SAFETY 95).
+//!    (rule `keep-adopted-tombstones`).
 //! 2. An operation that meets a damaged entry waits until another replica has been fetched.
 
 use ramkeep_memory::Guard;
@@ -53,7 +53,7 @@ pub(crate) fn uncopied_at(
 }
 
 /// Copies a key's adopted object into the log, unless that has happened. With `is_forced` it skips
-/// the check for free space, as a commit must (SAFETY 70).
+/// the check for free space, as a commit must (rule `commit-cannot-be-refused`).
 #[cold]
 pub(crate) fn copy_if_adopted(
     writer: &mut Writer,
@@ -109,8 +109,8 @@ fn keeps_room_from_scans(writer: &Writer) -> bool {
 }
 
 /// Ends the replay of a failover. Releases the freed segments, and copies the locks and commit
-/// records, which only the log's own index tracks (SAFETY 92, 97). Returns false if the caller
-/// must call again.
+/// records, which only the log's own index tracks (rules `adopt-only-last-digest` and
+/// `include-adopted-segments`). Returns false if the caller must call again.
 pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool, ReplayError> {
     let adoption = writer.adoptions.active.as_mut().ok_or(ReplayError::Ended)?;
     let slots = &mut adoption.replicas.slots;

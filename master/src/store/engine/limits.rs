@@ -99,7 +99,8 @@ impl Writer {
         RefusedOp(if is_temporary { Status::RetryLater } else { Status::OutOfMemory })
     }
 
-    /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
+    /// Log bytes left for the objects of clients, if the next object has `next` bytes
+    /// (rule `reserve-memory-for-recovery`).
     pub(crate) fn room(&self, next: u64) -> u64 {
         planted::hook!(NO_RESTART_RESERVE => return self.room_for_replays(next));
         let off_log = self.indexes.bytes + self.index.index().bytes() / INDEX_RESERVE;

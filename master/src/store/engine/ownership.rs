@@ -1,9 +1,10 @@
 //! Changes which tablets the store serves. Every change happens under the writer's lock.
 //!
 //! # Invariants
-//! 1. Nothing in a frozen range is read, changed or expired. For the cleaner it is owned (SAFETY 58).
+//! 1. Nothing in a frozen range is read, changed or expired. For the cleaner it is owned
+//!    (rule `stay-frozen-until-abort`).
 //! 2. A merged tablet has the lowest takeover of its parts, so a recovery replays more of the log
-//!    for the other parts. They merge only if it has no stale entries of theirs (SAFETY 62).
+//!    for the other parts. They merge only if it has no stale entries of theirs (rule `new-takeover-per-move`).
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ impl Store {
     ///
     /// # Errors
     /// If a grant overlaps a tablet that is owned or under recovery, and is not the same, or if
-    /// ranges of its table have moved away (SAFETY 60). Nothing has changed then.
+    /// ranges of its table have moved away (rule `ignore-late-orders`). Nothing has changed then.
     pub fn take_tablets(&self, grants: &[TabletGrant]) -> Result<Vec<LogPosition>, NotTaken> {
         let mut writer = self.writer();
         planted::hook!(TAKE_RELEASED => return self.take(&mut writer, grants));
@@ -128,7 +129,7 @@ impl Store {
         writer.waits.end_unserved(&ranges, &served);
         writer.transactions.reservations.wake_all();
         // This precedes the sweep. A reader that misses a swept object then sees that the tablet
-        // has gone (SAFETY 37).
+        // has gone (rule `check-owner-after-lookup`).
         self.tablets.store(Arc::new(served));
         for range in ranges {
             writer.sweep.add(range);
@@ -233,7 +234,8 @@ impl Store {
     }
 
     /// Stops or resumes handing out departures. The commit of a move can close the connections of the
-    /// target's clients (SAFETY 61), and an answer that is lost then would take its keys with it.
+    /// target's clients (rule `regain-closes-old-connections`), and an answer that is lost then would take
+    /// its keys with it.
     pub(crate) fn pause_departures(&self, is_paused: bool) {
         self.writer().departures.is_paused = is_paused;
     }

@@ -9,7 +9,7 @@ use super::{Store, Writer};
 use crate::state::{MemoryNeed, Removals, ReplayError, ReplayId, Tablets};
 
 impl Writer {
-    /// Registers a replay of sorted ranges. It never ends another replay (SAFETY 36).
+    /// Registers a replay of sorted ranges. It never ends another replay (rule `end-only-own-replay`).
     pub(crate) fn register_replay(
         &mut self,
         ranges: &[TabletGrant],

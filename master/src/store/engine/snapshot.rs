@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A pause begins under the writer's lock, together with the cut. Mutations check the pause
-//!    under that lock, so none runs between the cut and the end of the pause (SAFETY 50).
+//!    under that lock, so none runs between the cut and the end of the pause (rule `snapshot-at-one-instant`).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -42,7 +42,7 @@ impl Store {
     }
 
     /// Whether the votes in the cut are synced. The reader of a snapshot commits a transaction whose
-    /// keys are all locked, so a power failure must not take those locks back (SAFETY 75).
+    /// keys are all locked, so a power failure must not take those locks back (rule `sync-each-commit-step`).
     pub(crate) fn are_votes_of_cut_synced(&self) -> bool {
         planted::hook!(EXPORT_UNSYNCED_LOCKS => return true);
         let end = LogPosition(self.cut.votes_end.load(Ordering::Acquire));

@@ -2,7 +2,7 @@
 //!
 //! The safe version belongs to the whole master. If a restore simply raised it, the old table would
 //! follow, because that takes writes until it is dropped. So a reservation waits for the first ordinary
-//! write to the new table, which comes only after that drop (SAFETY 74):
+//! write to the new table, which comes only after that drop (rule `drop-before-replacing`):
 //!
 //! ```text
 //!  step                        safe version   the key gets
@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. No ordinary write to a table gets a version below its reservation (SAFETY 139).
+//! 1. No ordinary write to a table gets a version below its reservation (rule `restore-reuses-no-version`).
 //! 2. The log records a reservation as a safe version. So after a recovery or a move, the next owner
 //!    uses it at once, for all its tables.
 

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. An eviction is a removal: it needs an owned key without a lock and an open gate, and it logs a
-//!    tombstone (SAFETY 105).
-//! 2. No part is evicted. Fronts remove the parts after their key has gone (SAFETY 105).
+//!    tombstone (rule `log-every-eviction`).
+//! 2. No part is evicted. Fronts remove the parts after their key has gone (rule `log-every-eviction`).
 //! 3. A write waits for room only while there are keys to evict, or parts are being removed.
 
 mod victims;

@@ -3,11 +3,11 @@
 //!
 //! # Invariants
 //! 1. Everything that can refuse a change is checked before the first entry is appended. The entries
-//!    go to one head, and no certificate ends among them (SAFETY 116).
+//!    go to one head, and no certificate ends among them (rule `one-phase-commit-is-whole`).
 //! 2. A commit that comes near any limit is declined. So two phases alone decide about full memory,
 //!    quotas and eviction.
 //! 3. An add is computed after the conditions of all keys have passed, and while no other transaction
-//!    has its key locked. So its bounds are judged against a committed value (SAFETY 144).
+//!    has its key locked. So its bounds are judged against a committed value (rule `add-to-committed-value`).
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::commit::{Commit, CommitPart};

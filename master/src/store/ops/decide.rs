@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A commit appends its record, its change and its lock's tombstone in this order, and can
 //!    resume after each. The change applies only to the locked version, so it applies once.
-//! 2. A commit is never refused for memory or quota. The lock has held both (SAFETY 70).
+//! 2. A commit is never refused for memory or quota. The lock has held both (rule `commit-cannot-be-refused`).
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{RejectRules, Status};
@@ -17,7 +17,7 @@ use crate::state::{ChangeSource, Owned, RefusedOp};
 use crate::store::engine::{CurrentObject, PendingObject, Store, Writer, copy_if_adopted};
 
 /// A committed change that is not durable yet. After a crash, its lock makes the same change again
-/// (SAFETY 90).
+/// (rule `show-only-repeatable-commits`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CertainChange {
     /// The end of the change in the log.
@@ -68,7 +68,7 @@ pub(crate) fn decide(
     Ok(certain)
 }
 
-/// Logs a commit record, for the peers that are still locked (SAFETY 68).
+/// Logs a commit record, for the peers that are still locked (rule `keep-commit-record`).
 fn record_commit(
     writer: &mut Writer,
     guard: &Guard,

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A mutation that is refused has changed nothing, but it may have removed an overdue object.
-//! 2. An answer for which nothing was appended is a read (SAFETY 1).
+//! 2. An answer for which nothing was appended is a read (rule `reads-need-lease`).
 
 mod commit;
 mod decide;

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! 1. Such growth adds to the *debt*, and only removed data lowers that. So a client that lies gains a
-//!    fixed amount, once (SAFETY 80).
+//!    fixed amount, once (rule `bound-growth-when-full`).
 //! 2. Records take at most [`lock_margin`] beyond the capacity, and the debt half of that.
 //!    Both fit into the memory that the capacity leaves free, so the cleaner can go on.
 

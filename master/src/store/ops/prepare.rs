@@ -4,9 +4,9 @@
 //! # Invariants
 //! 1. A prepare that takes a lock never waits for one, so transactions cannot deadlock.
 //! 2. Everything that can refuse the change is checked here. The lock holds the new value, and with
-//!    it the memory that the commit needs (SAFETY 70).
+//!    it the memory that the commit needs (rule `commit-cannot-be-refused`).
 //! 3. An add is computed when no other transaction has the key locked, and its lock holds the sum
-//!    (SAFETY 144).
+//!    (rule `add-to-committed-value`).
 
 use ramkeep_wire::data::{Addition, Item, Op, Status};
 use ramkeep_wire::transaction::{Change, Intent, Lock, Prepare, RecordKind, Shrinks};

@@ -142,7 +142,7 @@ impl Mutation<'_> {
     }
 }
 
-/// The version that follows `old`. It skips those that a lost write may have had (SAFETY 49).
+/// The version that follows `old`. It skips those that a lost write may have had (rule `reuse-no-lost-version`).
 #[inline]
 fn version_after(log: &Log, old: Version) -> Version {
     let safe = log.safe_version().0;

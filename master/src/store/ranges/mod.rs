@@ -2,9 +2,10 @@
 //!
 //! # Invariants
 //! 1. A page is made under one hold of the writer's lock, and shown when the log is durable up to
-//!    that moment. So it also waits for the changes that took objects out of it (SAFETY 73).
+//!    that moment. So it also waits for the changes that took objects out of it (rule `range-waits-for-durable`).
 //! 2. A page has only objects whose hashes are served here, and lists the other hash ranges.
-//! 3. It ends before the first object that a lock is about to change, add or remove (SAFETY 66).
+//! 3. It ends before the first object that a lock is about to change, add or remove
+//!    (rule `locked-keys-stay-unchanged`).
 
 mod build;
 

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. After a second crash, only the adopted segments of that log are replayed. So each unindexed entry
-//!    that may kill an adopted object leaves a tombstone in this master's log (SAFETY 95).
+//!    that may kill an adopted object leaves a tombstone in this master's log (rule `keep-adopted-tombstones`).
 //! 2. An unindexed object is copied only if the index of the replicas has nothing newer.
 
 use ramkeep_wire::data::Status;

@@ -88,7 +88,7 @@ impl Replay {
     }
 
     /// Admits the replay by the leader's estimate. If that is too low, the replay may run out of
-    /// memory, and later attempts measure (SAFETY 64).
+    /// memory, and later attempts measure (rule `estimate-only-first-attempts`).
     pub(crate) fn admit_estimate(
         &mut self,
         store: &Store,

@@ -15,13 +15,14 @@
 //!    does not depend on the order of segments, nor on repeats.
 //! 2. Objects from an earlier attempt or ownership are swept before the first entry is replayed.
 //!    The log position at that time is the takeover. A later recovery ignores entries before it
-//!    (SAFETY 20).
+//!    (rule `ignore-entries-before-takeover`).
 //! 3. Every object of its own that a replay supersedes gets a tombstone that names this log's
-//!    segment (SAFETY 21).
+//!    segment (rule `replay-writes-own-tombstones`).
 //! 4. Versions of new keys will be above every version seen removed, and at least every safe
 //!    version of the dead master's log.
-//! 5. Memory reserved at admission stays available to the replay, whatever clients write (SAFETY
-//!    26). Sort keys have no reservation: an index that lacks memory is evicted.
+//! 5. Memory reserved at admission stays available to the replay, whatever clients write
+//!    (rule `check-room-before-replay`). Sort keys have no reservation: an index that lacks memory is
+//!    evicted.
 //! 6. The writer's lock is held for one batch or a few buckets at a time, within one budget.
 //!
 //! Clients see nothing of a replay until the master takes its tablets.

@@ -1,4 +1,4 @@
-//! Selects the entries of a crashed master's log that a replay applies (SAFETY 20).
+//! Selects the entries of a crashed master's log that a replay applies (rule `ignore-entries-before-takeover`).
 
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::AdoptedLog;

@@ -14,9 +14,9 @@
 //! 2. Tablets and rights are looked up in a state loaded after the operation came in; for
 //!    mutations, in the state that the writer's lock keeps from changing.
 //! 3. An operation that appended nothing is answered only if the master lease was held after its
-//!    lookup (SAFETY 1). An append needs its backups instead of the lease, and departures need neither.
+//!    lookup (rule `reads-need-lease`). An append needs its backups instead of the lease, and departures need neither.
 //! 4. A client's calls run only if its client lease has a valid seal.
-//! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
+//! 5. A miss counts only if the tablet is still owned after the lookup (rule `check-owner-after-lookup`).
 //! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
 //!    goes on from there in a later batch, so the items keep their order.
 

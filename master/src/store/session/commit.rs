@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! 1. A resent commit gets its saved result before its other keys are looked at, because they may have
-//!    moved since. A decline is saved too, so no late duplicate runs beside the two phases (SAFETY 117).
+//!    moved since. A decline is saved too, so no late duplicate runs beside the two phases
+//!    (rule `resent-commit-gets-result`).
 
 use ramkeep_wire::KeyHash;
 use ramkeep_wire::commit::{Commit, CommitPart};

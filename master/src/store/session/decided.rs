@@ -3,7 +3,7 @@
 //! A client sends the decision of a commit in the background, so its next read arrives right behind.
 //!
 //! # Invariants
-//! 1. A change is tracked only if a crash cannot undo what a read of it shows (SAFETY 90).
+//! 1. A change is tracked only if a crash cannot undo what a read of it shows (rule `show-only-repeatable-commits`).
 //! 2. Only the connection that sent the decision reads early, so a false decision misleads no
 //!    other.
 //!

@@ -1,5 +1,5 @@
 //! Opens the feeds of prefixes, and answers with their changes. A page is shown when the log is durable up to
-//! the moment at which it was made (SAFETY 145).
+//! the moment at which it was made (rule `every-change-or-reset`).
 
 use ramkeep_wire::data::{ChangesRequest, FollowAnswer, FollowRequest, Item, Status};
 use ramkeep_wire::envelope::Header;

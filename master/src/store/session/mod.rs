@@ -102,7 +102,7 @@ impl DataSession {
     }
 
     /// Whether the master has regained a range since the session began. If so, the session runs no
-    /// more mutations, and its connection must be closed (SAFETY 61).
+    /// more mutations, and its connection must be closed (rule `regain-closes-old-connections`).
     #[must_use]
     pub fn is_outdated(&self, store: &Store) -> bool {
         store.is_outdated(self.begun)

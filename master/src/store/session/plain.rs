@@ -110,7 +110,7 @@ impl OperationBatch<'_> {
             && now.tablet_of(table, hash) != self.tablets.tablet_of(table, hash)
     }
 
-    /// Removes an overdue object and reads again. The miss waits for the tombstone (SAFETY 35).
+    /// Removes an overdue object and reads again. The miss waits for the tombstone (rule `expire-by-tombstone`).
     #[cold]
     pub(super) fn read_overdue(&mut self, reply: &Header, id: u32, owned: Owned<'_>) {
         self.lock();

@@ -7,9 +7,10 @@
 //!    continues after that range, so an object that exists throughout is returned exactly once.
 //! 2. A page is shown when the newest object on it, and the newest removal that it may have seen,
 //!    is durable.
-//! 3. A scan removes an overdue object before it leaves the object out (SAFETY 35).
-//! 4. A page is shown only if its ranges are still owned after its last bucket (SAFETY 37).
-//! 5. A page ends before the first key that was locked for a change when the page began (SAFETY 66).
+//! 3. A scan removes an overdue object before it leaves the object out (rule `expire-by-tombstone`).
+//! 4. A page is shown only if its ranges are still owned after its last bucket (rule `check-owner-after-lookup`).
+//! 5. A page ends before the first key that was locked for a change when the page began
+//!    (rule `locked-keys-stay-unchanged`).
 
 use std::cell::LazyCell;
 use std::cmp::Ordering;

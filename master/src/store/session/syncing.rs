@@ -1,11 +1,11 @@
 //! The replies to transactions that wait for the backups' disks.
 //!
 //! A power failure truncates each log at a different position. A multi-key transaction stays atomic
-//! because no process acts on a step that a power failure can undo (SAFETY 75).
+//! because no process acts on a step that a power failure can undo (rule `sync-each-commit-step`).
 //!
 //! # Invariants
 //! 1. A participant with peers sends its yes vote only when its lock is synced. In a fast commit it
-//!    sends an unsynced vote, which counts only when it is confirmed (SAFETY 119).
+//!    sends an unsynced vote, which counts only when it is confirmed (rule `fast-commit-syncs-locks`).
 //! 2. It acknowledges its commit only when that is synced, because the peers then drop their commit
 //!    records.
 //!

@@ -1,5 +1,5 @@
 //! Parks waits, and answers those that have ended. An answer needs the lease and the backups, as that of
-//! any read (SAFETY 106).
+//! any read (rule `park-waits-under-lock`).
 
 use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, Status};
 use ramkeep_wire::envelope::Header;

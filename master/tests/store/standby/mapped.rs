@@ -1,4 +1,4 @@
-//! A page of a real mapped file becomes zeros in the middle of an operation (SAFETY 101).
+//! A page of a real mapped file becomes zeros in the middle of an operation (rule `copy-then-verify`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -1,4 +1,4 @@
-//! A standby serves adopted segments as if their objects were in its log (SAFETY 91 to 101).
+//! A standby serves adopted segments as if their objects were in its log ("Standbys" in `docs/safety.md`).
 
 mod late;
 mod mapped;

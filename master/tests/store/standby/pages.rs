@@ -1,5 +1,5 @@
 //! A page of a frame fails after any read of any reader. That costs a repair, and changes no answer
-//! (SAFETY 101).
+//! (rule `copy-then-verify`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

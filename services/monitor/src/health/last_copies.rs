@@ -1,4 +1,4 @@
-//! Warns of last copies, and keeps every remedy from giving one up (SAFETY 136).
+//! Warns of last copies, and keeps every remedy from giving one up (rule `keep-the-last-copy`).
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::copies::CopyCount;

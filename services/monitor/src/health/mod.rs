@@ -4,8 +4,8 @@
 //! # Invariants
 //! 1. [`evaluate`] depends on nothing but its [`Evidence`].
 //! 2. A cluster is *whole* if any one machine may stop, without a loss and without more than the stated
-//!    outage (SAFETY 132). Probes, the dashboard and the alerts ask whether it is *ready*. That is the
-//!    same, except that it overlooks steps of normal work, such as a table being made.
+//!    outage (rule `whole-needs-disks-and-links`). Probes, the dashboard and the alerts ask whether it is
+//!    *ready*. That is the same, except that it overlooks steps of normal work, such as a table being made.
 //! 3. A master counts a replica as lost only when its server list shows the crash. So a report with
 //!    an old list never makes a cluster whole.
 

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. A batch gives the replies that its commands would give one by one. If one of them fails, the batch
-//!    changes nothing, and they do run one by one (SAFETY 121).
+//!    changes nothing, and they do run one by one (rule `batch-whole-or-singly`).
 
 use super::jobs::SubmittedJob;
 use super::{CommandFault, FrontHost, JobAttempt, Step};

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. A running attempt is never cancelled. A timeout, a disconnect and the front's shutdown take
-//!    effect only between attempts (SAFETY 108).
-//! 2. An element whose client disconnects during the commit is put back (SAFETY 108).
+//!    effect only between attempts (rule `finish-every-pop`).
+//! 2. An element whose client disconnects during the commit is put back (rule `finish-every-pop`).
 
 use std::pin::pin;
 use std::rc::Rc;

@@ -12,7 +12,7 @@
 //! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
 //!    again, because each collection that is made, loaded or repaired draws a new id.
 //! 2. That transaction waits for the disks. So no power failure takes back the change that has
-//!    made the parts useless (SAFETY 81).
+//!    made the parts useless (rule `lock-before-collecting`).
 //! 3. Part 0 and the entry in the registry go last, so any front can go on after a crash.
 
 use std::cell::Cell;

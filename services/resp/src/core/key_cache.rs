@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A cached key is a guess. The end of each attempt verifies it, so a wrong one costs only a retry
-//!    (SAFETY 120).
+//!    (rule `verify-cached-keys`).
 
 use std::cell::{Cell, RefCell};
 

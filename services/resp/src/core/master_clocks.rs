@@ -8,7 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! 1. A time that decides about data is at most [`MAX_SNAP`] ahead of the master's clock (SAFETY 123).
+//! 1. A time that decides about data is at most [`MAX_SNAP`] ahead of the master's clock
+//!    (rule `expire-by-master-clock`).
 //! 2. A command waits only for the clocks of its own keys' masters.
 
 use std::cell::{Cell, RefCell};

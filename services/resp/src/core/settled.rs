@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Settled reads show the instant at which the first was sent (SAFETY 104).
+//! 1. Settled reads show the instant at which the first was sent (rule `settle-reads-by-timestamp`).
 //! 2. In a pipeline, the first read that is not settled counts at its own time. Those after it are
 //!    read again.
 

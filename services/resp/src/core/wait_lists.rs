@@ -9,8 +9,8 @@
 //!
 //! # Invariants
 //! 1. A client joins its lists before its first attempt. After each change of the key, the first
-//!    waiter is woken to retry (SAFETY 108).
-//! 2. A woken waiter either finds nothing, or wakes the next when it leaves (SAFETY 108).
+//!    waiter is woken to retry (rule `finish-every-pop`).
+//! 2. A woken waiter either finds nothing, or wakes the next when it leaves (rule `finish-every-pop`).
 //!
 //! # The order among fronts
 //! Each wait carries the time at which its first client blocked. The master passes these times to

@@ -4,7 +4,7 @@
 //! 1. During a batch, the key's object is outdated. So its commands reach the key only through
 //!    [`Collection::open`], and never remove it.
 //! 2. A batch fails as a whole if a command does not save the collection, because the changes of the
-//!    earlier commands are then lost (SAFETY 121).
+//!    earlier commands are then lost (rule `batch-whole-or-singly`).
 
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. The head has a checksum of all messages that were ever appended. So a reader notices any gap: a page
-//!    that has expired or was overwritten, and a log that was lost or replaced (SAFETY 109).
+//!    that has expired or was overwritten, and a log that was lost or replaced (rule `every-message-or-disconnect`).
 
 use bytes::{Buf, Bytes};
 use ramkeep_wire::checksum::crc32c;

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! 1. A split gives nodes that weigh at most `node_bytes`, unless they have a single entry.
-//! 2. A split gives no sparse node, except for a leaf beside a large value (SAFETY 110).
+//! 2. A split gives no sparse node, except for a leaf beside a large value (rule `keep-trees-shallow`).
 //!
 //! # Rejected alternatives
 //! - **Shortened keys in inner nodes.** They would make nodes with long keys smaller, but fronts of

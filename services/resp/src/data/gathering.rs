@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A node counts for a root only if it has the stamp that its parent names. So a whole is the
-//!    collection of its root's time, whenever each part was read (SAFETY 77).
+//!    collection of its root's time, whenever each part was read (rule `match-collection-stamps`).
 //! 2. A node stays when its part is read again. So a collection that changes needs only its changes read.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,9 +4,9 @@
 //! is stored, so it is a time on the clock of the key's master.
 //!
 //! # Invariants
-//! 1. No field expires by the front's clock (SAFETY 123).
+//! 1. No field expires by the front's clock (rule `expire-by-master-clock`).
 //! 2. An attempt whose replies can show that fields have expired writes that into the hash, even if its commands only read
-//!    (SAFETY 124).
+//!    (rule `record-field-expiry-first`).
 //!
 //! # Why reads move the horizon
 //! A commit could carry the earliest deadline that it relies on, in place of a horizon. But then a

@@ -21,7 +21,7 @@
 //! 3. The numbers of removed parts are used again, so the highest follows the size of the collection.
 //!    Numbers on other masters than the root may be [skipped](super::placement).
 //! 4. Nodes are split and merged by their [fill](super::fill), so the height is logarithmic. A stored tree may
-//!    have any shape up to [`MAX_LEVEL`], and no result depends on its shape (SAFETY 110).
+//!    have any shape up to [`MAX_LEVEL`], and no result depends on its shape (rule `keep-trees-shallow`).
 
 use std::collections::BTreeSet;
 use std::ops::Range;

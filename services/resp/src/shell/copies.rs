@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. `WAIT` uses an answer of the leader only if that was requested at most [`REDUNDANCY_LEASE`] before
-//!    the command. No earlier write has fewer copies then (SAFETY 114). While the leader does not answer,
-//!    the cluster's minimum counts.
+//!    the command. No earlier write has fewer copies then (rule `degrade-after-counts-expire`). While the
+//!    leader does not answer, the cluster's minimum counts.
 //! 2. After degraded writes, the count stays low until all data has its copies again.
 
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The time by which a master sets deadlines and expires objects (SAFETY 131).
+//! The time by which a master sets deadlines and expires objects (rule `ignore-wrong-clock`).
 //!
 //! A wall clock that jumps two hours ahead would expire objects within milliseconds, long before the
 //! leader could notice. So each reading is compared with the cluster's time, which runs on the monotonic

@@ -9,7 +9,7 @@
 //! # Invariants
 //! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
-//! 2. The lease is checked against a clock that is read after all lookups (SAFETY 1).
+//! 2. The lease is checked against a clock that is read after all lookups (rule `reads-need-lease`).
 //! 3. A connection that holds replies is registered to be woken, or wakes itself. Whoever pauses its
 //!    scans wakes it afterwards. Its caller releases it again by [`DataSession::deferred_until`].
 //! 4. A turn ends when its batch has spent its budget of work. An unfinished envelope is offered again,

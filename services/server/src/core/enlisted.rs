@@ -208,8 +208,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             // Even the longer pause ends within a lease that a reader gets meanwhile.
             let is_lease_suspended = self.master().is_none_or(|master| master.is_lease_suspended());
             let pause = self.idle_tick * if is_lease_suspended { 2 } else { 1 };
-            // A lease in use needs every tick, so that a hung backup is replaced in time (SAFETY
-            // 10).
+            // A lease in use needs every tick, so that a hung backup is replaced in time (rule `bound-suspicion`).
             let renews =
                 !is_lease_suspended && self.master().is_some_and(|master| master.has_backups());
             self.idle_until = (is_quiescent && !renews).then_some(now + pause);
@@ -391,7 +390,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     }
 
     /// Stops serving permanently, so that others can take over at once. Returns the leases to the
-    /// backups, and notifies the leader (SAFETY 102). Returns false if the master has no backups.
+    /// backups, and notifies the leader (rule `stop-before-returning-leases`). Returns false if the master
+    /// has no backups.
     pub(super) fn leave(&mut self, now: Micros, outbox: &mut Outbox) -> bool {
         let has_backups = self.master().is_some_and(|master| master.has_backups());
         let Some(plane) = self.plane.clone().filter(|_| has_backups) else {

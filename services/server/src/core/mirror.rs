@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //! 1. A mirror is replaced only by a complete one, so a rescue in between finds the earlier.
-//! 2. A mirror is never replaced by that of a group that has lost a published decision (SAFETY 127).
+//! 2. A mirror is never replaced by that of a group that has lost a published decision
+//!    (rule `lost-decision-bars-server`).
 
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::checksum::crc32c;

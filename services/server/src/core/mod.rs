@@ -7,10 +7,10 @@
 //! [`DataPlane`], and the backup answers by itself ([`ramkeep_backup::Backup::answer`]).
 //!
 //! # Invariants
-//! 1. A server never changes its id, and does nothing after it is declared crashed (SAFETY 6).
+//! 1. A server never changes its id, and does nothing after it is declared crashed (rule `new-process-new-id`).
 //! 2. Orders below the highest known ballot are refused, with or without a master.
-//! 3. The backup fences the crashed servers of a list before this server confirms the list (SAFETY
-//!    5).
+//! 3. The backup fences the crashed servers of a list before this server confirms the list
+//!    (rule `fence-before-listing`).
 //! 4. Events of a replaced connection are ignored: connection numbers are never reused.
 //! 5. Lock order: this core, then the backup, then the master.
 

@@ -186,13 +186,14 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     fn handle_order(&mut self, now: Micros, order: Order) -> OrderReply {
         self.idle_until = None;
         if let OrderCommand::UpdateServers(list) = &order.command {
-            // The reply tells the leader that the backup has fenced the crashed masters (SAFETY 5).
+            // The reply tells the leader that the backup has fenced the crashed masters (rule `fence-before-listing`).
             self.take_list(list);
         }
         let Some(plane) = &self.plane else {
             return without_a_master(&order.command);
         };
-        // Before the order, so that no call from before the range left runs on it (SAFETY 61).
+        // Before the order, so that no call from before the range left runs on it
+        // (rule `regain-closes-old-connections`).
         if plane.master().regains(&order.command) {
             plane.master().store().outdate_sessions(now);
         }

@@ -6,7 +6,7 @@
 //! 2. Silence counts only while this prober runs. A gap of [`PROBE_PAUSE`] or more between ticks
 //!    restarts a probe's timeout, but only once, so that a busy machine still notices silence.
 //! 3. The prober reports only symptoms. The coordinators verify and decide whether the server is
-//!    dead (SAFETY 6 and 10).
+//!    dead (rules `new-process-new-id` and `bound-suspicion`).
 //!
 //! Pure: time is an argument, and the intervals come from a seeded generator.
 

@@ -17,11 +17,11 @@
 //!
 //! # Invariants
 //! 1. A vote counts only once a later answer of its master says that it is durable. The master
-//!    says so only under its lease, so it had not been replaced when it voted (SAFETY 67).
+//!    says so only under its lease, so it had not been replaced when it voted (rule `log-no-vote-first`).
 //! 2. A table counts as dropped only by a map that was asked for after the record was found.
 //! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
-//!    drop waits for this master, so this master cannot wait for the drop (SAFETY 71).
-//! 4. A lock's own yes counts like those of its peers, so only when it is synced (SAFETY 75).
+//!    drop waits for this master, so this master cannot wait for the drop (rule `drop-waits-for-locks`).
+//! 4. A lock's own yes counts like those of its peers, so only when it is synced (rule `sync-each-commit-step`).
 //! 5. Records that wait for the same primary share one query. So the queries of a tick do not grow
 //!    with the keys of a transaction.
 

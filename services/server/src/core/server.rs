@@ -233,7 +233,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     }
 
     /// Reports once that the coordinators belong to another cluster. The server never takes part in
-    /// that cluster (SAFETY 30).
+    /// that cluster (rule `one-process-per-identity`).
     fn report_foreign(&mut self) {
         let foreign = self.outbox.leader.conversation().peers().foreign();
         if std::mem::replace(&mut self.reported_foreign, foreign) == foreign {

@@ -1,4 +1,4 @@
-//! A server that ends keeps the last copy of its log (SAFETY 136).
+//! A server that ends keeps the last copy of its log (rule `keep-the-last-copy`).
 //!
 //! A directory holds only the logs of other masters. If no backup keeps a segment, a stop would
 //! therefore destroy it. Such a server writes its log into its own frames. Its successor inherits them,

@@ -51,7 +51,7 @@ pub struct Manifest {
     /// The tables, by id.
     pub tables: Vec<SavedTable>,
     /// The staging tables of unfinished restores. They are not restored, but a transaction on other
-    /// tables may have its decision in one of them (SAFETY 72).
+    /// tables may have its decision in one of them (rule `snapshot-whole-transactions`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<SavedTable>,
     /// The logs of the tablets' owners.

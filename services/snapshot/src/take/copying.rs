@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! 1. A segment leaves here only if all its entries match their checksums (SAFETY 54).
+//! 1. A segment leaves here only if all its entries match their checksums (rule `verify-before-snapshot`).
 //! 2. Segments that are being fetched or stored fit the buffer, or there is only one. Masters get
 //!    buffer space in the order in which they began to wait.
 //!

@@ -14,9 +14,9 @@
 //!
 //! # Invariants
 //! 1. No master is asked to resume before all have paused, and each confirms that it ran no mutation
-//!    in between. So all cuts show the instant at which the last master paused (SAFETY 50).
+//!    in between. So all cuts show the instant at which the last master paused (rule `snapshot-at-one-instant`).
 //! 2. The tablet map is the same after that instant as before it. So the masters that were cut owned
-//!    all tablets then (SAFETY 51).
+//!    all tablets then (rule `snapshot-keeps-its-map`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

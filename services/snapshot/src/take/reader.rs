@@ -11,7 +11,8 @@
 //! ```
 //!
 //! # Invariants
-//! 1. An entry counts only if the master owned its tablet, and it follows the takeover (SAFETY 20).
+//! 1. An entry counts only if the master owned its tablet, and it follows the takeover
+//!    (rule `ignore-entries-before-takeover`).
 //! 2. Of a key's entries the highest version wins, and a tombstone wins a tie. So the order of the
 //!    segments does not matter.
 //! 3. Memory grows with the keys in the log, not with the values.

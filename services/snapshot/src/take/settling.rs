@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //! 1. A transaction is in a snapshot wholly if one of its keys had committed or all were locked, and
-//!    else not at all (SAFETY 72).
+//!    else not at all (rule `snapshot-whole-transactions`).
 
 use std::collections::BTreeSet;
 

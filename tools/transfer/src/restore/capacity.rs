@@ -75,8 +75,8 @@ async fn capacities(target: &TargetCluster<'_>, index: u64) -> Result<Vec<u64>, 
 }
 
 /// The capacity that a restore can use. A master reports its capacity for replays, but a restore
-/// writes as a client, so it cannot use the reserve for restarts (SAFETY 86). `new_index` of its
-/// bytes go to the hash index.
+/// writes as a client, so it cannot use the reserve for restarts (rule `reserve-memory-for-recovery`).
+/// `new_index` of its bytes go to the hash index.
 fn client_capacity(stats: &MasterStats, new_index: u64, segment_size: u64) -> u64 {
     // The log shrinks by whole segments as the index grows.
     let log_beside = |index: u64| stats.memory.saturating_sub(index) / segment_size * segment_size;

@@ -8,9 +8,10 @@
 //!    meanwhile.
 //! 4. A side that refuses sends its reason, as the last envelope that it appends.
 //! 5. Both sides belong to one cluster. If one side does not know its cluster, the accepting side
-//!    is a coordinator and the connecting side is not an enlisted server (SAFETY 30).
-//! 6. Both sides refuse a connection that is meant for another process (SAFETY 6).
-//! 7. No connection opens with a process or a cluster below `ProtocolVersion::OLDEST` (SAFETY 41).
+//!    is a coordinator and the connecting side is not an enlisted server (rule `one-process-per-identity`).
+//! 6. Both sides refuse a connection that is meant for another process (rule `new-process-new-id`).
+//! 7. No connection opens with a process or a cluster below `ProtocolVersion::OLDEST`
+//!    (rule `send-only-known-messages`).
 
 mod cluster_version;
 mod refusal;

@@ -1,4 +1,4 @@
-//! Tests that real work gets through to a peer (SAFETY 137).
+//! Tests that real work gets through to a peer (rule `test-paths-with-large-messages`).
 //!
 //! An empty probe on an old connection passes a wrong MTU, a full table of a firewall, and a clock by
 //! which no certificate is valid. A *path test* passes none of them:

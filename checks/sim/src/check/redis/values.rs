@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A long value has the pieces of one write, and at most one patch.
-//! 2. A key that was seen absent returns only by a write (SAFETY 105).
+//! 2. A key that was seen absent returns only by a write (rule `log-every-eviction`).
 
 use ramkeep_resp::protocol::Reply;
 

@@ -1,4 +1,4 @@
-//! Finds where a crashed master's log ends, from the replicas that backups list (SAFETY 11 to 16).
+//! Finds where a crashed master's log ends, from the replicas that backups list ("The end of the log" in `docs/safety.md`).
 //!
 //! The coordinators are not told of each new head, and the master cannot be asked. Backups hold replicas
 //! of different ages, some of them left behind long ago. Ending the log too early loses acknowledged
@@ -24,13 +24,13 @@
 //!    writes only if it carries its active mark.
 //! 2. A replica's contents are trusted only if they match its certificate.
 //! 3. An end is valid only if backups hold every segment of its digest, closed and as described. If
-//!    a recovery master failed to verify a segment, the leader must verify a copy itself (SAFETY
-//!    27).
+//!    a recovery master failed to verify a segment, the leader must verify a copy itself
+//!    (rule `leader-verifies-damage`).
 //! 4. The end is the longest replica of the last head, open or closed. So an outdated replica loses
 //!    no data while an honest one exists. Every honest replica has all acknowledged writes, so
 //!    another may become the end while the longest is absent, until a partition is recovered.
 //! 5. The only exception is a loss that an operator accepted. It must cover all that is missing. If
-//!    no head counts, it must also assert that every backup that may have one is dead (SAFETY 19).
+//!    no head counts, it must also assert that every backup that may have one is dead (rule `accept-loss-by-name`).
 //! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
 //!    it, the search is stuck, and offers no loss.
 //! 7. If a power failure explains what is missing, the loss is only a tail: `prefix.rs`.
@@ -193,7 +193,8 @@ impl CrashedLog {
             && loss.segments.iter().all(|segment| accepted.segments.contains(segment))
     }
 
-    /// Turns any other end than the decided one into a loss that an operator must name (SAFETY 118).
+    /// Turns any other end than the decided one into a loss that an operator must name
+    /// (rule `one-end-for-all-partitions`).
     fn keep_decided_end(&self, step: FinderStep, gone: &CrashedBackups) -> FinderStep {
         const WHY: &str = "some tablets were recovered with writes that no live backup has \
                            any more, so a transaction may be torn";

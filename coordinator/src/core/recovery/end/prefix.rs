@@ -1,4 +1,4 @@
-//! The end of a log that a power failure has cut short (SAFETY 48).
+//! The end of a log that a power failure has cut short (rule `power-loses-only-tail`).
 //!
 //! Each backup then has what it had synced. So the newest heads may be missing, and a head may be
 //! there without the one before it. The log is complete up to the master's synced position.
@@ -17,9 +17,9 @@
 //!    than a power failure explains, and is not offered.
 //! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
 //!    is here, and a backup of each head has fenced the master. For a head with a short set of
-//!    backups, the size of that set counts instead of k (SAFETY 113).
+//!    backups, the size of that set counts instead of k (rule `record-degraded-head`).
 //! 4. Adopted segments were synced, and have other backups. So no power failure explains that one is
-//!    missing, and an earlier head would lack the adopted tablets altogether (SAFETY 98).
+//!    missing, and an earlier head would lack the adopted tablets altogether (rule `keep-adopted-until-synced`).
 //!
 //! # Limits
 //! - An old copy of a directory with final checkpoints is mistaken for the current one, unless

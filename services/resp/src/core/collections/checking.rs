@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A repair changes no part. It writes a new collection, which the key takes only if it still has the
-//!    root that was salvaged. So no acknowledged change is lost (SAFETY 79).
+//!    root that was salvaged. So no acknowledged change is lost (rule `repair-only-read-root`).
 //! 2. If writers conflict with it, the repair [inverts](CollectionRoot::inverted) the root first.
 //!    That loses nothing, even if the repair crashes.
 

@@ -5,7 +5,8 @@
 //! whose reservation briefly holds back the writers.
 //!
 //! # Invariants
-//! 1. A collection is whole if the stamps say so, whether or not its root has changed since (SAFETY 77).
+//! 1. A collection is whole if the stamps say so, whether or not its root has changed since
+//!    (rule `match-collection-stamps`).
 //! 2. It is damaged only if a part did not fit between two reads that found its root unchanged.
 
 use std::cell::{Cell, RefCell};

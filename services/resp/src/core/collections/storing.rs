@@ -5,7 +5,7 @@
 //! remove them soon if the writer dies.
 //!
 //! # Invariants
-//! 1. The key gets the collection only while the lease has held without a break (SAFETY 78).
+//! 1. The key gets the collection only while the lease has held without a break (rule `load-under-new-id`).
 //! 2. Parts are written in commits of several keys, which no power failure takes back. So no root
 //!    outlives its parts.
 //! 3. The first commit has part 0, by which a collector finds the others. No part is written twice,

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A subscription changes only right after a read of the log's end that began after its request. So it
-//!    takes effect at one instant (SAFETY 109).
+//!    takes effect at one instant (rule `every-message-or-disconnect`).
 
 use std::mem::take;
 use std::pin::pin;

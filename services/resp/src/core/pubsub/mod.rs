@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A subscriber gets the messages of the log in their order, from its confirmation on. It never skips
-//!    one: it is closed instead (SAFETY 109).
+//!    one: it is closed instead (rule `every-message-or-disconnect`).
 
 mod delivery;
 mod topics;

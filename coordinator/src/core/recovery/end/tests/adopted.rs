@@ -1,4 +1,4 @@
-//! The end of a log that has adopted segments (SAFETY 96, 98).
+//! The end of a log that has adopted segments (rules `adopted-keeps-its-origin` and `keep-adopted-until-synced`).
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The stories of SAFETY 11 to 16, one test each. M's heads are S1 and S2; A, B, C, D are backups.
+//! The stories of the safety rules for the end of the log, one test each. M's heads are S1 and S2; A, B, C, D are backups.
 
 use ramkeep_wire::certificate::Certificate;
 use ramkeep_wire::disk::SyncMark;
