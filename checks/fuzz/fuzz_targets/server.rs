@@ -80,5 +80,5 @@ fn acknowledge(stage: &Stage, payload: &[u8]) {
     for link in stage.links() {
         plane.handle_received(stage.now, link.number(), &envelope);
     }
-    plane.pump(stage.now);
+    plane.drive_replication(stage.now);
 }

@@ -148,7 +148,7 @@ impl Durability {
         (position <= self.synced_position()).then_some(Durable(()))
     }
 
-    /// Lets the next pump ask the backups to sync up to `position`. The caller is the writer.
+    /// Lets the next replication pass ask the backups to sync up to `position`. The caller is the writer.
     #[inline]
     pub(crate) fn await_sync(&self, position: LogPosition) {
         self.awaited.store(position.0, Ordering::Relaxed);

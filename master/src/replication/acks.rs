@@ -105,7 +105,7 @@ impl Replication {
             _ => Health::Suspect { until },
         };
         self.links.prepare_stand_ins(&mut self.map, &mut self.spreading, from, health);
-        // Without a pause, the next pump could choose the same backup again.
+        // Without a pause, the next replication pass could choose the same backup again.
         self.map.backups.set_if_connected(from, health);
         self.map.abandon_replica(ack.segment, from);
     }

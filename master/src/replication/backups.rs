@@ -60,7 +60,7 @@ pub(crate) struct Backups {
     health: BTreeMap<ServerId, Health>,
     /// Backups whose last acknowledgement reported few free frames.
     nearly_full: BTreeSet<ServerId>,
-    /// Cached numbers of connected and of nearly full backups, which every pump needs.
+    /// Cached numbers of connected and of nearly full backups, which every replication pass needs.
     counts: OnceCell<(usize, usize)>,
     disks: BTreeMap<ServerId, LaggingDisk>,
     /// For each restarted server, the first known owner of its frames.

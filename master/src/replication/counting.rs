@@ -16,7 +16,7 @@ use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
 
 /// Counts the backups and domains of the least replicated segment. It scans the whole log, so
-/// the pump must not call it.
+/// the replication pass must not call it.
 pub(crate) fn count_copies(map: &ReplicaMap, list: &ServerList) -> CopyCount {
     let mut backups = map.config.replicas;
     let mut domains = map.config.replicas;
@@ -115,7 +115,7 @@ fn drain_obstacle(map: &ReplicaMap, draining: ServerId) -> Option<DrainObstacle>
 
 /// Why no replica is relocated to a backup.
 fn relocation_obstacle(map: &ReplicaMap, server: ServerId) -> Option<DrainObstacle> {
-    let now = map.pumped;
+    let now = map.last_pass;
     match map.backups.health(server) {
         Health::Disconnected | Health::Crashed => Some(DrainObstacle::Silent(server)),
         Health::Suspect { until } if now < until => Some(DrainObstacle::Silent(server)),

@@ -31,7 +31,7 @@ use super::segment::ReplicatedSegment;
 use super::spreading::Spreading;
 use crate::share::{Share, SlicePace};
 
-/// Maximum segments per queue that one pump considers for a copy.
+/// Maximum segments per queue that one replication pass considers for a copy.
 pub(super) const MAX_COPY_CANDIDATES: usize = 16;
 
 /// Time without a reply after which a copy stops blocking the others.

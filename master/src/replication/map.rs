@@ -42,14 +42,14 @@ pub(crate) struct ReplicaMap {
     pub(super) paths: BackupPaths,
     pub(super) segments: BTreeMap<SegmentId, ReplicatedSegment>,
     /// Heads that are not closed on k backups, and closed segments that are being copied: all that
-    /// a pump has to look at.
+    /// a replication pass has to look at.
     pub(super) active: BTreeSet<SegmentId>,
     pub(super) lacking: UnderReplicated,
     pub(super) abandoned: AbandonedReplicas,
     /// The segment that is being copied for a newcomer or the standby, and that backup.
     pub(super) relocation: Option<(SegmentId, ServerId)>,
-    /// The time of the last pump.
-    pub(super) pumped: Micros,
+    /// The time of the last replication pass.
+    pub(super) last_pass: Micros,
     /// Since when a crashed master awaits recovery, if one does.
     recovering_since: Option<Micros>,
     /// The newest backup that has been listed, and whether one of another machine has joined during that recovery.
@@ -72,7 +72,7 @@ impl ReplicaMap {
             lacking: UnderReplicated::default(),
             abandoned: AbandonedReplicas::default(),
             relocation: None,
-            pumped: Micros(0),
+            last_pass: Micros(0),
             recovering_since: None,
             newest_backup: ServerId(0),
             has_successor: false,
@@ -167,7 +167,7 @@ impl ReplicaMap {
         )
     }
 
-    /// Whether copies are in progress. If so, the caller must pump between ticks, too.
+    /// Whether copies are in progress. If so, the caller must drive replication between ticks, too.
     pub(crate) fn is_healing(&self) -> bool {
         self.active.len() > self.heads().count()
     }
@@ -203,7 +203,7 @@ impl ReplicaMap {
         if has_old_target {
             self.relocation = None;
         }
-        // An active segment needs no turn: the next pump fills up its set.
+        // An active segment needs no turn: the next replication pass fills up its set.
         if segment.closed_everywhere && !self.active.contains(&id) {
             self.lacking.put(id, segment.is_urgent());
         }
@@ -275,7 +275,7 @@ impl ReplicaMap {
 
     /// Records whether any crashed master in the cluster waits for recovery.
     pub(crate) fn set_recovering(&mut self, any: bool) {
-        let since = self.recovering_since.unwrap_or(self.pumped);
+        let since = self.recovering_since.unwrap_or(self.last_pass);
         self.recovering_since = any.then_some(since);
         self.has_successor &= any;
     }
@@ -326,12 +326,12 @@ impl ReplicaMap {
     }
 
     pub(super) fn recovers_for_less_than(&self, limit: Duration) -> bool {
-        let is_recent = |since| self.pumped.since(since) < limit;
+        let is_recent = |since| self.last_pass.since(since) < limit;
         self.recovering_since.is_some_and(is_recent)
     }
 
     /// Checks each segment's replicas and queue, and compares them with `log`. This holds whatever
-    /// backups answer, and also before a pump has seen the log's latest changes.
+    /// backups answer, and also before a replication pass has seen the log's latest changes.
     ///
     /// # Panics
     /// If an invariant is violated.

@@ -32,14 +32,14 @@
 //!    so far as they live.
 //! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.
 //! 7. Copies of closed segments do not make clients wait: `healing.rs`, `paths.rs`.
-//! 8. What a pump does is bounded by what is open or being copied, not by the log's size.
+//! 8. What a replication pass does is bounded by what is open or being copied, not by the log's size.
 //! 9. The first message on each connection to a backup lists the log's segments. The backup frees
 //!    all other replicas of this log, so a lost message leaks no frames.
 //! 10. Nothing that a power failure would need is freed: `syncing.rs`.
 //! 11. Copies go to different failure domains where they can: `copyset.rs`, `spreading.rs`.
 //! 12. While servers are missing, a smaller number may stand for k in 1 and 3: `degraded.rs`.
 //!
-//! Nothing follows a script. In each *pump*, `Replication::reconcile` derives the next messages from the
+//! Nothing follows a script. In each *replication pass*, `Replication::reconcile` derives the next messages from the
 //! difference between the log and what the backups have acknowledged. `map.rs` has that state, and
 //! `tasks.rs` lists the tasks that work on it.
 

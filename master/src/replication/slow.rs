@@ -18,7 +18,7 @@ use super::syncing::Syncing;
 const MAX_CHANGE_BACKOFF: Duration = Duration::from_secs(30);
 /// Slow backups that are replaced at once before the master backs off (rule `bound-suspicion`).
 const MAX_SUSPECTED: usize = 2;
-/// A gap between pumps that means this process was idle or paused; a busy master pumps every few
+/// A gap between replication passes that means this process was idle or paused; a busy master drives replication every few
 /// milliseconds. Missing replies are then not the backups' fault.
 const LOCAL_PAUSE_THRESHOLD: Duration = Duration::from_millis(60);
 /// A head replaces a backup whose disk has been at its budget for this long, if others keep up.
@@ -90,15 +90,15 @@ impl SlowBackups {
     }
 }
 
-/// Whether this process was idle or paused since the last pump.
+/// Whether this process was idle or paused since the last replication pass.
 #[inline]
 pub(super) fn was_paused(now: Micros, map: &ReplicaMap) -> bool {
-    now >= map.pumped + LOCAL_PAUSE_THRESHOLD
+    now >= map.last_pass + LOCAL_PAUSE_THRESHOLD
 }
 
 /// Restarts the backups' timeouts if this process was paused.
 pub(super) fn detect_local_pause(now: Micros, map: &mut ReplicaMap, syncing: &Syncing) {
-    let last = std::mem::replace(&mut map.pumped, now);
+    let last = std::mem::replace(&mut map.last_pass, now);
     if now.since(last) < LOCAL_PAUSE_THRESHOLD {
         return;
     }

@@ -24,7 +24,7 @@ use super::segment::ReplicatedSegment;
 use super::slow::SlowBackups;
 use super::syncing::Syncing;
 
-/// Segments that one pump examines.
+/// Segments that one replication pass examines.
 const EXAMINE_BATCH: usize = 64;
 /// Delay after a check that has relocated nothing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

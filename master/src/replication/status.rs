@@ -110,7 +110,7 @@ impl Replication {
             + exposed.filter(|segment| whole(segment)).count()
     }
 
-    /// Whether the log is synced up to `position`. If not, the next pumps ask the backups to sync.
+    /// Whether the log is synced up to `position`. If not, the next replication passes ask the backups to sync.
     pub(crate) fn reaches_disks(&mut self, position: LogPosition) -> bool {
         self.syncing.reaches(&self.map, position)
     }

@@ -64,7 +64,7 @@ impl Replication {
     ) -> bool {
         let mut moved = false;
         // Oldest first: closing the old head appends the active mark, which the new head then sends
-        // in the same pump. Segments leave the set meanwhile, hence the cursor.
+        // in the same replication pass. Segments leave the set meanwhile, hence the cursor.
         let mut cursor = None;
         while let Some(id) = self.map.next_active(cursor) {
             cursor = Some(id);

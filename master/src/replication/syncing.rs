@@ -76,7 +76,7 @@ pub(crate) struct Syncing {
 }
 
 impl Syncing {
-    /// Whether the pump should poll the disks.
+    /// Whether the replication pass should poll the disks.
     #[inline]
     pub(super) fn is_due(&self, now: Micros) -> bool {
         self.waits && now >= self.next_check
@@ -120,7 +120,7 @@ impl Syncing {
         self.waits = true;
     }
 
-    /// Makes the next pump check the disks, before anything becomes durable.
+    /// Makes the next replication pass check the disks, before anything becomes durable.
     pub(super) fn check_immediately(&mut self) {
         self.waits = true;
         self.next_check = Micros(0);
@@ -180,7 +180,7 @@ impl Syncing {
         let is_short =
             oldest.is_some_and(|(_, head)| head.is_short_of_disks(map.target.required()));
         let limit = Duration::from_micros(map.config.backup_wait_us);
-        // The clock runs from the first pump that finds the oldest unsynced head short.
+        // The clock runs from the first replication pass that finds the oldest unsynced head short.
         self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
         self.is_degraded = self.short_since.is_some_and(|since| now.since(since) >= limit);
     }

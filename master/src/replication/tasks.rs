@@ -1,6 +1,6 @@
 //! The tasks of replication, their order, and the fast path that skips them.
 //!
-//! A write needs two pumps: one sends its bytes, and one finds them acknowledged. Nearly always there
+//! A write needs two replication passes: one sends its bytes, and one finds them acknowledged. Nearly always there
 //! is one head on k backups, and nothing to repair or free. The fast path serves only that head.
 //!
 //! # Invariants
@@ -89,7 +89,7 @@ impl Replication {
         moved
     }
 
-    /// Whether a task has work that must not wait for a later pump. The fast path itself checks
+    /// Whether a task has work that must not wait for a later replication pass. The fast path itself checks
     /// that the head is known, has its backups, and waits for none too long.
     #[inline(always)]
     fn is_due(&self, task: Task, now: Micros) -> bool {
@@ -189,7 +189,7 @@ impl Replication {
             other_copies: &[],
             is_late: false,
         };
-        self.map.pumped = now;
+        self.map.last_pass = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);
         Some(head.advance(required, log.active_end(id), |length| {
             log.set_durable(id, length);

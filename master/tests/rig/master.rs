@@ -54,7 +54,7 @@ impl Rig {
         let asked = Request::Heartbeat(self.master.heartbeat());
         let response = heard(60_000_000, EndedClients::default());
         self.master.handle_answer(self.now, self.now, &asked, Some(&response));
-        self.pump();
+        self.drive_replication();
     }
 
     pub(crate) fn pass(&mut self, time: std::time::Duration) {
@@ -63,7 +63,7 @@ impl Rig {
     }
 
     /// Delivers what the master sends. Returns the acknowledgements, which the master has not seen.
-    fn pump(&mut self) -> Vec<(ServerId, ReplicateAck)> {
+    fn drive_replication(&mut self) -> Vec<(ServerId, ReplicateAck)> {
         let mut links = Links { backups: &mut self.backups, freed: &mut self.freed, acks: vec![] };
         self.master.certify_and_send(self.now, &mut links);
         links.acks
@@ -72,14 +72,14 @@ impl Rig {
     /// The backups to which the master replicates at `now`. The test acknowledges for them.
     pub(crate) fn receivers_at(&mut self, now: Micros) -> Vec<ServerId> {
         self.now = now;
-        self.pump().into_iter().map(|(backup, _)| backup).collect()
+        self.drive_replication().into_iter().map(|(backup, _)| backup).collect()
     }
 
     /// Replicates until nothing moves.
     pub(crate) fn replicate(&mut self) {
         loop {
             self.now.0 += 100;
-            let acks = self.pump();
+            let acks = self.drive_replication();
             if acks.is_empty() {
                 return;
             }

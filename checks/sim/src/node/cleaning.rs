@@ -55,7 +55,7 @@ impl Cleaning {
 fn step(now: Micros, plane: &DataPlane<OutboundCarrier>, free: Option<usize>) -> Cleaned {
     let cleaned = plane.master().clean(free);
     if cleaned == Cleaned::Sealed {
-        plane.pump(now);
+        plane.drive_replication(now);
     }
     cleaned
 }

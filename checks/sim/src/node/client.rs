@@ -67,11 +67,11 @@ impl ClientNode {
     /// Advances the workload and sends its requests.
     pub fn drive(&mut self, context: &mut Context<'_>) {
         while self.driver.act(context, &mut self.sessions) {
-            self.links.pump(context, &mut self.sessions);
+            self.links.perform_io(context, &mut self.sessions);
         }
         while self.teller.as_mut().is_some_and(|teller| teller.act(context, &mut self.sessions[0]))
         {
         }
-        self.links.pump(context, &mut self.sessions);
+        self.links.perform_io(context, &mut self.sessions);
     }
 }

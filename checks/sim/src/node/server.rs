@@ -413,7 +413,7 @@ impl ServerNode {
         match self.core.plane() {
             Some(plane) if OutboundPurpose::of(outbound) == Some(OutboundPurpose::Links) => {
                 if plane.handle_received(now, outbound.number, &envelope) {
-                    plane.pump(now);
+                    plane.drive_replication(now);
                 }
             }
             _ => self.core.handle_received(now, outbound, &envelope),
@@ -587,7 +587,7 @@ impl ServerNode {
             self.sends_at.get_or_insert(now + GROUP_COMMIT);
         }
         if self.sends_at.take_if(|at| *at <= now).is_some() {
-            plane.pump(now);
+            plane.drive_replication(now);
         }
     }
 
@@ -611,9 +611,9 @@ impl ServerNode {
                 // The file is looked after at the end of each input.
                 ServerOutput::SaveMirror => {}
                 ServerOutput::Left => self.stopping.is_answered = true,
-                ServerOutput::Pump => {
-                    let plane = self.core.plane().expect("a master is pumped");
-                    plane.pump(context.now);
+                ServerOutput::DriveReplication => {
+                    let plane = self.core.plane().expect("only a master replicates");
+                    plane.drive_replication(context.now);
                 }
                 ServerOutput::End(end) => {
                     self.check_exit(context, &end);

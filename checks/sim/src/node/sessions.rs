@@ -93,7 +93,7 @@ impl SessionLinks {
     }
 
     /// Sends, connects and closes as the sessions ask.
-    pub(super) fn pump(&mut self, context: &mut Context<'_>, sessions: &mut Sessions) {
+    pub(super) fn perform_io(&mut self, context: &mut Context<'_>, sessions: &mut Sessions) {
         for (at, session) in sessions.iter_mut().enumerate() {
             while let Some((target, connection)) = session.next_send(context.now) {
                 let mut bytes = Vec::new();

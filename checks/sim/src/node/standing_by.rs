@@ -69,7 +69,7 @@ impl StandingBy {
             match master.stand_by(now) {
                 StandbyStep::Followed => {}
                 StandbyStep::Absorbed { .. } => {
-                    plane.pump(now);
+                    plane.drive_replication(now);
                     pause = self.copying;
                 }
                 StandbyStep::Waits | StandbyStep::Idle => {

@@ -206,7 +206,7 @@ impl World {
         machine.orders.clear();
         machine.probed.clear();
         machine.core = Some(Coordinator::new(now, config, machine.disk.clone()).unwrap());
-        self.pump(peer);
+        self.perform_outputs(peer);
     }
 
     /// Kills the lone coordinator and restarts it from its disk.

@@ -17,10 +17,10 @@ impl World {
         if core.state().map_version() != version {
             core.state().check_invariants();
         }
-        self.pump(peer);
+        self.perform_outputs(peer);
     }
 
-    pub(super) fn pump(&mut self, peer: u32) {
+    pub(super) fn perform_outputs(&mut self, peer: u32) {
         loop {
             let core = self.machine(peer).core.as_mut();
             match core.and_then(Coordinator::poll_output) {
@@ -132,7 +132,7 @@ impl World {
     /// Persists one more write, or all writes if the disk is not held.
     pub fn sync(&mut self, peer: u32) {
         self.write(peer);
-        self.pump(peer);
+        self.perform_outputs(peer);
     }
 
     /// Bytes of entries that wait for the disk.

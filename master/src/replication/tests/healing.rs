@@ -28,12 +28,12 @@ fn kill_one_without_heads(world: &mut World) {
     let heads = heads_on(world);
     let other = (1..=4).map(ServerId).find(|id| !heads.contains(id));
     world.kill(other.expect("heads are on fewer than all backups"));
-    world.pump();
+    world.drive_replication();
 }
 
 fn later(world: &mut World, us: u64) {
     world.now = Micros(world.now.0 + us);
-    world.pump();
+    world.drive_replication();
 }
 
 #[test]
@@ -60,9 +60,9 @@ fn assert_copies_in_flight(round_trip_us: u64, expected: usize) {
     world.now = Micros(world.now.0 + round_trip_us);
     world.deliver(first[0]);
     world.acknowledge(first[0]);
-    // The first pump retires the copy, and the second begins another in its place.
-    world.pump();
-    world.pump();
+    // The first replication pass retires the copy, and the second begins another in its place.
+    world.drive_replication();
+    world.drive_replication();
     assert_eq!(waiting(&world).len(), expected);
     world.settle();
     assert!(!world.replication.map.is_healing());
@@ -82,7 +82,7 @@ fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
         for backup in [1, 2].map(ServerId).repeat(100) {
             world.deliver(backup);
             world.acknowledge(backup);
-            world.pump();
+            world.drive_replication();
         }
     };
     world.replication.pace.survivors = Share::SIXTH;
@@ -127,7 +127,7 @@ fn segments_without_any_copy_left_come_first_even_while_a_master_is_recovered() 
         world.kill(backup);
     }
     world.replication.map.set_recovering(true);
-    world.pump();
+    world.drive_replication();
     let all = world.replication.map.segments.keys().copied();
     let urgent: Vec<SegmentId> = all.filter(|id| is_urgent(&world, *id)).collect();
     assert!(!urgent.is_empty());
@@ -145,7 +145,7 @@ fn healing_waits_for_all_servers_of_a_machine_that_returns() {
     let list = |world: &mut World, backups: u64, newest: u64| {
         let ids = Vec::from_iter((newest + 1 - backups..=newest).map(ServerId));
         world.replication.map.set_listed_backups(&ids);
-        world.pump();
+        world.drive_replication();
         world.replication.map.copies().any(ReplicatedSegment::is_paced)
     };
     assert!(!list(&mut world, 8, 8));

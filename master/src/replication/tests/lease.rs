@@ -19,7 +19,7 @@ fn exchange(world: &mut World, with: &[ServerId]) {
 fn run(world: &mut World, us: u64, stopped: &[ServerId], recorded: bool) {
     for _ in 0..us / 100 {
         pass(world, 100);
-        world.pump();
+        world.drive_replication();
         let ids: Vec<ServerId> = world.backups.keys().copied().collect();
         let awake: Vec<ServerId> = ids.into_iter().filter(|id| !stopped.contains(id)).collect();
         exchange(world, &awake);
@@ -38,7 +38,7 @@ fn lease_left(world: &World) -> u64 {
 #[test]
 fn a_grant_counts_from_when_its_request_was_sent() {
     let mut world = World::new(2, 2);
-    world.pump();
+    world.drive_replication();
     let sent = world.now;
     assert_eq!(world.replication.lease_until(), Micros(0), "none is granted");
     pass(&mut world, 700);
@@ -66,7 +66,7 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
     run(&mut world, 1_000, &[], false);
     let old = world.replication.map.backups_of(FIRST);
     assert!(world.log.roll_over());
-    world.pump();
+    world.drive_replication();
     let new = world.replication.map.backups_of(SegmentId(2));
     let fresh: Vec<ServerId> = new.iter().copied().filter(|id| !old.contains(id)).collect();
     assert_eq!(lease_left(&world) == 0, !fresh.is_empty());
@@ -76,7 +76,7 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
     let old_only: Vec<ServerId> = old.iter().copied().filter(|id| !new.contains(id)).collect();
     let until = world.replication.lease_until();
     pass(&mut world, 400);
-    world.pump();
+    world.drive_replication();
     exchange(&mut world, &new);
     if !old_only.is_empty() {
         assert_eq!(world.replication.lease_until(), until);
@@ -186,9 +186,9 @@ fn a_master_that_slept_does_not_blame_its_backups() {
     run(&mut world, 2_000, &[], true);
     let on = world.replication.map.backups_of(FIRST);
     world.log.head().0 += 10;
-    world.pump();
+    world.drive_replication();
     pass(&mut world, 60_000);
-    world.pump();
+    world.drive_replication();
     assert_eq!(world.replication.map.backups_of(FIRST), on);
 }
 
@@ -237,7 +237,7 @@ fn a_backup_without_a_frame_is_no_reason_to_stop_reading() {
         world.log.head().0 += 100;
         world.log.roll_over();
         for _ in 0..20 {
-            world.pump();
+            world.drive_replication();
             exchange(&mut world, &[ServerId(1), ServerId(2), ServerId(3)]);
         }
         assert!(lease_left(&world) > 0, "although no change is recorded");

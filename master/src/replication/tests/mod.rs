@@ -22,14 +22,14 @@ use world::{FRAMES, FakeBackup, HEADER, Sent, World};
 #[test]
 fn nothing_is_durable_until_every_backup_has_acknowledged() {
     let mut world = World::new(2, 2);
-    world.pump();
+    world.drive_replication();
     world.deliver(ServerId(1));
     world.acknowledge(ServerId(1));
-    world.pump();
+    world.drive_replication();
     assert_eq!(world.log.head().3, 0);
     world.deliver(ServerId(2));
     world.acknowledge(ServerId(2));
-    world.pump();
+    world.drive_replication();
     assert_eq!(world.log.head().3, HEADER);
 }
 
@@ -41,14 +41,14 @@ fn nothing_more_is_durable_until_the_epoch_of_a_changed_set_is_recorded() {
     world.log.head().0 += 100;
     world.break_link(on[0]);
     for _ in 0..10 {
-        world.pump();
+        world.drive_replication();
         (1..=3).for_each(|id| world.deliver(ServerId(id)));
         (1..=3).for_each(|id| world.acknowledge(ServerId(id)));
     }
     assert_eq!(world.log.head().3, HEADER, "held by both, but not recorded");
     assert_eq!(world.records.len(), 1);
     world.record();
-    world.pump();
+    world.drive_replication();
     assert_eq!(world.log.head().3, HEADER + 100);
 }
 
@@ -59,7 +59,7 @@ fn a_head_closes_only_after_the_next_is_open_and_acknowledges_only_after_that() 
     assert!(world.log.roll_over());
     world.log.head().0 += 50;
     assert!(!world.log.roll_over(), "never a third open head");
-    world.pump();
+    world.drive_replication();
     let closes = |world: &World| {
         world
             .sent
@@ -71,7 +71,7 @@ fn a_head_closes_only_after_the_next_is_open_and_acknowledges_only_after_that() 
     assert_eq!(closes(&world), 0, "the next head is not open yet");
     (1..=2).for_each(|id| world.deliver(ServerId(id)));
     (1..=2).for_each(|id| world.acknowledge(ServerId(id)));
-    world.pump();
+    world.drive_replication();
     assert_eq!((closes(&world), world.log.head().3), (2, 0));
     world.settle();
     assert_eq!(world.log.head().3, HEADER + 50 + 5);
@@ -82,7 +82,7 @@ fn too_few_backups_refuse_writes_after_a_while_and_take_them_again_later() {
     let mut world = World::new(2, 2);
     world.settle();
     world.kill(ServerId(1));
-    world.pump();
+    world.drive_replication();
     assert!(!world.replication.shortage.too_few_backups(world.now, &world.replication.map));
     world.settle();
     assert!(world.replication.shortage.too_few_backups(world.now, &world.replication.map));
@@ -111,7 +111,7 @@ fn a_damaged_replica_is_freed_before_another_can_take_its_place_on_the_same_back
     assert!(world.replication.map.is_closed_on(segment, liar));
     world.replication.replica_damaged(segment, liar);
     assert_eq!(world.replication.under_replicated(), 1);
-    world.pump();
+    world.drive_replication();
     let first = world.sent[&liar].front();
     assert!(matches!(first, Some(Sent::Free(segments)) if segments == &[segment]));
     world.settle();
@@ -128,7 +128,7 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     let gone = |world: &mut World, id| {
         world.log.segments.remove(&id);
         world.log.gone.push(id);
-        world.pump();
+        world.drive_replication();
     };
     gone(&mut world, SegmentId(1));
     assert!(world.replication.map.backups_of(SegmentId(1)).is_empty());
@@ -159,7 +159,7 @@ fn sealed_survivor(world: &mut World) -> SegmentId {
     let contents = (5_000, sealed, None, 0);
     world.log.segments.insert(survivor, contents);
     world.log.survivors.push(survivor);
-    world.pump();
+    world.drive_replication();
     survivor
 }
 
@@ -171,7 +171,7 @@ fn a_survivor_is_safe_once_all_its_backups_have_closed_it() {
     let on = world.replication.map.backups_of(survivor);
     world.deliver(on[0]);
     world.acknowledge(on[0]);
-    world.pump();
+    world.drive_replication();
     assert_eq!(world.log.safe, []);
     world.settle();
     assert_eq!(world.log.safe, [survivor]);
@@ -184,7 +184,7 @@ fn a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet() {
     while !world.held(survivor).any(|held| held.closed) {
         world.deliver(ServerId(1));
         world.acknowledge(ServerId(1));
-        world.pump();
+        world.drive_replication();
     }
     world.break_link(ServerId(1));
     world.replication.link_up(ServerId(1));
@@ -209,7 +209,7 @@ fn the_last_frame_goes_to_the_earliest_survivor() {
         world.log.segments.insert(id, (5_000, sealed, None, 0));
         world.log.survivors.push(id);
     }
-    world.pump();
+    world.drive_replication();
     // A frame comes free just after the first survivor was refused.
     world.deliver(backup);
     world.backups.get_mut(&backup).unwrap().inherited.pop_first();
@@ -218,7 +218,7 @@ fn the_last_frame_goes_to_the_earliest_survivor() {
         (0..8).for_each(|_| world.acknowledge(backup));
         world.replication.map.backups.set_few_frames(backup, true);
         world.now = Micros(world.now.0 + 600);
-        world.pump();
+        world.drive_replication();
     }
     assert_eq!(world.log.safe, [SegmentId(0)]);
 }
@@ -237,11 +237,11 @@ fn a_free_of_a_damaged_replica_that_got_lost_is_sent_again() {
     let segment = SegmentId(1);
     let liar = ServerId(1);
     world.replication.replica_damaged(segment, liar);
-    world.pump();
+    world.drive_replication();
     world.break_link(liar);
-    world.pump();
+    world.drive_replication();
     world.replication.link_up(liar);
-    world.pump();
+    world.drive_replication();
     assert!(matches!(world.sent[&liar][0], Sent::Keep(_)));
     assert!(matches!(&world.sent[&liar][1], Sent::Free(segments) if segments == &[segment]));
     world.settle();
@@ -254,7 +254,7 @@ fn copies_go_on_after_their_destination_has_died() {
     let mut world = World::new(2, 4);
     fill(&mut world, 3 * MAX_COPIES);
     world.kill(ServerId(1));
-    world.pump();
+    world.drive_replication();
     // Copies to some backup are in progress, and it dies too.
     let to: Vec<ServerId> = world.sent.keys().copied().collect();
     let busiest = to.into_iter().max_by_key(|to| world.sent[to].len());
@@ -287,9 +287,9 @@ fn a_slow_backup_is_freed_of_what_it_need_not_hold_any_more() {
     world.settle();
     let slow = world.replication.map.backups_of(SegmentId(1))[0];
     world.log.head().0 += 100;
-    world.pump();
+    world.drive_replication();
     world.now = Micros(world.now.0 + 1_001);
-    world.pump();
+    world.drive_replication();
     assert!(!world.replication.map.backups_of(SegmentId(1)).contains(&slow));
     fill(&mut world, 1);
     assert_eq!(world.leaked(), []);
@@ -301,9 +301,9 @@ fn a_slow_backup_is_replaced_on_both_heads_at_once() {
     let slow = loop {
         world.settle();
         world.log.head().0 += 100;
-        world.pump();
+        world.drive_replication();
         assert!(world.log.roll_over());
-        world.pump();
+        world.drive_replication();
         let [Some(old), Some(new)] = world.log.open_heads() else {
             panic!("two heads are open");
         };
@@ -318,7 +318,7 @@ fn a_slow_backup_is_replaced_on_both_heads_at_once() {
         (0..4).for_each(|_| world.acknowledge(id));
     }
     world.now = Micros(world.now.0 + 1_001);
-    world.pump();
+    world.drive_replication();
     for head in world.log.open_heads().into_iter().flatten() {
         let on = world.replication.map.backups_of(head);
         assert!(!on.contains(&slow), "{head:?}");
@@ -333,7 +333,7 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     assert!(world.log.roll_over());
     // One backup receives the close but does not acknowledge it.
     for _ in 0..4 {
-        world.pump();
+        world.drive_replication();
         (1..=3).for_each(|id| world.deliver(ServerId(id)));
         (1..=3).filter(|id| *id != slow.0).for_each(|id| world.acknowledge(ServerId(id)));
     }
@@ -344,13 +344,13 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     let other = world.replication.map.backups_of(SegmentId(1))[0];
     assert!(!world.backups[&slow].held.contains_key(&SegmentId(1)), "freed");
     world.kill(other);
-    world.pump();
+    world.drive_replication();
     let on = |world: &World| world.replication.map.backups_of(SegmentId(1));
     assert!(!on(&world).contains(&slow), "it still owes answers");
     late.iter().for_each(|ack| {
         world.replication.handle_ack(world.now, slow, ack);
     });
-    world.pump();
+    world.drive_replication();
     assert!(on(&world).contains(&slow), "it shows that it lives");
     world.break_link(slow);
     world.replication.link_up(slow);
@@ -412,7 +412,7 @@ fn what_is_left_to_do_does_not_grow_with_the_log() {
     let mut world = World::new(2, 4);
     fill(&mut world, 20);
     world.kill(ServerId(1));
-    world.pump();
+    world.drive_replication();
     assert!(world.replication.map.active.len() <= 2 + MAX_PACED);
     assert!(world.replication.under_replicated() > 2 + MAX_PACED);
     world.settle();
@@ -516,7 +516,7 @@ proptest! {
         for event in events {
             world.now = Micros(world.now.0 + 1);
             happen(&mut world, event);
-            world.pump();
+            world.drive_replication();
             world.check(2);
             world.check_lease();
         }

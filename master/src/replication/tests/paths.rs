@@ -60,7 +60,7 @@ impl Uplink {
             }
         }
         world.record();
-        world.pump();
+        world.drive_replication();
         for (to, queue) in std::mem::take(&mut world.sent) {
             for sent in queue {
                 let bytes = match &sent {

@@ -10,7 +10,7 @@ const FIRST: SegmentId = SegmentId(1);
 fn outage(world: &mut World, stopped: &[ServerId], is_decided: bool) {
     for _ in 0..300 {
         world.now = Micros(world.now.0 + 100);
-        world.pump();
+        world.drive_replication();
         let all = Vec::from_iter(world.backups.keys().copied());
         for id in all.into_iter().filter(|id| !stopped.contains(id)) {
             world.exchange(id);
@@ -95,7 +95,7 @@ fn a_backup_that_fails_again_does_not_hold_up_the_next_record() {
     let (mut world, stalled) = replacing(3, false);
     world.break_link(stalled);
     world.replication.link_up(stalled);
-    world.pump();
+    world.drive_replication();
     assert!(world.replication.map.backups_of(FIRST).contains(&stalled));
     world.break_link(stalled);
     world.replication.link_up(stalled);
@@ -129,7 +129,7 @@ fn a_reinstated_backup_whose_disk_lags_or_fails_leaves_without_a_further_spare()
         outage(&mut world, &[], false);
         for _ in 0..1_000 {
             world.now = Micros(world.now.0 + 900);
-            world.pump();
+            world.drive_replication();
             world.deliver(sick);
             for ack in world.acks.entry(sick).or_default() {
                 ack.flags |= state.to_flags();
@@ -170,7 +170,7 @@ proptest! {
                 Event::Record => world.lose_record(is_decided),
                 event => happen(&mut world, event),
             }
-            world.pump();
+            world.drive_replication();
             world.check(2);
             world.check_lease();
         }

@@ -226,12 +226,12 @@ impl World {
             now: Micros(1),
         };
         (1..=backups).for_each(|id| world.replication.link_up(ServerId(id)));
-        world.pump();
+        world.drive_replication();
         (1..=backups).for_each(|id| world.deliver(ServerId(id)));
         world
     }
 
-    pub(super) fn pump(&mut self) {
+    pub(super) fn drive_replication(&mut self) {
         let sent = &mut self.sent;
         let records = &mut self.records;
         self.replication.reconcile(self.now, &mut self.log, &mut |output| match output {
@@ -424,7 +424,7 @@ impl World {
     pub(super) fn settle(&mut self) {
         for _ in 0..600 {
             self.now = Micros(self.now.0 + 100);
-            self.pump();
+            self.drive_replication();
             let ids: Vec<ServerId> = self.backups.keys().copied().collect();
             for id in ids {
                 self.exchange(id);

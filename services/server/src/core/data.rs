@@ -143,7 +143,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         let _ = take_has_parked();
         let result = act(self);
         let report = std::mem::take(&mut self.session.turn);
-        // Still set only if a malformed request has ended `handle` early. `release` then pumps.
+        // Still set only if a malformed request has ended `handle` early. `release` then drives replication.
         self.session.turn.needs_replication = report.needs_replication;
         (result, TurnReport { has_parked: take_has_parked(), ..report })
     }
@@ -274,7 +274,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             self.syncing.release(&self.plane.meters, now.get(), left);
         }
         if std::mem::take(&mut self.session.turn.needs_replication) {
-            self.plane.pump(clock());
+            self.plane.drive_replication(clock());
         }
         self.session.release_deferred(clock, out);
         released || out.len() > before
@@ -346,7 +346,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             plane.wait_for_lease();
             if master.is_lease_suspended() {
                 master.resume(clock());
-                plane.pump(clock());
+                plane.drive_replication(clock());
             }
             // The lease may have been renewed or given up before the wait was announced.
             released |= session.release(store, wall, lease, out);

@@ -38,7 +38,7 @@ const TICK: Duration = Duration::from_millis(10);
 const IDLE_TICK: Duration = Duration::from_millis(50);
 /// Minimum number of ticks per lease duration, because ticks renew the master lease.
 const TICKS_PER_LEASE: u32 = 4;
-/// The interval between pumps while segments are being re-replicated.
+/// The interval between replication passes while segments are being re-replicated.
 const HEALING_TICK: Duration = Duration::from_millis(1);
 /// Timeout of a request to the leader. It is long enough for an election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub(super) struct Enlisted<S, C> {
     connected: Option<u64>,
     /// This server's configured failure domain, and when it may next be registered.
     domain: Option<(String, Micros)>,
-    pumped: Micros,
+    last_pass: Micros,
     pub(super) links: OutboundTable<ServerId>,
     pub(super) probes: Probes,
     fetches: Fetches,
@@ -123,7 +123,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             idle_until: None,
             connected: None,
             domain: config.domain.clone().map(|name| (name, now)),
-            pumped: now,
+            last_pass: now,
             links: OutboundTable::new(OutboundPurpose::Links as u8, links),
             probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
             fetches: Fetches::new(OutboundPurpose::Fetches as u8, me, config.scrub_every),
@@ -199,8 +199,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     backup.lock().free_returned_frames();
                 }
                 self.standby_calls.handle_tick(now, plane.master(), self.backup.as_deref(), from);
-                self.pumped = now;
-                outbox.request_pump();
+                self.last_pass = now;
+                outbox.request_replication();
             }
             self.probe(now, outbox);
             let is_quiescent =
@@ -223,8 +223,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.recover(now, plane.master(), outbox);
         self.pulls.advance(now, plane.master(), outbox);
         if self.next_healing().is_some_and(|due| due <= now) {
-            self.pumped = now;
-            outbox.request_pump();
+            self.last_pass = now;
+            outbox.request_replication();
         }
     }
 
@@ -305,7 +305,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 
     fn next_healing(&self) -> Option<Micros> {
         let master = self.master()?;
-        master.is_healing().then_some(self.pumped + HEALING_TICK)
+        master.is_healing().then_some(self.last_pass + HEALING_TICK)
     }
 
     pub(super) fn next_timeout(&self) -> Micros {
@@ -313,7 +313,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let due = self.next_tick.max(idle);
         let pull = self.master().and_then(|master| master.move_timeout());
         let is_survey_due = self.master().is_some_and(|master| self.surveys.is_due(master.store()));
-        let survey = is_survey_due.then_some(self.pumped);
+        let survey = is_survey_due.then_some(self.last_pass);
         // These cannot wait for the next tick.
         let sooner = [self.next_healing(), self.fetches.next_timeout(), pull, survey];
         sooner.into_iter().flatten().fold(due, Micros::min)
@@ -466,7 +466,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         if let Some(plane) = &self.plane {
             plane.master().handle_answer(now, answered.sent, &answered.request, response);
-            outbox.request_pump();
+            outbox.request_replication();
         }
     }
 
@@ -488,7 +488,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             outbox.outputs.push_back(start);
         }
         if self.fetches.handle_tick(now, master, self.backup.as_deref()) {
-            outbox.request_pump();
+            outbox.request_replication();
         }
     }
 
@@ -521,7 +521,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             && let Some(carrier) = carrier()
         {
             plane.links().add(plane.master(), server, connection.number, carrier);
-            outbox.request_pump();
+            outbox.request_replication();
         }
     }
 
@@ -562,7 +562,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             }
             (OutboundPurpose::Fetches, Some(master)) => {
                 if self.fetches.handle_received(now, master, connection, envelope) {
-                    outbox.request_pump();
+                    outbox.request_replication();
                 }
                 self.recover(now, master, outbox);
             }
@@ -589,7 +589,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             (OutboundPurpose::Control, _) | (_, None) => {}
             (OutboundPurpose::Fetches, Some(master)) => {
                 if self.fetches.handle_down(now, master, connection, end) {
-                    outbox.request_pump();
+                    outbox.request_replication();
                 }
                 self.recover(now, master, outbox);
             }
@@ -626,7 +626,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             plane.links().remove(plane.master(), is_it);
         }
         self.probes.handle_closed(server);
-        outbox.request_pump();
+        outbox.request_replication();
     }
 
     pub(super) fn poll_outbound(&mut self) -> Option<OutboundAction> {

@@ -76,15 +76,15 @@ impl Fetches {
     }
 
     /// Sends the next requests of recoveries and scrubbing. Returns whether the master needs a
-    /// pump.
+    /// replication pass.
     pub(super) fn handle_tick<S: FrameStore>(
         &mut self,
         now: Micros,
         master: &Master,
         backup: Option<&parking_lot::Mutex<Backup<S>>>,
     ) -> bool {
-        let mut pump = self.expire(now, master);
-        pump |= self.scrub(now, master);
+        let mut needs_pass = self.expire(now, master);
+        needs_pass |= self.scrub(now, master);
         let mut left = MAX_LOCAL_PER_TICK;
         loop {
             // Each local answer can make the recovery ask for its next part.
@@ -97,37 +97,38 @@ impl Fetches {
                 break;
             };
             let Some(backup) = backup else {
-                pump |= self.report_lost(now, master, purpose);
+                needs_pass |= self.report_lost(now, master, purpose);
                 continue;
             };
             let mut backup = backup.lock();
             let answered = backup.handle_request(now, Party::server(self.me), request);
             let answered = (answered.response, answered.bytes);
-            pump |= self.answer(now, master, purpose, Some(answered));
+            needs_pass |= self.answer(now, master, purpose, Some(answered));
         }
         self.close_idle_connections(master);
-        pump
+        needs_pass
     }
 
     /// Closes the connections on which a request has timed out.
     fn expire(&mut self, now: Micros, master: &Master) -> bool {
-        let mut pump = false;
+        let mut needs_pass = false;
         for (server, purpose) in self.calls.handle_tick(now) {
-            pump |= self.report_lost(now, master, purpose) | self.disconnect(now, master, server);
+            needs_pass |=
+                self.report_lost(now, master, purpose) | self.disconnect(now, master, server);
         }
         let overdue =
             self.silences.iter().filter(|(_, watch)| watch.is_overdue(now, SILENCE_TIMEOUT));
         for server in Vec::from_iter(overdue.map(|(server, _)| *server)) {
-            pump |= self.disconnect(now, master, server);
+            needs_pass |= self.disconnect(now, master, server);
         }
-        pump
+        needs_pass
     }
 
     /// Closes a connection, and reports all its requests as lost.
     fn disconnect(&mut self, now: Micros, master: &Master, server: ServerId) -> bool {
         self.silences.remove(&server);
         let lost = self.calls.forget(&server).into_iter();
-        lost.fold(false, |pump, purpose| pump | self.report_lost(now, master, purpose))
+        lost.fold(false, |needs_pass, purpose| needs_pass | self.report_lost(now, master, purpose))
     }
 
     /// Sends the next scrub request, if it is due.
@@ -179,7 +180,7 @@ impl Fetches {
         called.is_err() && self.report_lost(now, master, purpose)
     }
 
-    /// Handles a backup's response. Returns whether the master needs a pump.
+    /// Handles a backup's response. Returns whether the master needs a replication pass.
     pub(super) fn handle_received(
         &mut self,
         now: Micros,
@@ -216,7 +217,7 @@ impl Fetches {
             tracing::debug!(backup = %ended.key, %end, "a backup did not answer");
         }
         let lost = ended.calls.into_iter();
-        lost.fold(false, |pump, purpose| pump | self.report_lost(now, master, purpose))
+        lost.fold(false, |needs_pass, purpose| needs_pass | self.report_lost(now, master, purpose))
     }
 
     /// Reports a request as lost.

@@ -132,8 +132,8 @@ pub enum ServerOutput {
     Enlisted { server: ServerId },
     /// Drive this replayer.
     StartReplay(RecoveryId, Box<Replayer>),
-    /// Call [`DataPlane::pump`](super::DataPlane::pump).
-    Pump,
+    /// Call [`DataPlane::drive_replication`](super::DataPlane::drive_replication).
+    DriveReplication,
     /// Call [`ServerCore::take_mirror_write`](super::ServerCore::take_mirror_write).
     SaveMirror,
     /// The leader has received the notice that the server leaves, or no coordinator answers.
@@ -217,10 +217,10 @@ impl Outbox {
         self.leader.conversation().peers().cluster_version() >= version
     }
 
-    pub(super) fn request_pump(&mut self) {
+    pub(super) fn request_replication(&mut self) {
         let last = self.outputs.back();
-        if !matches!(last, Some(ServerOutput::Pump)) {
-            self.outputs.push_back(ServerOutput::Pump);
+        if !matches!(last, Some(ServerOutput::DriveReplication)) {
+            self.outputs.push_back(ServerOutput::DriveReplication);
         }
     }
 }

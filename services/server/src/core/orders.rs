@@ -95,11 +95,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Kind::Pull => {
                 enlisted.handle_pull(now, envelope, out)?;
                 // A pull may have asked for a sync.
-                self.outbox.request_pump();
+                self.outbox.request_replication();
             }
             Kind::VoteRequest => {
                 enlisted.handle_vote_request(now, envelope, out)?;
-                self.outbox.request_pump();
+                self.outbox.request_replication();
             }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             _ => {

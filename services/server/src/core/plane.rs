@@ -9,13 +9,13 @@
 //!  appends up to byte 1,000; send_writes
 //!  sees durable = 900, and holds the reply
 //!                                              handle_received, for both backups
-//!                                              pump: durable = 1,000; nobody to wake
+//!                                              drive_replication: durable = 1,000; nobody to wake
 //!  hold: registers its wake
 //!  checks again, sees 1,000, and replies
 //! ```
 //!
 //! Without the second check, that reply would wait for the next write. If `hold` comes first instead,
-//! `pump` finds the registration.
+//! `drive_replication` finds the registration.
 //!
 //! # Invariants
 //! 1. A registered connection is woken once when more is durable, or when the master lease is
@@ -135,7 +135,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     }
 
     /// Handles an envelope from the backup connection `number`. Returns whether to call
-    /// [`DataPlane::pump`].
+    /// [`DataPlane::drive_replication`].
     pub fn handle_received(&self, now: Micros, number: u64, envelope: &Envelope<'_>) -> bool {
         let all = self.links.all();
         let is_ack = envelope.header.kind == Kind::ReplicateAck;
@@ -161,7 +161,7 @@ impl<C: LinkCarrier> DataPlane<C> {
 
     /// Sends due messages to the backups, and wakes the connections whose replies may be ready.
     /// Returns whether more is durable.
-    pub fn pump(&self, now: Micros) -> bool {
+    pub fn drive_replication(&self, now: Micros) -> bool {
         let mut sink = LinkSink::new(self.master.me(), &self.links);
         let moved = self.master.certify_and_send(now, &mut sink);
         // The sink runs under the master's lock, which removing a connection takes too.
@@ -170,7 +170,7 @@ impl<C: LinkCarrier> DataPlane<C> {
             self.links.remove(&self.master, |_, number| lost.contains(&number));
         }
         // A reply that waits for the lease can go when that is renewed, or fail when it is given
-        // up. The plain load spares most pumps an atomic write.
+        // up. The plain load spares most replication passes an atomic write.
         let decided = self.lease_wanted.load(Ordering::Acquire)
             && self.master.lease(now) != MasterLease::Lost
             && self.lease_wanted.swap(false, Ordering::AcqRel);
@@ -184,7 +184,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     }
 
     /// Raised when writes wait for others to join them. The caller lets the connections that are
-    /// ready run, then takes the wake and calls [`DataPlane::pump`].
+    /// ready run, then takes the wake and calls [`DataPlane::drive_replication`].
     #[must_use]
     pub fn unsent(&self) -> &Wake {
         &self.unsent
@@ -194,7 +194,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     /// and one message carries them all (group commit).
     pub(super) fn send_writes(&self, now: Micros) {
         if self.holders.load(Ordering::Relaxed) == 0 {
-            self.pump(now);
+            self.drive_replication(now);
         } else {
             self.unsent.wake();
         }

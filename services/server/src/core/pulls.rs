@@ -49,12 +49,12 @@ impl Pulls {
             master.handle_pulled(now, &pull, None);
         }
         if master.drive_move(now) {
-            outbox.request_pump();
+            outbox.request_replication();
         }
         while let Some((from, pull)) = master.poll_pull(now) {
             self.send(now, master, from, pull);
             // The pull may have asked the backups for a sync.
-            outbox.request_pump();
+            outbox.request_replication();
         }
     }
 

@@ -187,7 +187,7 @@ impl Resolver {
         }
     }
 
-    /// Decides what it can, and asks for the votes that are missing. The master needs a pump
+    /// Decides what it can, and asks for the votes that are missing. The master needs a replication pass
     /// afterwards.
     pub(super) fn handle_tick(&mut self, now: Micros, master: &Master) {
         self.find_stale(now, master);

@@ -91,7 +91,7 @@ pub struct ServerShell {
     pub(super) timer: Wake,
     /// When the timer will wake; 0 while it is awake.
     sleeps_until: AtomicU64,
-    /// Whether acknowledgements have arrived that still need a pump.
+    /// Whether acknowledgements have arrived that still need a replication pass.
     acknowledged: AtomicBool,
     joined: SetOnce<ServerId>,
     /// Set once the server has left, or has ended.
@@ -311,12 +311,12 @@ impl ServerShell {
         &self,
         act: impl FnOnce(&mut ServerCore<MappedStore, Link>, Micros) -> R,
     ) -> R {
-        let mut pump = false;
+        let mut needs_pass = false;
         let result = {
             let mut core = self.core.lock();
             let result = act(&mut core, clock::now());
             while let Some(output) = core.poll_output() {
-                pump |= self.perform(&core, output);
+                needs_pass |= self.perform(&core, output);
             }
             let due = core.next_timeout();
             if due.is_some_and(|due| due.0 < self.sleeps_until.load(Ordering::Acquire)) {
@@ -324,16 +324,16 @@ impl ServerShell {
             }
             result
         };
-        // Outside the core's lock, because a pump hashes and sends.
-        if pump && let Some(plane) = self.plane.get() {
-            plane.pump(clock::now());
+        // Outside the core's lock, because a replication pass hashes and sends.
+        if needs_pass && let Some(plane) = self.plane.get() {
+            plane.drive_replication(clock::now());
         }
         // There may be something to replay.
         self.threads.unpark();
         result
     }
 
-    /// Performs one output. Returns whether the master needs a pump.
+    /// Performs one output. Returns whether the master needs a replication pass.
     fn perform(&self, core: &ServerCore<MappedStore, Link>, output: ServerOutput) -> bool {
         let Some(me) = self.me.upgrade() else {
             return false;
@@ -358,7 +358,7 @@ impl ServerShell {
                 drop(self.joined.set(server));
             }
             ServerOutput::StartReplay(id, replayer) => me.start_replay(id, *replayer),
-            ServerOutput::Pump => return true,
+            ServerOutput::DriveReplication => return true,
             ServerOutput::SaveMirror => self.mirroring.unpark(),
             ServerOutput::Left => drop(self.left.set(())),
             ServerOutput::End(end) => {
@@ -377,7 +377,7 @@ impl ServerShell {
         let shell = self.me.clone();
         self.worker.repeat(plane.unsent().clone(), move || {
             let plane = weak.upgrade()?;
-            shell.upgrade()?.measure(StallCause::Replication, |now| plane.pump(now));
+            shell.upgrade()?.measure(StallCause::Replication, |now| plane.drive_replication(now));
             Some(Micros::NEVER)
         });
         populating::populate_ahead(
@@ -413,7 +413,7 @@ impl OutboundHandler for ServerShell {
         if let Some(plane) = self.plane.get()
             && plane.handle_received(clock::now(), connection.number, envelope)
         {
-            // One pump in `received_all` serves all acknowledgements that have arrived together.
+            // One replication pass in `received_all` serves all acknowledgements that have arrived together.
             self.acknowledged.store(true, Ordering::Relaxed);
         }
     }
@@ -422,7 +422,7 @@ impl OutboundHandler for ServerShell {
         if self.acknowledged.swap(false, Ordering::Relaxed)
             && let Some(plane) = self.plane.get()
         {
-            self.measure(StallCause::Replication, |now| plane.pump(now));
+            self.measure(StallCause::Replication, |now| plane.drive_replication(now));
         }
     }
 

@@ -320,7 +320,7 @@ fn messages_of_all_sizes_are_certified() {
     let writer = || plane.master().store().writer();
     for len in [100, 5_000, 100, 9_001] {
         writer().log_mut().append(&[NewEntry::Verbatim(&vec![7; len])], 1).unwrap();
-        plane.pump(stage.now);
+        plane.drive_replication(stage.now);
         let mut last = Vec::new();
         for link in &links {
             let sent = std::mem::take(&mut *link.carrier.sent.lock());

@@ -208,9 +208,9 @@ impl Stage {
                 ServerOutput::Outbound(output) => self.handle_outbound(output),
                 ServerOutput::Foreign { theirs, .. } => self.foreign.push(theirs),
                 ServerOutput::Enlisted { server } => self.adopted.push(server),
-                ServerOutput::Pump => {
+                ServerOutput::DriveReplication => {
                     let plane = self.core.plane().unwrap().clone();
-                    plane.pump(self.now);
+                    plane.drive_replication(self.now);
                 }
                 ServerOutput::StartReplay(..) | ServerOutput::Left => {}
                 ServerOutput::End(end) => self.ends.push(end),
@@ -366,6 +366,6 @@ impl Stage {
         let plane = self.core.plane().unwrap();
         let (envelope, _) = envelope::parse(bytes).unwrap().unwrap();
         assert!(plane.handle_received(self.now, link.number(), &envelope));
-        plane.pump(self.now);
+        plane.drive_replication(self.now);
     }
 }

@@ -121,7 +121,7 @@ impl FrontNode {
         self.core.host.state().set_clocks(context, self.core.host.clock_error());
         loop {
             let mut state = self.core.host.state();
-            self.links.pump(context, std::slice::from_mut(&mut state.session));
+            self.links.perform_io(context, std::slice::from_mut(&mut state.session));
             state.wake_due();
             for task in state.spawned.drain(..) {
                 self.tasks.add(task, false);

@@ -1,7 +1,7 @@
-//! The pump: derives the messages to backups, certifies the head, and sends.
+//! A replication pass: derives the messages to backups, certifies the head, and sends.
 //!
 //! Three layers take part. `Replication::reconcile` decides what to send, and sees no bytes. This
-//! module adds the locks, the bytes and their certificate. The server's `DataPlane::pump` adds the
+//! module adds the locks, the bytes and their certificate. The server's `DataPlane::drive_replication` adds the
 //! connections, and wakes the clients whose replies are ready.
 //!
 //! ```text
@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. The writer is locked only while messages are derived. Appended bytes never change, so the
-//!    pump hashes and sends them while other workers append.
+//!    replication pass hashes and sends them while other workers append.
 //!
 //! # Limits
 //! - The certificate is a large part of a single write's cost. A cheaper one would need a new
@@ -36,7 +36,7 @@ impl Master {
     /// advanced, so that held replies can be released.
     pub fn certify_and_send(&self, now: Micros, sink: &mut impl Sink) -> bool {
         let control = &mut *spin_then_lock(&self.control);
-        // Under the lock, so that no pump follows `final_log`.
+        // Under the lock, so that no replication pass follows `final_log`.
         if self.is_fenced() {
             return false;
         }
