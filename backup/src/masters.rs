@@ -44,7 +44,7 @@ pub(crate) struct Masters {
     listed: Option<BTreeSet<ServerId>>,
 }
 
-/// How long the grantor must wait for a lease to end, with the margin for clock rates.
+/// How long this backup must wait for a lease to end, with the margin for clock rates.
 fn with_clock_margin(lease_us: u32) -> Duration {
     let lease = u64::from(lease_us);
     planted::hook!(NO_CLOCK_MARGIN => return Duration::from_micros(lease));

@@ -123,7 +123,7 @@ pub const MAX_ASSERTED_DEAD: usize = 1_024;
 pub const FRAME_RESERVE_DIVISOR: usize = 4;
 /// Frames are scarce when the free ones exceed that reserve by at most the reserve divided by this.
 pub const LOW_WATERMARK_DIVISOR: usize = 4;
-/// The rates of two machines' clocks differ by less than one part in this many. Only the grantor of
+/// The rates of two machines' clocks differ by less than one part in this many. Only the granter of
 /// a lease adds this margin: a backup before it answers recovery, the coordinator before it treats
 /// a master as fenced. The holder counts the full length, from when it sent the request.
 pub const CLOCK_RATE_PARTS: u64 = 100;

@@ -81,17 +81,17 @@ impl Replication {
             return self.map.abandon_replica(ack.segment, from);
         }
         // A full backup refuses to open replicas again and again, which `ramkeep status` shows.
-        if replica.acked.opened || replica.was_grantor {
+        if replica.acked.opened || replica.was_granter {
             log_refusal(from, ack.status);
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
             // A backup that has the segment refuses like this, too, if its file system is full.
-            let has_replica = replica.was_grantor;
+            let has_replica = replica.was_granter;
             planted::hook!(FULL_BACKUP_HAS_NOTHING => let has_replica = false);
             if has_replica {
-                segment.full_grantors.push(from);
+                segment.full_granters.push(from);
             } else {
-                segment.grantors.retain(|grantor| *grantor != from);
+                segment.granters.retain(|granter| *granter != from);
             }
         }
         let until = now + Duration::from_micros(self.map.config.retry_us);

@@ -77,10 +77,10 @@ fn must_shrink(
     segment: &ReplicatedSegment,
 ) -> bool {
     let soon = now + Duration::from_micros(2 * map.config.renew_us);
-    segment.missing_grantors().all(|backup| {
+    segment.missing_granters().all(|backup| {
         let health = map.backups.health(backup);
         let grants_no_more = matches!(health, Health::Crashed | Health::DiskFailed { .. })
-            || segment.full_grantors.contains(&backup);
+            || segment.full_granters.contains(&backup);
         grants_no_more && leases.until(backup) <= soon
     }) && !map.has_spare(now, segment)
 }

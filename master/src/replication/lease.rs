@@ -14,8 +14,8 @@
 //! 1. A grant counts from when the request that it answers was *sent*, by the master's own clock.
 //!    The margin for the rates of two clocks is on the side of the backup, which waits longer than
 //!    it granted (`wire::limits::CLOCK_RATE_PARTS`): nothing is taken off here.
-//! 2. The lease needs a grant from every grantor of every head that is not durably closed. A
-//!    grantor is a backup from which a recovery could get the head. A backup is a grantor from the
+//! 2. The lease needs a grant from every lease granter of every head that is not durably closed. A
+//!    lease granter is a backup from which a recovery could get the head. A backup is a lease granter from the
 //!    first message that would complete its replica until an epoch without it is recorded. So old
 //!    and new backups both count during a change (rule `record-backup-change`), and both heads during a roll over.
 //! 3. Replicas of closed segments need no grant: they cannot be the log's end.

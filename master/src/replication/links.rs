@@ -124,5 +124,5 @@ fn needs_link_to(map: &ReplicaMap, lists: &SegmentLists, server: ServerId) -> bo
     let mut segments = map.segments.values();
     lists.is_owed_to(server)
         || map.abandoned.are_on(server)
-        || segments.any(|segment| segment.is_on(server) || segment.grantors.contains(&server))
+        || segments.any(|segment| segment.is_on(server) || segment.granters.contains(&server))
 }

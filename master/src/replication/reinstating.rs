@@ -5,7 +5,7 @@
 //! behind. So once those backups answer again, the head takes them back beside the new ones:
 //!
 //! ```text
-//!  event                                    backups   grantors   epoch   clients
+//!  event                                    backups   lease granters   epoch   clients
 //!  C stalls, and D replaces it              B D       B C D      2       wait
 //!  the record of epoch 2 fails              B D       B C D      2       wait
 //!  C answers, and is reinstated             B D C     B C D      3       wait
@@ -17,9 +17,9 @@
 //! Epoch 3 counts either way, since a recovery takes the recorded epoch or any later one.
 //!
 //! # Invariants
-//! 1. A change ends without a record only if its set has every grantor, and k or more backups. The
+//! 1. A change ends without a record only if its set has every lease granter, and k or more backups. The
 //!    coordinators must know of each shorter head (rule `record-degraded-head`).
-//! 2. Only a head has more than k backups, and each one beyond k is a grantor.
+//! 2. Only a head has more than k backups, and each one beyond k is a lease granter.
 
 use ramkeep_wire::{Micros, SegmentId};
 
@@ -32,7 +32,7 @@ pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId
         return;
     };
     planted::hook!(NEVER_REINSTATE => return);
-    let missing = Vec::from_iter(head.missing_grantors());
+    let missing = Vec::from_iter(head.missing_granters());
     // While one is away, the change needs its record, and the others would only delay that.
     if !missing.iter().all(|backup| map.backups.answers(now, *backup)) {
         return;
@@ -45,7 +45,7 @@ pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId
 
 /// Whether a head's change of backups may end without a record (invariant 1).
 pub(super) fn needs_no_record(head: &ReplicatedSegment, k: usize) -> bool {
-    let leaves_none_behind = head.missing_grantors().next().is_none();
+    let leaves_none_behind = head.missing_granters().next().is_none();
     planted::hook!(UNRECORDED_WITHOUT_OLD_SET => let leaves_none_behind = true);
     head.is_reinstating() && leaves_none_behind && head.replicas.len() >= k
 }

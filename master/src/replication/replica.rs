@@ -113,8 +113,8 @@ pub(super) struct Replica {
     pub(super) backup: ServerId,
     /// Whether its bytes were sent to a predecessor of the backup.
     pub(super) is_reattached: bool,
-    /// Whether the backup was a grantor when it was chosen, because of a replica that was abandoned.
-    pub(super) was_grantor: bool,
+    /// Whether the backup was a lease granter when it was chosen, because of a replica that was abandoned.
+    pub(super) was_granter: bool,
     pub(super) sent: Progress,
     pub(super) acked: Progress,
     /// The state that is synced. Without a disk, this follows the acknowledged state.

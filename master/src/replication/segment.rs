@@ -66,10 +66,10 @@ pub(super) struct ReplicatedSegment {
     ever_in: Vec<ServerId>,
     /// The backups from which a recovery could get this head: each was sent a complete replica
     /// under the recorded epoch or a later one. Reads need a lease from all of them.
-    pub(super) grantors: Vec<ServerId>,
-    /// The grantors that were chosen again, and lacked the space for the first message. They grant
+    pub(super) granters: Vec<ServerId>,
+    /// The lease granters that were chosen again, and lacked the space for the first message. They grant
     /// no lease, so reads need a record without them.
-    pub(super) full_grantors: Vec<ServerId>,
+    pub(super) full_granters: Vec<ServerId>,
 }
 
 /// The epoch of a segment's first set of backups.
@@ -114,8 +114,8 @@ impl ReplicatedSegment {
     }
 
     /// The backups that have left the set, but could still supply this head to a recovery.
-    pub(super) fn missing_grantors(&self) -> impl Iterator<Item = ServerId> {
-        self.grantors.iter().copied().filter(|backup| !self.is_on(*backup))
+    pub(super) fn missing_granters(&self) -> impl Iterator<Item = ServerId> {
+        self.granters.iter().copied().filter(|backup| !self.is_on(*backup))
     }
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
@@ -129,8 +129,8 @@ impl ReplicatedSegment {
             self.raise_epoch();
         }
         let mut replica = Replica::new(backup);
-        replica.was_grantor = self.grantors.contains(&backup);
-        self.full_grantors.retain(|full| *full != backup);
+        replica.was_granter = self.granters.contains(&backup);
+        self.full_granters.retain(|full| *full != backup);
         let is_overdue = self.has_unsynced_writes();
         planted::hook!(NEW_BACKUP_IS_IN_TIME => let is_overdue = false);
         if is_overdue {
@@ -278,7 +278,7 @@ impl ReplicatedSegment {
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
-            self.grantors = self.backups();
+            self.granters = self.backups();
         }
         is_current
     }
@@ -304,7 +304,7 @@ impl ReplicatedSegment {
             assert!(is_head, "{id:?} is closed during {change:?}");
             assert!(change.epoch > self.epoch, "{id:?} reuses an epoch: {self:?}");
         }
-        let are_reinstated = self.holders().skip(k).all(|backup| self.grantors.contains(&backup));
+        let are_reinstated = self.holders().skip(k).all(|backup| self.granters.contains(&backup));
         assert!(are_reinstated, "{id:?} has too many backups: {:?}", self.backups());
         for (at, Replica { backup, sent, acked, .. }) in self.replicas.iter().enumerate() {
             let first = self.replicas.iter().position(|replica| replica.backup == *backup);
@@ -312,7 +312,7 @@ impl ReplicatedSegment {
             // A backup that is chosen again may acknowledge bytes of its abandoned replica.
             assert!(acked.length <= self.max_sent, "{id:?} counts unsent bytes: {self:?}");
             if is_head && sent.certified > 0 {
-                assert!(self.grantors.contains(backup), "the lease of {id:?} ignores {backup:?}");
+                assert!(self.granters.contains(backup), "the lease of {id:?} ignores {backup:?}");
             }
             if is_head && self.change.is_none() {
                 assert!(acked.certified >= self.durable, "{id:?} is durable too early: {self:?}");

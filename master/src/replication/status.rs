@@ -13,10 +13,10 @@ impl Replication {
     /// Expiry time of the lease, or [`Micros`] 0 without one. Valid only for k > 0.
     pub(crate) fn lease_until(&self) -> Micros {
         let of = |head: &ReplicatedSegment| {
-            let grantors = head.grantors.iter();
-            planted::hook!(LEASE_IGNORES_OLD_SET => return grantors.filter(|backup| head.is_on(**backup)).map(|backup| self.leases.until(*backup)).min());
+            let granters = head.granters.iter();
+            planted::hook!(LEASE_IGNORES_OLD_SET => return granters.filter(|backup| head.is_on(**backup)).map(|backup| self.leases.until(*backup)).min());
             // A recovery needs only one of them, so the first grant to expire ends the lease.
-            grantors.map(|backup| self.leases.until(*backup)).min()
+            granters.map(|backup| self.leases.until(*backup)).min()
         };
         // A head is always active. So this is the only head, and no search is needed.
         if let Some((_, head)) = self.map.segments.last_key_value()

@@ -144,7 +144,7 @@ impl Replication {
             let first_time = !segment.closed_everywhere;
             segment.closed_everywhere = true;
             // A closed segment cannot be the log's end, so reads need no lease from its backups.
-            segment.grantors = Vec::new();
+            segment.granters = Vec::new();
             abandon_surplus(&mut self.map, id);
             self.map.active.remove(&id);
             let segment = self.map.segments.get_mut(&id).expect("looked up above");
@@ -249,8 +249,8 @@ impl ReplicatedSegment {
                     leases.requested(now, to);
                     let whole = step.flags & flags::COMPLETE != 0;
                     // From the send on, because the answer may get lost while the replica exists.
-                    if whole && !self.grantors.contains(&to) {
-                        self.grantors.push(to);
+                    if whole && !self.granters.contains(&to) {
+                        self.granters.push(to);
                     }
                 }
                 let mut message = message(id, info, &step, wanted.epoch, certificate);
