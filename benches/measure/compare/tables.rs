@@ -225,17 +225,20 @@ fn median_sweep(rounds: &[&Value]) -> Value {
 
 /// Prints the opening table from the runs that `benches/figures` has saved in this folder.
 pub(crate) fn summary(folder: &Path) -> BenchResult<()> {
-    let small = RowRuns::read(folder, "throughput/A, 50 x 16")?;
-    let large = RowRuns::read(folder, "throughput/A, 50 x 16, 4 million keys")?;
-    let tables =
-        [("300,000 keys, on one master", small), ("4 million keys, spread over three", large)];
-    let lines = tables.map(|(label, row)| {
-        let rates = each(&[Ramkeep, Redis], |store| short(row.median(store, THROUGHPUT)));
-        let tails = each(&[Ramkeep, Redis], |store| {
+    let rows = [
+        ("300,000 keys, on one master", "throughput/A, 50 x 16", Ramkeep),
+        ("4 million keys, spread over three", "throughput/A, 50 x 16, 4 million keys", Ramkeep),
+        ("300,000 keys, spread over three emulated slow machines", "scaling/A, 100 x 32", Spread),
+    ];
+    let mut lines = Vec::new();
+    for (label, saved, ours) in rows {
+        let row = RowRuns::read(folder, saved)?;
+        let rates = each(&[ours, Redis], |store| short(row.median(store, THROUGHPUT)));
+        let tails = each(&[ours, Redis], |store| {
             P99.map(|path| cell(row.median(store, path) / 1e3, 1)).join(" / ")
         });
-        (label, format!("{rates} | {tails}"))
-    });
+        lines.push((label, format!("{rates} | {tails}")));
+    }
     let head = "Ramkeep, op/s | Redis, op/s | Ramkeep's p99, read / write, ms | Redis's";
     print_table(&format!("table | {head}"), lines);
     Ok(())
