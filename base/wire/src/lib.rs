@@ -43,6 +43,7 @@ mod named;
 pub mod order;
 mod pace;
 pub mod placement;
+pub mod plural;
 pub mod postcards;
 pub mod quota;
 pub mod ram;

@@ -10,9 +10,10 @@ use ramkeep_snapshot::shell::{
     Draft, Error, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
 };
 use ramkeep_snapshot::take::{TakeError, TakeOptions};
-use ramkeep_transfer::snapshots::{admit, count, failure};
+use ramkeep_transfer::snapshots::{admit, failure};
 use ramkeep_transfer::{Observer, StepProgress, StopRequests, unless_stopped};
 use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
+use ramkeep_wire::plural::count;
 
 use super::LocationArgs;
 use super::list::snapshot_json;

@@ -2,7 +2,8 @@
 
 use ramkeep_command_runtime::{Columns, Failure, Printer, Size};
 use ramkeep_snapshot::shell::{Catalog, Error, Label, Manifest, Summary, Unfinished};
-use ramkeep_transfer::snapshots::{count, failure, name_some};
+use ramkeep_transfer::snapshots::{failure, name_some};
+use ramkeep_wire::plural::count;
 use serde_json::{Value, json};
 
 use super::LocationArgs;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use ramkeep_command_runtime::{Failure, Printer, Size, units};
 use ramkeep_snapshot::shell::{Selection, prune};
-use ramkeep_transfer::snapshots::{count, failure};
+use ramkeep_transfer::snapshots::failure;
+use ramkeep_wire::plural::count;
 use serde_json::json;
 
 use super::LocationArgs;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use clap::Args;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer, Size};
 use ramkeep_transfer::restore::{RestoreOptions, RestoredSnapshot};
-use ramkeep_transfer::snapshots::count;
+use ramkeep_wire::plural::count;
 use serde_json::json;
 
 use super::LocationArgs;

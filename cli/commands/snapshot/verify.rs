@@ -4,7 +4,8 @@ use clap::Args;
 use ramkeep_command_runtime::{Failure, Printer, Size};
 use ramkeep_snapshot::shell::{Finding, Label, verify};
 use ramkeep_transfer::StepProgress;
-use ramkeep_transfer::snapshots::{count, failure};
+use ramkeep_transfer::snapshots::failure;
+use ramkeep_wire::plural::count;
 use serde_json::{Value, json};
 
 use super::LocationArgs;

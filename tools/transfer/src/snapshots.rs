@@ -5,6 +5,7 @@ use ramkeep_snapshot::shell::{Error, Summary};
 use ramkeep_snapshot::take::TakeError;
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::plural::count;
 
 /// Maximum number of snapshots that a message names.
 const MAX_NAMED: usize = 3;
@@ -46,9 +47,4 @@ pub fn failure(error: Error) -> Failure {
         }
     };
     kind.with_message(error)
-}
-
-/// Formats a number with its noun, in the plural if needed.
-pub fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

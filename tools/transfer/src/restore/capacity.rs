@@ -8,9 +8,9 @@ use ramkeep_command_runtime::{Failure, FailureKind, Size};
 use ramkeep_snapshot::shell::Usage;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
 use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
+use ramkeep_wire::plural::count;
 
 use super::TargetCluster;
-use crate::snapshots::count;
 
 /// Interval between polls of free capacity. Masters free a dropped table's memory gradually.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
