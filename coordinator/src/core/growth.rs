@@ -18,7 +18,7 @@ use super::moves::Planner;
 use super::view::LeaderView;
 
 /// How often the room of logs is computed, which takes the reports of all servers.
-const ROOM_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_ROOM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits that the masters have got.
 #[derive(Debug, Default)]
@@ -37,8 +37,8 @@ impl GrowthOrders {
         planner: &Planner,
     ) -> Option<GrowthLimits> {
         if self.next_review <= view.now {
-            self.next_review = view.now + ROOM_INTERVAL;
-            self.log_room = room(view);
+            self.next_review = view.now + LOG_ROOM_INTERVAL;
+            self.log_room = log_room(view);
             self.confirmed.retain(|server, _| view.state.live_server(*server).is_ok());
         }
         let slows_inserts = planner.is_pressed(master) && view.has_majority();
@@ -69,7 +69,7 @@ pub(super) fn smallest_backup(view: &LeaderView<'_>) -> Option<u64> {
     Some(u64::from(frames) * u64::from(settings.segment_size))
 }
 
-fn room(view: &LeaderView<'_>) -> u64 {
+fn log_room(view: &LeaderView<'_>) -> u64 {
     // Servers may share a small file system, and each then counts the same free space.
     if backups(view).any(|stats| stats.lacks_room) {
         return 0;

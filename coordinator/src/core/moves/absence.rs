@@ -39,7 +39,7 @@ impl ServerAbsence {
         let draining = view.state.moves().draining();
         let can_wait = |master: &MasterFill| {
             !draining.contains(&master.server)
-                && master.room >= master.taken.saturating_add(master.room) / ROOM_DIVISOR
+                && master.free >= master.taken.saturating_add(master.free) / ROOM_DIVISOR
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)

@@ -35,10 +35,10 @@ pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<Wan
         None => {
             // A master that is too small is emptied only for the sake of balance, and if that is sure to succeed.
             let moves = view.state.moves();
-            let headroom = fills.staying().map(MasterFill::headroom).max().unwrap_or(0);
+            let move_budget = fills.staying().map(MasterFill::move_budget).max().unwrap_or(0);
             let must_leave = |master: &MasterFill| {
                 moves.draining().contains(&master.server)
-                    || (moves.is_balancing() && master.taken < headroom)
+                    || (moves.is_balancing() && master.taken < move_budget)
             };
             drains(fills, must_leave, view.state.segment_size())
         }
@@ -56,14 +56,14 @@ fn drains(
         .masters
         .iter()
         .filter(|master| master.drains && master.has_tablets && must_leave(master));
-    let size = |master: &MasterFill| u128::from(master.taken) + u128::from(master.room);
+    let size = |master: &MasterFill| u128::from(master.taken) + u128::from(master.free);
     let taken: u128 = fills.masters.iter().map(|master| u128::from(master.taken)).sum();
     let all = fills.staying().map(size).sum::<u128>().max(1);
     let share = |master: &MasterFill| (taken.saturating_mul(size(master)) / all) as u64;
     let deficit = |master: &MasterFill| share(master).saturating_sub(master.taken);
     let surplus = |master| (share(master) / SURPLUS_DIVISOR).max(u64::from(segment_size) / 2);
     let mut targets = Vec::from_iter(fills.staying());
-    targets.sort_by_key(|it| Reverse((!it.has_failed, deficit(it), it.room, it.server)));
+    targets.sort_by_key(|it| Reverse((!it.has_failed, deficit(it), it.free, it.server)));
     if let (Some(source), []) = (sources.clone().next(), &targets[..]) {
         return Err(format!(
             "no other master is ready for the tablets of server {0}: add a server, or run \
@@ -86,9 +86,9 @@ fn drains(
 /// The next move from the standby `from`. Data that lacks a copy comes before sorted indexes, so those are evicted
 /// if no master has room beside them.
 fn relief(from: ServerId, fills: &Fills, standbys: &Standbys) -> Result<WantedMove, String> {
-    let beside_indexes = relief_within(from, fills, standbys, |fill| fill.room);
-    let wanted =
-        beside_indexes.or_else(|| relief_within(from, fills, standbys, |fill| fill.room_for_data));
+    let beside_indexes = relief_within(from, fills, standbys, |fill| fill.free);
+    let wanted = beside_indexes
+        .or_else(|| relief_within(from, fills, standbys, |fill| fill.free_without_indexes));
     wanted.ok_or_else(|| {
         format!(
             "server {from} serves more data of a crashed master than fits in its memory, and no \

@@ -28,9 +28,9 @@ pub(super) struct MasterFill {
     pub(super) fillable: u64,
     /// What its objects take, and what is left, by its account.
     pub(super) taken: u64,
-    pub(super) room: u64,
+    pub(super) free: u64,
     /// The room if its sorted indexes are evicted.
-    pub(super) room_for_data: u64,
+    pub(super) free_without_indexes: u64,
     /// Whether it should have no tablets, because it drains or [is too small](Fills::retire_small).
     pub(super) drains: bool,
     pub(super) has_tablets: bool,
@@ -42,14 +42,14 @@ pub(super) struct MasterFill {
 impl MasterFill {
     /// The bytes that one move may add. A range's size is an estimate, and clients write meanwhile. So a move
     /// gets only half of the room that balancing may use.
-    pub(super) fn headroom(&self) -> u64 {
-        let kept = self.taken.saturating_add(self.room) / HEADROOM_DIVISOR;
-        self.room.saturating_sub(kept.max(self.memory / REQUIRED_DIVISOR)) / 2
+    pub(super) fn move_budget(&self) -> u64 {
+        let reserve = self.taken.saturating_add(self.free) / HEADROOM_DIVISOR;
+        self.free.saturating_sub(reserve.max(self.memory / REQUIRED_DIVISOR)) / 2
     }
 
     /// Whether it would soon refuse the moves that spread a table.
     pub(super) fn is_tight(&self) -> bool {
-        self.room < self.taken.saturating_add(self.room) / TIGHT_DIVISOR
+        self.free < self.taken.saturating_add(self.free) / TIGHT_DIVISOR
     }
 }
 
@@ -101,8 +101,8 @@ impl Fills {
                 capacity,
                 fillable: fillable(record.memory, capacity, state.segment_size()),
                 taken: account.taken(),
-                room: account.free,
-                room_for_data: view.detector.heartbeat(server)?.master?.room,
+                free: account.free,
+                free_without_indexes: view.detector.heartbeat(server)?.master?.room,
                 drains: draining.contains(&server),
                 has_tablets: owners.contains(&server),
                 has_failed: last.is_some_and(|last| last.why.is_some() && last.what.to == server)
@@ -137,10 +137,12 @@ impl Fills {
     /// Counts the masters that keep failing as absent, unless they are full or a drain needs their room.
     fn leave_out(&mut self, keeps_failing: impl Fn(ServerId) -> bool) {
         let (failing, healthy): (Vec<MasterFill>, Vec<_>) = (self.masters.iter())
-            .partition(|it| !it.drains && it.headroom() > 0 && keeps_failing(it.server));
+            .partition(|it| !it.drains && it.move_budget() > 0 && keeps_failing(it.server));
         let staying = healthy.iter().filter(|master| !master.drains);
-        let room = staying.map(MasterFill::headroom).fold(0, u64::saturating_add);
-        if !healthy.iter().any(|master| master.drains && master.has_tablets && master.taken >= room)
+        let budget = staying.map(MasterFill::move_budget).fold(0, u64::saturating_add);
+        if !healthy
+            .iter()
+            .any(|master| master.drains && master.has_tablets && master.taken >= budget)
         {
             self.masters = healthy;
             self.absent.extend(failing.iter().map(|master| master.capacity));
@@ -156,9 +158,9 @@ impl Fills {
     /// Whether the memory would be tight also with the absent masters.
     pub(super) fn is_whole_cluster_tight(&self) -> bool {
         let absent: u128 = self.absent.iter().copied().map(u128::from).sum();
-        let room = absent + self.masters.iter().map(|it| u128::from(it.room)).sum::<u128>();
+        let free = absent + self.masters.iter().map(|it| u128::from(it.free)).sum::<u128>();
         let taken: u128 = self.masters.iter().map(|master| u128::from(master.taken)).sum();
-        room < (taken + room) / u128::from(TIGHT_DIVISOR)
+        free < (taken + free) / u128::from(TIGHT_DIVISOR)
     }
 }
 
@@ -217,8 +219,8 @@ pub(super) mod tests {
             capacity,
             fillable: fillable(capacity, capacity, 2 << 20),
             taken,
-            room: capacity.saturating_sub(taken),
-            room_for_data: capacity.saturating_sub(taken),
+            free: capacity.saturating_sub(taken),
+            free_without_indexes: capacity.saturating_sub(taken),
             drains: false,
             has_tablets: true,
             has_failed: false,

@@ -162,7 +162,7 @@ impl Traffic {
         let all_of_source = self.counts.get(&source.server)?.rate?;
         let per_mille =
             u128::from((max_rate - mean).min(mean - min_rate)) * 1_000 / u128::from(all_of_source);
-        let bytes = (source.taken / HOT_RANGE_DIVISOR).max(min_bytes).min(target.headroom());
+        let bytes = (source.taken / HOT_RANGE_DIVISOR).max(min_bytes).min(target.move_budget());
         let wanted = WantedMove { from: source.server, to: target.server, bytes };
         self.hot_master().map(|_| (wanted, per_mille as u16))
     }
@@ -248,7 +248,7 @@ mod tests {
     fn moves(seconds: &[[u64; 3]]) -> Vec<Option<(u64, u64, u16)>> {
         after_each_second(seconds, |traffic| {
             let (wanted, per_mille) = traffic.hot_move(&three_masters(), 0, |_| false)?;
-            assert_eq!(wanted.bytes, 5 << 19, "half of the slack");
+            assert_eq!(wanted.bytes, 5 << 19, "half of the tolerance");
             Some((wanted.from.0, wanted.to.0, per_mille))
         })
     }

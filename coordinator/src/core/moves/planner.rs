@@ -123,7 +123,7 @@ impl Planner {
         }
         // A new server may be just what a failed move has lacked.
         if std::mem::replace(&mut self.list, state.list_version()) != self.list {
-            self.rounds.forget_history();
+            self.rounds.forget_failures_and_history();
         }
         self.absence.observe(view);
         self.departed.observe(view.now, &all_capacities(state));
@@ -194,7 +194,7 @@ impl Planner {
         if self.rests_at == inputs && !self.traffic.is_any_table_busy() {
             return LayoutPlan::default();
         }
-        self.expire_trails(view);
+        self.expire_history(view);
         let layout = self.layout(view, fills, last_goal);
         let plan = layout.plan();
         let is_calm = layout.tables.iter().all(|table| table.size.growth(view.now) == Growth::None);
@@ -208,7 +208,7 @@ impl Planner {
         plan
     }
 
-    fn expire_trails(&mut self, view: &LeaderView<'_>) {
+    fn expire_history(&mut self, view: &LeaderView<'_>) {
         let is_kept = |table: TableId| view.state.is_kept(table);
         let mut kept = KeptBurden::default();
         let tables = view.state.tables().iter().map(|record| record.table.table);
@@ -216,8 +216,8 @@ impl Planner {
             let bytes = view.sizes.of(table).and_then(|size| size.bytes).unwrap_or(0);
             kept.add(bytes, self.traffic.lasting_rate(table));
         }
-        self.rounds.trails.follow_kept(kept, is_kept);
-        self.rounds.trails.expire(|table| view.sizes.of(table));
+        self.rounds.history.follow_kept(kept, is_kept);
+        self.rounds.history.expire(|table| view.sizes.of(table));
     }
 
     /// Counts the masters' operations if that is due, and acts on the last counts.
@@ -270,7 +270,7 @@ impl Planner {
             | Command::SetTogether { .. }
             | Command::SetPlacement { .. }
             | Command::SetEviction { .. } => {
-                self.rounds.forget_history();
+                self.rounds.forget_failures_and_history();
                 self.next_check = now;
             }
             _ => {}

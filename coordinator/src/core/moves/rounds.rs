@@ -16,7 +16,7 @@ use ramkeep_wire::{Micros, ServerId};
 
 use super::evacuation::WantedMove;
 use super::fills::Fills;
-use super::layout::{MoveGoal, PlannedMove, Trails};
+use super::layout::{MoveGoal, MoveHistory, PlannedMove};
 use super::retries::MoveRetries;
 use crate::command::{Command, CommandOutcome};
 use crate::core::effects::{LeaderEffect, Origin};
@@ -39,7 +39,7 @@ pub(in crate::core) struct MoveRounds {
     pub(super) retries: MoveRetries,
     /// A master may stay hot for long, which must not delay its other moves.
     pub(super) hot_retries: MoveRetries,
-    pub(super) trails: Trails,
+    pub(super) history: MoveHistory,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,10 +74,10 @@ impl MoveRounds {
     }
 
     /// Forgets the failures and the trails, because servers or placements have changed.
-    pub(super) fn forget_history(&mut self) {
+    pub(super) fn forget_failures_and_history(&mut self) {
         self.retries = MoveRetries::default();
         self.hot_retries = MoveRetries::default();
-        self.trails = Trails::default();
+        self.history = MoveHistory::default();
     }
 
     fn retries_of(&mut self, kind: Option<MoveKind>) -> &mut MoveRetries {
@@ -161,7 +161,9 @@ impl MoveRounds {
         let is_empty = ranges.is_empty();
         ranges.retain(|range| state.table(range.table).is_some_and(|record| record.is_normal()));
         if kind == MoveKind::HotRange {
-            ranges.retain(|range| !state.is_kept(range.table) && !self.trails.bars(to, range));
+            ranges.retain(|range| {
+                !state.is_kept(range.table) && !self.history.would_return(to, range)
+            });
         }
         if check_ranges(&ranges).is_ok() {
             return Some(LeaderEffect::Propose(
@@ -230,7 +232,7 @@ impl MoveRounds {
                 let sized =
                     what.ranges.iter().filter_map(|it| Some((*it, view.sizes.of(it.table)?)));
                 sized.for_each(|(range, size)| {
-                    self.trails.record(what.from, range, size, kind == MoveKind::HotRange);
+                    self.history.record(what.from, range, size, kind == MoveKind::HotRange);
                 });
             }
         }

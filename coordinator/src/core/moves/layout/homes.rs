@@ -33,7 +33,7 @@ const MEASURES: usize = 3;
 const WEIGHTS: Burden = [1.0, 1.0, 0.25];
 /// The difference between two levels that is not worth a move.
 const MARGIN: f64 = 0.1;
-/// A share of bytes counts as at least this many times the least slack, so that crumbs decide nothing.
+/// A share of bytes counts as at least this many times the least tolerance, so that crumbs decide nothing.
 const MIN_SHARE_SLACKS: u64 = 4;
 /// Passes over all tables in one plan. A later plan goes on from there.
 const MAX_PASSES: usize = 4;
@@ -60,7 +60,7 @@ struct Levels {
     shares: Vec<Burden>,
     mean_share: Burden,
     /// The bytes that each master may still get.
-    headroom: Vec<u64>,
+    move_budget: Vec<u64>,
     /// For each measure, the masters with headroom by the bits of their level, which sort as it does.
     lowest: [BTreeSet<(u64, usize)>; MEASURES],
 }
@@ -120,7 +120,7 @@ impl<'a> HomeSeeker<'a> {
         }
         let masters = &layout.fills.masters;
         let staying = holdings.into_iter().filter(|(at, _)| !masters[*at].drains);
-        let fits = |at: usize, held: u64| seeker.bytes - held < masters[at].headroom();
+        let fits = |at: usize, held: u64| seeker.bytes - held < masters[at].move_budget();
         seeker.home = staying.max_by_key(|&(at, held)| (fits(at, held.0), held))?.0;
         Some(seeker)
     }
@@ -146,7 +146,7 @@ impl<'a> HomeSeeker<'a> {
         }
         for (from, (ranges, bytes)) in by_owner {
             let key = (goal, from, home.server);
-            if draft.bytes_of(key).saturating_add(bytes) < home.headroom() {
+            if draft.bytes_of(key).saturating_add(bytes) < home.move_budget() {
                 draft.add(key, &ranges, bytes);
             } else {
                 draft.waits.insert(goal, NO_ROOM);
@@ -167,7 +167,7 @@ impl Levels {
         }
         let count = layout.fills.staying().count() as f64;
         let capacity: f64 = layout.fills.staying().map(|master| master.capacity as f64).sum();
-        let bytes = all[0].max((MIN_SHARE_SLACKS * layout.min_slack()) as f64 * count);
+        let bytes = all[0].max((MIN_SHARE_SLACKS * layout.min_tolerance()) as f64 * count);
         // Nothing says that a master with more memory has more time.
         let rate = (all[1] / count).max(HOT_RATE as f64);
         let fractions = masters.iter().map(|master| master.capacity as f64 / capacity);
@@ -175,7 +175,10 @@ impl Levels {
             burdens,
             shares: fractions.map(|part| [bytes * part, rate, all[2] * part]).collect(),
             mean_share: [bytes / count, rate, all[2] / count],
-            headroom: masters.iter().map(|it| if it.drains { 0 } else { it.headroom() }).collect(),
+            move_budget: masters
+                .iter()
+                .map(|it| if it.drains { 0 } else { it.move_budget() })
+                .collect(),
             lowest: Default::default(),
         };
         (0..masters.len()).for_each(|master| levels.change(master, |_, _| {}));
@@ -188,10 +191,12 @@ impl Levels {
         let key =
             |burden: &Burden, at: usize| ((burden[at] / shares[at]).max(0.0).to_bits(), master);
         let before = self.burdens[master];
-        change(&mut self.burdens[master], &mut self.headroom[master]);
+        change(&mut self.burdens[master], &mut self.move_budget[master]);
         for (measure, lowest) in self.lowest.iter_mut().enumerate() {
             lowest.remove(&key(&before, measure));
-            lowest.extend((self.headroom[master] > 0).then(|| key(&self.burdens[master], measure)));
+            lowest.extend(
+                (self.move_budget[master] > 0).then(|| key(&self.burdens[master], measure)),
+            );
         }
     }
 
@@ -214,11 +219,14 @@ impl Levels {
         let lowest = self.lowest.iter().flat_map(|lowest| lowest.iter().take(CANDIDATES));
         let possible = lowest
             .map(|(_, master)| *master)
-            .filter(|&master| master != seeker.home && seeker.bytes < self.headroom[master]);
+            .filter(|&master| master != seeker.home && seeker.bytes < self.move_budget[master]);
         let is_allowed = |(master, gain): &(usize, f64)| {
             let server = layout.fills.masters[*master].server;
             *gain > 0.0
-                && !seeker.tablets.iter().any(|(it, _)| layout.trails.bars(server, &grant(it)))
+                && !seeker
+                    .tablets
+                    .iter()
+                    .any(|(it, _)| layout.history.would_return(server, &grant(it)))
         };
         let gains = possible.map(|master| (master, self.gain(seeker, master))).filter(is_allowed);
         gains.max_by(|best, other| best.1.total_cmp(&other.1)).map(|(master, _)| master)
@@ -227,9 +235,9 @@ impl Levels {
     fn rehome(&mut self, seeker: &mut HomeSeeker<'_>, home: usize) {
         let HomeSeeker { burden: moved, bytes, .. } = *seeker;
         self.change(seeker.home, |burden, _| (0..MEASURES).for_each(|at| burden[at] -= moved[at]));
-        self.change(home, |burden, headroom| {
+        self.change(home, |burden, move_budget| {
             (0..MEASURES).for_each(|at| burden[at] += moved[at]);
-            *headroom -= bytes;
+            *move_budget -= bytes;
         });
         seeker.home = home;
     }

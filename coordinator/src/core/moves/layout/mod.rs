@@ -13,16 +13,16 @@
 //!
 //! # Invariants
 //! 1. A move must gain more than a margin. So the present layout wins ties, and the moves end.
-//! 2. No range returns to a master that has given it away (`trails.rs`). So they end also if a range has
+//! 2. No range returns to a master that has given it away (`history.rs`). So they end also if a range has
 //!    other bytes than its width suggests.
 //! 3. A plan takes about linear time in the tablets and the masters.
 
+mod history;
 mod homes;
 mod outgrown;
 mod parts;
 #[cfg(test)]
 mod tests;
-mod trails;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::{Placement, SpreadCause};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
-pub(super) use self::trails::{KeptBurden, Trails};
+pub(super) use self::history::{KeptBurden, MoveHistory};
 use super::fills::Fills;
 use super::load::Traffic;
 use super::rounds::MoveRounds;
@@ -164,7 +164,7 @@ pub(super) struct Layout<'a> {
     pub(super) now: Micros,
     pub(super) fills: &'a Fills,
     pub(super) tables: Vec<PlannedTable<'a>>,
-    pub(super) trails: &'a Trails,
+    pub(super) history: &'a MoveHistory,
     /// Whether no move is changing the masters' room, and their reports are from after the last one.
     pub(super) is_fresh: bool,
     /// The least urgent goal for which the leader begins moves at present.
@@ -206,7 +206,7 @@ impl<'a> Layout<'a> {
             now: view.now,
             fills,
             tables: state.tables().iter().filter_map(planned).collect(),
-            trails: &rounds.trails,
+            history: &rounds.history,
             is_fresh: rounds.is_fresh(view, fills),
             last_goal,
             spare_tablets: state.tables().spare_tablets().saturating_sub(RESERVED_TABLETS),
@@ -231,12 +231,12 @@ impl<'a> Layout<'a> {
         let mut moves = Vec::from_iter(draft.moves.into_iter().map(planned));
         // The fullest source is the first to refuse writes, and the others may need it as a target.
         moves.sort_by_key(|it| {
-            (it.goal, self.index_of(it.from).map(|at| self.fills.masters[at].room))
+            (it.goal, self.index_of(it.from).map(|at| self.fills.masters[at].free))
         });
         let is_spread_urgent = self.tables.iter().any(|table| {
             matches!(table.placement, Some(Placement::Spreading(_)))
                 && self.growth(table) > Growth::None
-                && table.bytes() > self.min_slack()
+                && table.bytes() > self.min_tolerance()
         });
         let pressed = moves.iter().filter(|it| self.is_pressing(it)).map(|it| it.from).collect();
         LayoutPlan { placed, moves, waits: draft.waits, is_spread_urgent, pressed }
@@ -245,8 +245,9 @@ impl<'a> Layout<'a> {
     /// Whether the leader means to begin a move, and the source's writers must not outrun that move.
     fn is_pressing(&self, planned: &PlannedMove) -> bool {
         let source = self.index_of(planned.from).map(|at| &self.fills.masters[at]);
-        let is_nearly_full = source.is_some_and(|source| source.headroom() == 0);
-        planned.goal == MoveGoal::Spread || (planned.goal <= self.last_goal && is_nearly_full)
+        let is_too_full_for_moves = source.is_some_and(|source| source.move_budget() == 0);
+        planned.goal == MoveGoal::Spread
+            || (planned.goal <= self.last_goal && is_too_full_for_moves)
     }
 
     /// Where a master is in `fills.masters`.
@@ -255,7 +256,7 @@ impl<'a> Layout<'a> {
     }
 
     /// The bytes by which a few large objects can make masters differ.
-    fn min_slack(&self) -> u64 {
+    fn min_tolerance(&self) -> u64 {
         (2 * MAX_VALUE as u64).min(self.segment_size.into()).max(1)
     }
 

@@ -133,10 +133,10 @@ fn filling_their_masters(
         let Some(groups) = by_owner.get(&master.server) else { continue };
         let fast = || groups.iter().filter(|group| group.growth == Growth::Fast);
         let bytes = sum(fast().map(|group| group.bytes));
-        if bytes > limits.of_frames.min(master.room.saturating_add(bytes) / FREE_DIVISOR) {
+        if bytes > limits.of_frames.min(master.free.saturating_add(bytes) / FREE_DIVISOR) {
             tables.extend(fast().map(|group| group.largest));
         } else if layout.is_fresh
-            && master.headroom() == 0
+            && master.move_budget() == 0
             && !draft.has_source(master.server, layout.last_goal)
         {
             tables.push(groups[0].largest);
@@ -159,9 +159,9 @@ fn last_in_tight_memory(layout: &Layout<'_>) -> Vec<TableId> {
     let masters = &layout.fills.masters;
     let is_tight = masters.iter().all(|it| it.is_tight()) && layout.fills.is_whole_cluster_tight();
     let is_cheap = || {
-        let room = sum(masters.iter().map(|master| master.room));
+        let free = sum(masters.iter().map(|master| master.free));
         unmarked(layout).all(|table| table.size.bytes.is_some())
-            && sum(unmarked(layout).map(PlannedTable::bytes)) <= room / FREE_DIVISOR
+            && sum(unmarked(layout).map(PlannedTable::bytes)) <= free / FREE_DIVISOR
     };
     if masters.len() > 1 && layout.is_fresh && is_tight && is_cheap() {
         unmarked(layout).map(|table| table.id).collect()

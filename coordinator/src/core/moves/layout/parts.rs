@@ -3,7 +3,7 @@
 //! Masters differ in memory, so equal parts would fill the small ones first. With a table of 400 MiB:
 //!
 //! ```text
-//! master   fillable   part   share   slack
+//! master   fillable   part   share   tolerance
 //! 1         400 MiB    200     100       5     100 too much
 //! 2         400 MiB    100     100       5     even
 //! 3         800 MiB    100     200      10     100 too little
@@ -33,14 +33,14 @@ use crate::core::moves::sizes::Growth;
 use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{grant, width};
 
-/// Parts are even if each is within its *slack* of its share. For bytes, that is this part of the share.
-const BYTES_SLACK: f64 = 0.05;
+/// Parts are even if each is within its *tolerance* of its share. For bytes, that is this part of the share.
+const BYTES_TOLERANCE: f64 = 0.05;
 /// The same while a table grows fast. Masters report at different moments, so even parts then look uneven. A move would
 /// make them so, and one master would be full before the others.
-const FAST_GROWTH_SLACK: f64 = 0.15;
+const FAST_GROWTH_TOLERANCE: f64 = 0.15;
 /// The same for hashes. It is wider, so that a join does not cut each small table in many places.
-const WIDTH_SLACK: f64 = 0.125;
-/// A table is measured in bytes if a share has this many times the least slack.
+const WIDTH_TOLERANCE: f64 = 0.125;
+/// A table is measured in bytes if a share has this many times the least tolerance.
 const LARGE_SHARE_SLACKS: u64 = 4;
 /// A master keeps at least this part of its share of a table's hashes.
 const MIN_KEPT_WIDTH: f64 = 0.25;
@@ -51,8 +51,8 @@ pub(super) const MIN_MOVED_WIDTH: f64 = 1.0 / 64.0;
 const NEARLY_FULL_DIVISOR: u64 = 16;
 /// Small tables leave this many tablets of the map to those that need the memory of all masters.
 const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
-/// A range may be `1 / TOLERANCE_DIVISOR` wider or narrower than planned, if that saves a cut.
-const TOLERANCE_DIVISOR: u128 = 8;
+/// A range may be `1 / RANGE_ROUNDING_DIVISOR` wider or narrower than planned, if that saves a cut.
+const RANGE_ROUNDING_DIVISOR: u128 = 8;
 
 /// The reason why a table lacks an owner, while other masters have room.
 const TOO_FULL_FOR_PART: &str =
@@ -80,7 +80,7 @@ struct MeasuredPart<'a> {
     amount: f64,
     /// What it has above its share, or below if negative.
     excess: f64,
-    slack: f64,
+    tolerance: f64,
 }
 
 struct PartPlanner<'a> {
@@ -100,8 +100,8 @@ pub(super) fn share_out<'a>(
     draft: &mut PlanDraft,
 ) -> Vec<&'a PlannedTable<'a>> {
     let mut targets = Vec::from_iter(layout.fills.staying());
-    targets.sort_by_key(|it| Reverse((it.headroom() > 0, !it.has_failed, it.room, it.server)));
-    let roomy = targets.iter().filter(|master| master.headroom() > 0);
+    targets.sort_by_key(|it| Reverse((it.move_budget() > 0, !it.has_failed, it.free, it.server)));
+    let roomy = targets.iter().filter(|master| master.move_budget() > 0);
     let fillable = roomy.map(|master| master.fillable as f64).sum();
     let mut planner =
         PartPlanner { layout, draft, targets, fillable, spare_tablets: layout.spare_tablets };
@@ -153,7 +153,7 @@ fn is_moved(table: &PlannedTable<'_>) -> bool {
 impl<'a> PartPlanner<'a> {
     fn is_large(&self, table: &PlannedTable<'_>) -> bool {
         let share = table.bytes() / self.targets.len().max(1) as u64;
-        share >= LARGE_SHARE_SLACKS * self.layout.min_slack()
+        share >= LARGE_SHARE_SLACKS * self.layout.min_tolerance()
     }
 
     /// The spare tablets that a table must leave to others.
@@ -173,7 +173,7 @@ impl<'a> PartPlanner<'a> {
     /// Gives the reason if a master lacks a part of a table, and is too full to get one.
     fn note_full_masters(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
         // The full masters are the last targets.
-        let mut full = self.targets.iter().rev().take_while(|master| master.headroom() == 0);
+        let mut full = self.targets.iter().rev().take_while(|master| master.move_budget() == 0);
         if !is_moved(table) && full.any(|master| !table.size.parts.contains_key(&master.server)) {
             self.draft
                 .waits
@@ -193,23 +193,24 @@ impl<'a> PartPlanner<'a> {
         let (all_width, all) =
             parts.iter().fold((0.0, 0.0), |sum, it| (sum.0 + it.1, sum.1 + it.2));
         // A full master without a part may stay so for long, and the others share the table meanwhile.
-        let full_owners = parts.iter().map(|it| it.0).filter(|it| !it.drains && it.headroom() == 0);
+        let full_owners =
+            parts.iter().map(|it| it.0).filter(|it| !it.drains && it.move_budget() == 0);
         let fillable =
             (self.fillable + full_owners.map(|it| it.fillable as f64).sum::<f64>()).max(1.0);
         parts
             .extend(self.without_part(table).take(MAX_OPEN_MOVES).map(|master| (master, 0.0, 0.0)));
         let grows_fast = self.layout.growth(table) == Growth::Fast;
-        let bytes_slack = if grows_fast { FAST_GROWTH_SLACK } else { BYTES_SLACK };
+        let bytes_tolerance = if grows_fast { FAST_GROWTH_TOLERANCE } else { BYTES_TOLERANCE };
         let mut measured = Vec::from_iter(parts.into_iter().map(|(master, width, amount)| {
             let fraction = if master.drains { 0.0 } else { master.fillable as f64 / fillable };
             let share = all * fraction;
-            let slack = if in_bytes {
-                (share * bytes_slack).max(self.layout.min_slack() as f64)
+            let tolerance = if in_bytes {
+                (share * bytes_tolerance).max(self.layout.min_tolerance() as f64)
             } else {
-                share * WIDTH_SLACK
+                share * WIDTH_TOLERANCE
             };
             let due_width = all_width * fraction;
-            MeasuredPart { master, width, due_width, amount, excess: amount - share, slack }
+            MeasuredPart { master, width, due_width, amount, excess: amount - share, tolerance }
         }));
         measured.sort_by(|part, other| other.excess.total_cmp(&part.excess));
         measured
@@ -220,7 +221,7 @@ impl<'a> PartPlanner<'a> {
         let goal = MoveGoal::Even;
         let measure = if self.is_large(table) || is_moved(table) {
             PartMeasure::Bytes
-        } else if self.layout.trails.has_hot_range(table.id) {
+        } else if self.layout.history.has_hot_range(table.id) {
             PartMeasure::FirstParts
         } else {
             PartMeasure::Hashes
@@ -242,7 +243,7 @@ impl<'a> PartPlanner<'a> {
         targets.retain(|part| !part.master.drains && (part.width == 0.0 || !adds_owners_only));
         targets.sort_by(|part, other| {
             let rank = |it: &MeasuredPart<'_>| {
-                (it.master.headroom() == 0, it.width > 0.0, it.master.has_failed)
+                (it.master.move_budget() == 0, it.width > 0.0, it.master.has_failed)
             };
             rank(part).cmp(&rank(other)).then(part.excess.total_cmp(&other.excess))
         });
@@ -251,9 +252,9 @@ impl<'a> PartPlanner<'a> {
         for source in parts.iter().take(MAX_OPEN_MOVES).filter(|part| part.excess > 0.0) {
             let is_first = tablets == table.tablets.len();
             let taken = targets.iter().position(|target| {
-                let is_over = source.excess > source.slack;
+                let is_over = source.excess > source.tolerance;
                 let is_under =
-                    -target.excess > target.slack || (target.width == 0.0 && !is_moved(table));
+                    -target.excess > target.tolerance || (target.width == 0.0 && !is_moved(table));
                 // The best partner of either master may be taken, so both must need a further move.
                 let is_due = if is_first { is_over || is_under } else { is_over && is_under };
                 is_due && target.excess < 0.0 && self.give(table, goal, source, target, tablets)
@@ -276,25 +277,26 @@ impl<'a> PartPlanner<'a> {
         tablets: usize,
     ) -> bool {
         // A new master lacks much, while each of many others has only a tiny excess. Giving at least
-        // half the slack fills it with a few moves, instead of one move from every master.
-        let gives = source.excess.max(source.slack / 2.0);
-        let amount = gives.min((-target.excess).max(target.slack / 2.0));
+        // half the tolerance fills it with a few moves, instead of one move from every master.
+        let gives = source.excess.max(source.tolerance / 2.0);
+        let amount = gives.min((-target.excess).max(target.tolerance / 2.0));
         let spare = source.width - source.due_width * MIN_KEPT_WIDTH;
         let wanted = (source.width * amount / source.amount).min(spare);
         let least = source.due_width.min(target.due_width) * MIN_MOVED_WIDTH;
         let from = source.master;
         let to = target.master;
-        let free = |master: &MasterFill| master.room as f64 / master.capacity as f64;
+        let free_fraction = |master: &MasterFill| master.free as f64 / master.capacity as f64;
         // Other data may fill the target, and the move would undo its relief.
-        let is_fuller = to.is_tight() && free(to) < free(from) && target.width > 0.0;
+        let is_fuller =
+            to.is_tight() && free_fraction(to) < free_fraction(from) && target.width > 0.0;
         if wanted < least || is_fuller {
             return false;
         }
         let key = (goal, from.server, to.server);
-        let room = to.headroom().saturating_sub(self.draft.bytes_of(key));
+        let budget = to.move_budget().saturating_sub(self.draft.bytes_of(key));
         let bytes = table.bytes_in(wanted as u128);
-        let fitting = wanted * (room as f64 / bytes.max(1) as f64).min(1.0);
-        if room == 0 || fitting < least {
+        let fitting = wanted * (budget as f64 / bytes.max(1) as f64).min(1.0);
+        if budget == 0 || fitting < least {
             self.draft.waits.insert(goal, NO_ROOM);
             return false;
         }
@@ -314,18 +316,18 @@ impl<'a> PartPlanner<'a> {
     ) -> u64 {
         let mut own =
             Vec::from_iter(table.tablets.iter().filter(|tablet| tablet.owner == from.server));
-        own.retain(|tablet| !self.layout.trails.bars(to, &grant(tablet)));
+        own.retain(|tablet| !self.layout.history.would_return(to, &grant(tablet)));
         own.sort_by_key(|tablet| width(tablet));
-        let tolerance = wanted / TOLERANCE_DIVISOR;
+        let rounding = wanted / RANGE_ROUNDING_DIVISOR;
         let owned = table.size.parts.get(&from.server).map_or(0, |part| part.width);
         let mut ranges = Vec::new();
         let mut taken = 0;
         for tablet in own {
             let left = wanted.saturating_sub(taken);
             let after = taken + width(tablet);
-            if left <= tolerance {
+            if left <= rounding {
                 break;
-            } else if after <= wanted + tolerance && (after < owned || from.drains) {
+            } else if after <= wanted + rounding && (after < owned || from.drains) {
                 ranges.push(grant(tablet));
                 taken = after;
             } else if self.spare_tablets > self.reserved_from(table)
@@ -348,9 +350,9 @@ impl<'a> PartPlanner<'a> {
     /// Moves parts from nearly full masters to those with the most room, whatever has filled them.
     fn relieve_full_masters(&mut self, spread: &[&PlannedTable<'_>]) {
         let mut roomy = self.targets.clone();
-        roomy.retain(|master| master.headroom() > 0);
+        roomy.retain(|master| master.move_budget() > 0);
         roomy.truncate(MAX_OPEN_MOVES);
-        let full = self.layout.fills.staying().filter(|master| master.room < relief_of(master));
+        let full = self.layout.fills.staying().filter(|master| master.free < relief_of(master));
         for from in full.take(MAX_OPEN_MOVES) {
             // The target goes to the back, so that the moves of several full masters can run side by side.
             if let Some(at) = roomy.iter().position(|to| self.relieve(from, to, spread)) {
@@ -368,7 +370,7 @@ impl<'a> PartPlanner<'a> {
         to: &MasterFill,
         spread: &[&PlannedTable<'_>],
     ) -> bool {
-        let most = relief_of(from).min(to.headroom());
+        let most = relief_of(from).min(to.move_budget());
         let mut left = most;
         for table in spread {
             if let Some(bytes) = spare_part(from, table, left) {
@@ -389,15 +391,16 @@ impl<'a> PartPlanner<'a> {
         to: &MasterFill,
         spread: &[&PlannedTable<'_>],
     ) -> bool {
-        let spare = spread.iter().filter(|table| spare_part(from, table, to.headroom()).is_some());
+        let spare =
+            spread.iter().filter(|table| spare_part(from, table, to.move_budget()).is_some());
         let mut own = spare.flat_map(|table| table.tablets).filter(|it| it.owner == from.server);
-        own.any(|tablet| self.layout.trails.bars(to.server, &grant(tablet)))
+        own.any(|tablet| self.layout.history.would_return(to.server, &grant(tablet)))
     }
 }
 
 /// The bytes that a nearly full master gives away in one move.
 fn relief_of(master: &MasterFill) -> u64 {
-    master.taken.saturating_add(master.room) / NEARLY_FULL_DIVISOR
+    master.taken.saturating_add(master.free) / NEARLY_FULL_DIVISOR
 }
 
 /// The bytes of a table that a nearly full master can give away, up to `most`.

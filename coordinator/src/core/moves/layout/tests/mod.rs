@@ -298,7 +298,7 @@ fn relief_tries_each_target_and_says_so_if_all_have_given_the_ranges_away() {
     cluster.masters[0].overhead = 680 * MIB;
     let range = crate::state::grant(&cluster.tables[table].tablets[0]);
     let mut bar = |target| {
-        cluster.trails.record(ServerId(target), range, &TableSize::default(), false);
+        cluster.history.record(ServerId(target), range, &TableSize::default(), false);
         let plan = cluster.plan();
         let relief = plan.moves.iter().find(|it| it.goal == MoveGoal::Relieve);
         (relief.map(|it| it.to), plan.waits.get(&MoveGoal::Relieve).copied())

@@ -92,7 +92,7 @@ pub(super) struct ModelCluster {
     pub(super) backup_bytes: Option<u64>,
     pub(super) max_tablets: usize,
     pub(super) balances: bool,
-    pub(super) trails: Trails,
+    pub(super) history: MoveHistory,
 }
 
 impl ModelCluster {
@@ -103,7 +103,7 @@ impl ModelCluster {
             backup_bytes: None,
             max_tablets: MAX_TABLETS,
             balances: true,
-            trails: Trails::default(),
+            history: MoveHistory::default(),
         };
         capacities.into_iter().for_each(|capacity| new.join(capacity));
         new
@@ -111,13 +111,13 @@ impl ModelCluster {
 
     pub(super) fn join(&mut self, capacity: u64) {
         self.masters.push(ModelMaster { capacity, overhead: 0, is_absent: false });
-        self.trails = Trails::default();
+        self.history = MoveHistory::default();
     }
 
     /// The master `heir` takes over all tablets of the `crashed` one.
     pub(super) fn crash(&mut self, crashed: usize, heir: usize) {
         self.masters[crashed].is_absent = true;
-        self.trails = Trails::default();
+        self.history = MoveHistory::default();
         let tablets = self.tables.iter_mut().flat_map(|table| &mut table.tablets);
         tablets
             .filter(|it| it.owner.0 == crashed as u64)
@@ -127,7 +127,7 @@ impl ModelCluster {
     /// A crashed master returns empty.
     pub(super) fn restart(&mut self, master: usize) {
         self.masters[master].is_absent = false;
-        self.trails = Trails::default();
+        self.history = MoveHistory::default();
     }
 
     /// Kept tables take turns among the masters, and spread ones begin with equal parts.
@@ -205,7 +205,7 @@ impl ModelCluster {
             now: Micros(0),
             fills: &fills,
             tables: tables.collect(),
-            trails: &self.trails,
+            history: &self.history,
             is_fresh: true,
             last_goal: if self.balances { MoveGoal::Even } else { MoveGoal::Spread },
             spare_tablets: self.max_tablets.saturating_sub(tablets),
@@ -228,7 +228,7 @@ impl ModelCluster {
                 tables
                     .iter()
                     .for_each(|table| self.tables[table.0 as usize].placement = Some(placement));
-                self.trails = Trails::default();
+                self.history = MoveHistory::default();
                 given.clear();
                 continue;
             }
@@ -252,7 +252,7 @@ impl ModelCluster {
                     let table = &mut self.tables[range.table.0 as usize];
                     table.give(&range, from, to);
                     if goal != MoveGoal::Spread {
-                        self.trails.record(from, range, &TableSize::default(), false);
+                        self.history.record(from, range, &TableSize::default(), false);
                         given.entry((from, range.table)).or_default().push(range);
                     }
                 }
@@ -262,7 +262,7 @@ impl ModelCluster {
         panic!("the moves never end");
     }
 
-    /// Checks that each part of a table is within the planner's slack of the master's `fraction` of it.
+    /// Checks that each part of a table is within the planner's tolerance of the master's `fraction` of it.
     fn assert_even_parts(&self, table: &ModelTable, fraction: impl Fn(usize) -> f64) {
         let parts = table.size().parts;
         let of_share = |owner: ServerId| {
@@ -273,17 +273,18 @@ impl ModelCluster {
             let mut spare = table.tablets.iter().filter(|it| of_share(it.owner) > 1.001).peekable();
             of_share(lacking) < 1.0
                 && spare.peek().is_some()
-                && spare.all(|tablet| self.trails.bars(lacking, &grant(tablet)))
+                && spare.all(|tablet| self.history.would_return(lacking, &grant(tablet)))
         });
         for &owner in parts.keys() {
             let share = table.bytes as f64 * fraction(owner.0 as usize);
             // Each is a little wider than the planner's, because widths are rounded.
-            let slack = match table.bytes < 8 * MIB * self.masters.len() as u64 {
+            let tolerance = match table.bytes < 8 * MIB * self.masters.len() as u64 {
                 true => 0.126,
                 false => (2.01 * MIB as f64 / share).clamp(0.051, 1.0),
             };
             assert!(
-                (of_share(owner) - 1.0).abs() <= if is_barred { 2.0 * slack } else { slack },
+                (of_share(owner) - 1.0).abs()
+                    <= if is_barred { 2.0 * tolerance } else { tolerance },
                 "{owner} has {} of its share of {table:?}",
                 of_share(owner)
             );

@@ -23,7 +23,7 @@ use crate::core::moves::sizes::TableSize;
 const CHANGE_DIVISOR: u64 = 8;
 
 #[derive(Debug, Default)]
-struct Trail {
+struct TableHistory {
     /// The table's [`TableSize::written`] when the trail began: the sum of its changes of size.
     written: u64,
     /// The ranges that each master has given away.
@@ -57,13 +57,13 @@ impl KeptBurden {
 
 /// The trails of the tables that balancing has moved.
 #[derive(Debug, Default)]
-pub(in crate::core::moves) struct Trails {
-    by_table: BTreeMap<TableId, Trail>,
+pub(in crate::core::moves) struct MoveHistory {
+    by_table: BTreeMap<TableId, TableHistory>,
     /// The totals of the kept tables when their trails were last ended.
     kept: KeptBurden,
 }
 
-impl Trails {
+impl MoveHistory {
     /// Ends the trails of the kept tables, if their `burden` has changed.
     pub(in crate::core::moves) fn follow_kept(
         &mut self,
@@ -84,10 +84,10 @@ impl Trails {
         size: &TableSize,
         is_hot: bool,
     ) {
-        let new = || Trail { written: size.written, ..Trail::default() };
-        let trail = self.by_table.entry(range.table).or_insert_with(new);
-        trail.given.entry(from).or_default().push(range);
-        trail.has_hot_range |= is_hot;
+        let new = || TableHistory { written: size.written, ..TableHistory::default() };
+        let history = self.by_table.entry(range.table).or_insert_with(new);
+        history.given.entry(from).or_default().push(range);
+        history.has_hot_range |= is_hot;
     }
 
     /// Ends the trails of tables that are dropped, or whose size has changed enough.
@@ -95,21 +95,21 @@ impl Trails {
         &mut self,
         size_of: impl Fn(TableId) -> Option<&'a TableSize>,
     ) {
-        self.by_table.retain(|table, trail| {
+        self.by_table.retain(|table, history| {
             size_of(*table).is_some_and(|size| {
-                size.written - trail.written <= size.bytes.unwrap_or(0) / CHANGE_DIVISOR
+                size.written - history.written <= size.bytes.unwrap_or(0) / CHANGE_DIVISOR
             })
         });
     }
 
     /// Whether a part of `range` would return to a master that has given that part away.
-    pub(in crate::core::moves) fn bars(&self, to: ServerId, range: &TabletGrant) -> bool {
+    pub(in crate::core::moves) fn would_return(&self, to: ServerId, range: &TabletGrant) -> bool {
         planted::hook!(RANGES_RETURN => return false);
-        let given = self.by_table.get(&range.table).and_then(|trail| trail.given.get(&to));
+        let given = self.by_table.get(&range.table).and_then(|history| history.given.get(&to));
         given.into_iter().flatten().any(|old| old.first <= range.last && range.first <= old.last)
     }
 
     pub(super) fn has_hot_range(&self, table: TableId) -> bool {
-        self.by_table.get(&table).is_some_and(|trail| trail.has_hot_range)
+        self.by_table.get(&table).is_some_and(|history| history.has_hot_range)
     }
 }
