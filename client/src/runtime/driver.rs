@@ -146,7 +146,7 @@ impl DriverState {
             && state.rhythm.is_back_to_back()
             && gathering.goes_on(state.session.unsent(), received, expects_answer(&state));
         if !gathers {
-            shard.pump(&mut state, now);
+            shard.flush(&mut state, now);
         }
         // The state was unlocked meanwhile, so the driver may have been stopped or replaced.
         if !drives(&state, *location) {

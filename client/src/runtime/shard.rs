@@ -291,7 +291,7 @@ impl Shard {
     }
 
     /// Sends the queued operations. Wakes the driver if a connection is missing.
-    pub(crate) fn pump(&self, state: &mut ShardGuard<'_>, mut now: Micros) {
+    pub(crate) fn flush(&self, state: &mut ShardGuard<'_>, mut now: Micros) {
         state.unsent_calls = 0;
         let mut is_first = true;
         while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {

@@ -42,7 +42,7 @@ impl Drop for TransactionRunner {
         let now = clock::now();
         self.attempt.release_reservations(&mut state.session, now);
         // This may be the last handle of its client, whose driver then stops.
-        self.shard.pump(&mut state, now);
+        self.shard.flush(&mut state, now);
         state.wake_driver();
         Shard::release(state);
     }

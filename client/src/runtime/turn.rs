@@ -128,7 +128,7 @@ impl Shard {
     pub(super) fn send_after(&self, state: &mut ShardGuard<'_>, turn: Turn) {
         match turn.stage {
             TurnStage::Asleep => state.wake_driver(),
-            _ => self.pump(state, clock::now()),
+            _ => self.flush(state, clock::now()),
         }
     }
 
@@ -151,20 +151,20 @@ impl Shard {
         if state.session.lone_calls() < LIKELY_ALONE || !state.queue.is_empty() {
             state.unsent_calls += 1;
             if is_half_of_a_wave(state) {
-                self.pump(state, now);
+                self.flush(state, now);
             }
             state.wake_driver();
             return TurnStage::Asleep;
         }
         if !self.polls(state, now) {
-            self.pump(state, now);
+            self.flush(state, now);
             if let Some(at) = state.session.next_timeout() {
                 state.wake_driver_by(at);
             }
             return TurnStage::Asleep;
         }
         state.count_turn(now);
-        self.pump(state, now);
+        self.flush(state, now);
         let length = match turn.stage {
             TurnStage::Sending => {
                 state.window.open(now);

@@ -197,7 +197,7 @@ impl Scan {
         if self.pages.len() > before && !self.ready.is_empty() {
             let shard = &self.table.handle.shard;
             let mut state = shard.lock();
-            shard.pump(&mut state, clock::now());
+            shard.flush(&mut state, clock::now());
             Shard::release(state);
         }
     }

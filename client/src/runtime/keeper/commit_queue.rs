@@ -32,7 +32,7 @@ use crate::transaction::{MergeRefusal, MergedCommit, Prepares};
 pub(in crate::runtime) const LARGE_GROUP: usize = 256;
 const SMALL_GROUP: usize = 16;
 /// A member gives up at most its remaining time divided by this for the deadline of its group.
-const DEADLINE_SLACK_DIVISOR: u32 = 8;
+const DEADLINE_TOLERANCE_DIVISOR: u32 = 8;
 /// The groups with the same masters that run at a time, if they take two phases.
 const GROUPS_PER_MASTERS: usize = 2;
 /// How often new commits are looked at while all others wait for such groups, or for their turn.
@@ -91,11 +91,11 @@ impl QueuedCommit {
     }
 
     fn may_join(&self, first: &Self, now: Micros) -> bool {
-        let slack = self.deadline.min(first.deadline).since(now) / DEADLINE_SLACK_DIVISOR;
+        let tolerance = self.deadline.min(first.deadline).since(now) / DEADLINE_TOLERANCE_DIVISOR;
         self.max_group == first.max_group
             && self.masters == first.masters
             && Arc::ptr_eq(&self.client, &first.client)
-            && Duration::from_micros(self.deadline.0.abs_diff(first.deadline.0)) <= slack / 2
+            && Duration::from_micros(self.deadline.0.abs_diff(first.deadline.0)) <= tolerance / 2
     }
 
     fn send_back(self) {
