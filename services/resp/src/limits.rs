@@ -56,7 +56,7 @@ pub const PATTERN_STEPS: usize = 1 << 23;
 /// Steps refunded for each byte of a text. So up to 60 characters may always follow a `*`.
 pub const PATTERN_STEPS_PER_BYTE: usize = 64;
 /// Bytes by which `LMOVE` or `SMOVE` may grow a database, and still count as shrinking it.
-pub const MOVE_SLACK: usize = 1 << 10;
+pub const MOVE_GROWTH_MARGIN: usize = 1 << 10;
 /// Bytes of a script's text.
 pub const MAX_SCRIPT: usize = 1 << 20;
 /// Steps of one call of Lua's library that cannot be interrupted, such as the product of the lengths of a

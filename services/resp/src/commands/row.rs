@@ -11,7 +11,7 @@ use super::sort::store_target;
 use super::streams::reads::StreamRead;
 use super::strings::Sign;
 use crate::data::{CommandResult, KeyLookups, KeyType, Keyspace, TopicKind, each};
-use crate::limits::MOVE_SLACK;
+use crate::limits::MOVE_GROWTH_MARGIN;
 use crate::protocol::numbers::integer;
 
 /// Scratch memory that is charged for each word of a request, in addition to a copy of the word.
@@ -238,12 +238,12 @@ impl Command {
     /// # Errors
     /// If the command fails or needs more objects. It has changed nothing then.
     pub fn run(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> CommandResult {
-        let slack = match self.effect {
+        let margin = match self.effect {
             KeyEffect::Removes => Some(usize::MAX),
-            KeyEffect::Moves => Some(MOVE_SLACK),
+            KeyEffect::Moves => Some(MOVE_GROWTH_MARGIN),
             _ => None,
         };
-        keyspace.atomically(slack, |keyspace| {
+        keyspace.atomically(margin, |keyspace| {
             let mut lookups = KeyLookups::default();
             if self.effect != KeyEffect::Replaces && matches!(self.runner, Runner::Data(_)) {
                 each(self.keys_of(request), |key| {

@@ -256,11 +256,11 @@ impl Keyspace {
         }
     }
 
-    /// Runs a command wholly or not at all. With a `slack`, it counts as shrinking a database that it
-    /// grows by no more bytes than that.
+    /// Runs a command wholly or not at all. If the command grows a database by at most `margin` bytes, it
+    /// counts as shrinking that database, so a full cluster accepts it.
     pub(crate) fn atomically<T>(
         &mut self,
-        slack: Option<usize>,
+        margin: Option<usize>,
         command: impl FnOnce(&mut Self) -> CommandResult<T>,
     ) -> CommandResult<T> {
         let db = self.db;
@@ -279,7 +279,7 @@ impl Keyspace {
             self.changes.deleted.truncate(deleted);
             self.growth = Default::default();
         } else if !self.undo.is_empty() {
-            self.count_growth(slack);
+            self.count_growth(margin);
             for (db_key, before) in self.undo.drain(..) {
                 for savepoint in self.savepoints.iter_mut().flatten() {
                     // Only the first change after the savepoint knows the state to restore.
@@ -301,11 +301,11 @@ impl Keyspace {
     }
 
     /// Adds the running command's growth to the totals.
-    fn count_growth(&mut self, slack: Option<usize>) {
+    fn count_growth(&mut self, margin: Option<usize>) {
         let growth = std::mem::take(&mut self.growth);
         for (sum, growth) in self.changes.growth.iter_mut().zip(growth) {
             *sum += match growth {
-                Some(bytes @ 0..) if slack.is_some_and(|slack| bytes as usize <= slack) => -1,
+                Some(bytes @ 0..) if margin.is_some_and(|margin| bytes as usize <= margin) => -1,
                 bytes => bytes.unwrap_or(0),
             };
         }
