@@ -1,7 +1,11 @@
 //! The admission queue: callers that wait for capacity, first come, first served.
 //!
-//! Capacity is reserved for a caller when it is woken. The caller then begins its operations
-//! itself, because it only borrows their keys and values.
+//! A session limits its pending work by four resources, which together are its [`Capacity`]: slots (one for
+//! each operation), bytes, rpc ids (one for each mutation), and requests to the coordinators. A caller that
+//! lacks any of them draws a *ticket*, which is its position in the queue.
+//!
+//! To *admit* a caller is to reserve capacity for it and to wake it. The caller then begins its operations
+//! itself. The queue cannot do that, because the caller's future only borrows the keys and values.
 //!
 //! This is the client's backpressure. Without the queue, small calls would take each slot as it comes
 //! free, and a large batch would starve. Say that 100 slots are free, and no rpc id:
@@ -15,10 +19,11 @@
 //! ```
 //!
 //! # Invariants
-//! 1. A caller passes an earlier one only if it needs nothing of what the earlier one lacks.
+//! 1. A caller overtakes an earlier caller only if it needs none of the resources that the earlier caller
+//!    lacks.
 //! 2. A caller keeps its ticket until it begins, however often it has to wait.
-//! 3. A future that is not polled keeps capacity from others only until the queue has stalled for
-//!    [`STALL_TIMEOUT`].
+//! 3. If an admitted caller's future is not polled, its reservation ends once the queue has stalled for
+//!    [`STALL_TIMEOUT`]. So such a future cannot block other callers for long.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -28,9 +33,11 @@ use ramkeep_wire::Micros;
 
 use crate::session::Capacity;
 
-/// Interval of the stall check. Reservations end after one without progress or pending operations.
+/// The interval at which the queue checks for a *stall*: no caller was admitted or has begun. If no operation
+/// is pending either, nothing will free capacity, so one such interval ends the reservations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a stall may last while operations are pending, as when they wait for a recovery.
+/// How long a stall may last before the reservations end, if operations are pending. Those operations may
+/// free capacity soon, or may wait for a recovery.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A caller's position in the queue.
@@ -93,8 +100,8 @@ impl AdmissionQueue {
         self.waiting[kind].insert(ticket, QueuedCaller { need, deadline, waker: None });
     }
 
-    /// Registers `waker` and returns true if the caller must still wait. Otherwise removes the
-    /// caller, which may then attempt to begin.
+    /// If the caller must still wait, registers `waker` and returns true. Otherwise removes the caller from
+    /// the queue and returns false, and the caller may try to begin.
     pub(super) fn waits(&mut self, ticket: Ticket, waker: &Waker) -> bool {
         match self.waiting.iter_mut().find_map(|waiters| waiters.get_mut(&ticket)) {
             Some(waiter) => waiter.waker = Some(waker.clone()),
@@ -175,8 +182,8 @@ impl AdmissionQueue {
             }
         }
         if is_stalled {
-            // The admitted callers have not come, so their futures may never be polled again. One
-            // that does come keeps its ticket, and loses only its reservation.
+            // The admitted callers have not begun, so their futures may never be polled again. A caller that
+            // is polled later still has its ticket, and has lost only its reservation.
             self.admitted.clear();
         }
         let needs = self.admitted.values().map(|waiter| waiter.need);

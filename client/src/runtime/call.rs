@@ -1,4 +1,9 @@
-//! The futures that callers await. Dropping one cancels its operations.
+//! The futures that callers await. A [`SingleCall`] runs one operation, commit or request to the
+//! coordinators, and a [`BatchCall`] runs many operations.
+//!
+//! Both wait for capacity in the admission queue, begin their operations in the session, take turns until the
+//! results are there, and then take the results. Dropping a future cancels its operations, but a server may
+//! still apply an operation that was already sent.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -32,7 +37,8 @@ struct Admission {
 }
 
 impl Admission {
-    /// Calls `begin` once the caller is admitted. `begin` returns `None` if it lacks capacity.
+    /// Calls `begin` once the caller is admitted. `begin` returns `None` if the session lacks capacity. The
+    /// caller then waits in the queue for the capacity that `need` returns.
     #[inline]
     fn poll<T>(
         &mut self,
@@ -43,7 +49,7 @@ impl Admission {
         need: impl Fn() -> Capacity,
         mut begin: impl FnMut(&mut ShardState) -> Option<T>,
     ) -> Poll<T> {
-        // A new caller may not pass those that wait, even if there is capacity for it.
+        // A new caller must join the queue if others wait there, even if there is capacity for it.
         let mut is_due = self.ticket.is_none() && state.queue.is_empty();
         loop {
             if let Some(ticket) = self.ticket {
@@ -59,7 +65,7 @@ impl Admission {
                 && let Some(begun) = begin(state)
             {
                 self.ticket = None;
-                // Only a tick enforces the deadline if no answer comes.
+                // If no answer comes, only the driver's timer ends the call at its deadline.
                 state.wake_driver_by(deadline);
                 return Poll::Ready(begun);
             }
@@ -170,7 +176,7 @@ fn cancel(shard: &Shard, call: CallId, operations: impl IntoIterator<Item = OpId
     Shard::release(state);
 }
 
-/// Releases the lock, and passes `polled` on.
+/// Releases the shard's state, and returns `polled`.
 fn released<T>(state: ShardGuard<'_>, polled: Poll<T>) -> Poll<T> {
     Shard::release(state);
     polled
@@ -223,7 +229,8 @@ impl Future for SingleCall<'_> {
         let mut state = ready!(this.shard.poll_call(state, turn, begun, cx));
         let result = state.session.take(*op);
         state.session.close(turn.call);
-        // The keys stay locked until the decisions arrive, and the caller may not come back soon.
+        // Send the commit's decisions now. The masters keep its keys locked until the decisions arrive, and
+        // the caller may not make another call soon.
         if let CallSubject::Commit(_) = this.subject {
             this.shard.send_after(&mut state, *turn);
         }
@@ -242,7 +249,8 @@ pub(crate) fn run_single<'a>(
         .traced(operation_span(|| operation, 1))
 }
 
-/// Runs one operation on the table that the handles of `opened` use, and again if that has been replaced.
+/// Runs one operation on the table that was opened with the id `opened`. If a restore has replaced that
+/// table, the operation runs again on the restored table, within the same deadline.
 pub(crate) async fn run_on_current_table<'a>(
     shards: &Shards,
     shard: &Shard,
@@ -265,7 +273,8 @@ pub(crate) async fn run_on_current_table<'a>(
     }
 }
 
-/// Waits for `time`. The caller may have no runtime, so the timer is a read that is never sent.
+/// Waits for `time`. The caller may run outside of tokio, so this uses the session's timers: it begins a read
+/// that is delayed until its own deadline, and so times out without being sent.
 pub(crate) async fn sleep(shard: &Shard, time: Duration) {
     let read = AnyOperation::ReadLater { table: TableId(0), key: b"timer", pause: time };
     drop(SingleCall::new(shard, CallSubject::Data(read), time).await);
@@ -281,7 +290,8 @@ pub(super) async fn run_commit(
     call.traced(commit_span(prepares)).await.map(drop)
 }
 
-/// Runs a commit for other callers, each of which has its own span.
+/// Runs a commit that the keeper has merged from several callers. It gets no span, because each caller has
+/// one.
 pub(super) async fn run_merged_commit(
     shard: &Shard,
     prepares: &Prepares,
@@ -307,7 +317,8 @@ pub(crate) async fn ask(shard: &Shard, request: Request, time: Duration) -> Resu
     }
 }
 
-/// A call with many operations, one window at a time. Dropping it cancels them.
+/// A call with many operations. It runs them one *window* at a time: at most [`WINDOW`] operations or about
+/// 8 MiB, so that a large batch leaves capacity for other calls. Dropping it cancels the operations.
 struct BatchCall<'a> {
     shard: &'a Shard,
     deadline: Micros,
@@ -347,7 +358,7 @@ impl BatchCall<'_> {
             let begin = |state: &mut ShardState| {
                 let call = state.session.open(false);
                 state.session.begin_window(now, call, rest.clone(), deadline, begun);
-                // A part of the window is progress enough. The next window begins with the rest.
+                // If only a part of the window fits, run that part. The next window begins with the rest.
                 if begun.is_empty() {
                     state.session.close(call);
                     return None;
@@ -358,7 +369,8 @@ impl BatchCall<'_> {
                 Poll::Ready(turn) => self.running = Some(turn),
                 Poll::Pending => return released(state, Poll::Pending),
             }
-            // Copying a window takes a while, and nothing may be sent after the deadline.
+            // Encoding a window takes time. Read the clock again, so that no operation leaves after its
+            // deadline.
             begun_at = Some(clock::now());
         }
         let turn = self.running.as_mut().expect("the window has begun");
@@ -372,7 +384,8 @@ impl BatchCall<'_> {
     }
 }
 
-/// Runs many operations. The results are in the order of the operations, each as `convert` gives it.
+/// Runs `count` operations, and passes each result through `convert`. The results are in the order of the
+/// operations.
 pub(crate) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
     shard: &Shard,
     count: usize,
@@ -427,7 +440,7 @@ pub(crate) async fn refresh_map(shard: &Shard, time: Duration) -> Result<(), Err
     result
 }
 
-/// Waits until the refresh of this number was answered.
+/// Waits until the coordinators have answered the map refresh with this `number`.
 pub(crate) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
     let deadline = clock::now() + time;
     let mut yields = 0;

@@ -1,5 +1,10 @@
-//! The driver: the task that connects, runs the timers, and sends and receives for the callers that
-//! sleep.
+//! The driver: a shard's background task. It opens connections, runs the timers, and sends and receives for
+//! the callers that sleep.
+//!
+//! A *turn* of the driver is one poll of its task. Each turn handles the timers that are due, receives what
+//! has arrived, flushes the queued operations, and starts the connections that the session asks for. The
+//! driver then sleeps until a socket, its timer or a caller wakes it. While answers come quickly, it polls
+//! again instead.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,23 +27,25 @@ use crate::session::{Connect, OpenConnection, Target};
 
 /// Maximum number of receives on one link in one turn. Other tasks then run first.
 const MAX_RECEIVES: usize = 4;
-/// After this many turns of callers in one round, the servers' sockets leave `epoll`. There each
-/// answer would wake an idle thread.
+/// If lone calls take this many turns in one round, the driver removes the servers' sockets from `epoll`. The
+/// calls poll those sockets anyway, and `epoll` would wake an idle thread for each answer.
 const BUSY_TURNS: u64 = 32;
 
 /// The driver's state between turns.
 struct DriverState {
     shard: Arc<Shard>,
     location: DriverLocation,
-    /// The connections that the driver sleeps on. Idle ones too, to notice when they close.
+    /// The connections whose sockets wake the driver. They include idle connections, so that the driver
+    /// notices when one closes.
     watched: Vec<(Target, OpenConnection<Link>)>,
-    /// The index in `watched` at which a turn begins to receive. It moves on with each backlog, so that
-    /// the first servers cannot starve the others.
+    /// The index in `watched` at which a turn begins to receive. When a server's answers cause a backlog (see
+    /// [`receive_watched`]), the index moves past that server, so that it cannot starve the later ones.
     first_watched: usize,
     gathering: Gathering,
 }
 
-/// Starts a shard's driver as a task. The task ends when the shard is shut or the driver moves.
+/// Starts a shard's driver as a task. The task ends when the shard is shut, or when a driver on a thread
+/// replaces it.
 pub(super) fn drive_on_runtime(shard: &Arc<Shard>, runtime: &Handle) {
     runtime.spawn(run(DriverState::new(shard.clone(), DriverLocation::Runtime)));
 }
@@ -54,7 +61,7 @@ pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
             let mut state = shard.lock();
             state.location = DriverLocation::Thread;
             state.wake_driver();
-            // Only the runtime that opened a socket can sleep on it.
+            // A socket is registered with the runtime that opened it, so this new runtime needs new sockets.
             state.session.reconnect(clock::now());
             Shard::release(state);
             // Closing the channel tells the starting thread that the move has succeeded.
@@ -88,13 +95,14 @@ async fn run(mut driver: DriverState) {
 impl Drop for DriverState {
     fn drop(&mut self) {
         let Ok(mut state) = self.shard.lock_own() else {
-            // A child drops the runtime that it has inherited. The connections are the parent's.
+            // A forked child is dropping the runtime that it has inherited. Leak the connections, because the
+            // parent still uses them.
             return std::mem::forget((self.shard.clone(), std::mem::take(&mut self.watched)));
         };
         if drives(&state, self.location) {
             state.liveness = DriverLiveness::Dropped;
         }
-        // A successor finishes what the last turn has left.
+        // If a driver on a thread has replaced this one, wake it to finish the pending work.
         state.wake_driver();
         Shard::release(state);
     }
@@ -111,8 +119,9 @@ impl DriverState {
         }
     }
 
-    /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
-    /// client was dropped or inherited, or the driver has moved.
+    /// Handles timers, receives, sends and connects. Returns when the timers are next due. Returns `None` if
+    /// this driver must end: the client was dropped, the process is a forked child, or another driver has
+    /// replaced this one.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
         let Self { shard, location, watched, first_watched, gathering } = self;
         let now = clock::now();
@@ -155,7 +164,8 @@ impl DriverState {
         let requests: Vec<_> = std::iter::from_fn(|| state.session.poll_connect()).collect();
         let timeout = state.session.next_timeout().unwrap_or(Micros::NEVER);
         let round = state.round.map_or(Micros::NEVER, |round| round.until);
-        // An alarm that is too early stays: a needless turn costs less than a new timer per batch.
+        // Keep an alarm that is earlier than needed. One needless turn costs less than setting a new timer
+        // for each batch.
         let alarm = state.alarm.min(timeout).min(round);
         state.alarm = alarm;
         let keeps_polling = keeps_polling(shard, &mut state, now, received);
@@ -163,7 +173,8 @@ impl DriverState {
         Shard::release(state);
         yielding.iter().for_each(wake_after_timers);
         if keeps_polling || gathers {
-            // Beside a thread that computes, a pause would cost a whole time slice.
+            // `pause` can yield the core. If a CPU-bound thread shares the core, that costs a whole time
+            // slice, which a larger batch is not worth.
             if !received && (keeps_polling || !is_core_busy(now)) {
                 pause();
             }
@@ -187,7 +198,7 @@ fn keeps_polling(shard: &Shard, state: &mut ShardGuard<'_>, now: Micros, receive
     spin::record_call_resume(ptr::from_ref(shard).addr(), || now);
     let polls = shard.polls(state, now) && !shard.stops_polling(state, now);
     if polls {
-        // The driver wakes itself, so callers can save that cost.
+        // The driver wakes itself while it polls. Without its waker, callers skip the cost of waking it.
         state.driver = None;
     }
     polls
@@ -207,11 +218,12 @@ fn drives(state: &ShardState, location: DriverLocation) -> bool {
     !state.stopping && state.location == location
 }
 
-/// Handles the timers. Takes the sockets back if no caller had a turn for a whole round.
+/// Handles the timers. If no call has polled during a whole round, the driver receives from the servers'
+/// sockets again.
 fn tick(state: &mut ShardState, now: Micros) {
     state.alarm = Micros::NEVER;
     state.handle_tick(now);
-    // Reset the flag, because this turn does the pending work.
+    // Clear the session's request for a turn of the driver, because this turn does that work.
     state.session.take_attention();
     if let Some(ended) = state.round.take_if(|round| round.until <= now) {
         state.round = (ended.turns > 0).then(|| CallersRound::new(now));
@@ -229,8 +241,12 @@ fn to_watch(state: &ShardState) -> impl Iterator<Item = (Target, &OpenConnection
     all.filter(|(target, _)| state.round.is_none() || !is_server(*target))
 }
 
-/// Receives on all connections, beginning at the index `first`. During a backlog it skips those of servers,
-/// and the caller that ends the backlog wakes the driver. Returns whether anything happened.
+/// Receives on all connections, beginning at the index `first`. Returns whether a message has arrived or a
+/// link has closed.
+///
+/// A *backlog* means that the results which callers have not taken yet exceed the limit of
+/// `limit_ready_results`. During a backlog the driver does not read from servers, which makes them hold back
+/// further answers. The caller that ends the backlog wakes the driver.
 fn receive_watched(
     shard: &Shard,
     now: Micros,
@@ -256,8 +272,8 @@ fn receive_watched(
     received
 }
 
-/// Receives what has arrived on a connection. The next arrival wakes the driver. Returns whether
-/// anything happened.
+/// Receives what has arrived on a connection, and arranges that the next arrival wakes the driver. Returns
+/// whether a message has arrived or the link has closed.
 fn receive_ready(
     shard: &Shard,
     now: Micros,
@@ -272,7 +288,7 @@ fn receive_ready(
         }
         received |= shard.receive_from(now, from, up);
     }
-    // The link has not returned `Pending`, so nothing else is sure to wake the driver for the rest.
+    // The link may have more to read. It has not returned `Pending`, so it may not wake the driver again.
     cx.waker().wake_by_ref();
     received
 }

@@ -1,22 +1,24 @@
 //! Lets the driver gather the next operations of many tasks before it sends.
 //!
 //! Say that 16 tasks each run one operation after another, on three servers. The first answer wakes five
-//! of them. If their next operations left at once, those five would take three messages, whose answers
-//! wake fewer tasks still. Soon each message has one operation, and the kernel does most of the work. So
-//! the driver first takes the answers that are about to arrive.
+//! tasks. If the driver sent their next operations at once, five operations would take three messages. The
+//! answers to those messages would wake even fewer tasks. Soon each message has one operation, and system
+//! calls take most of the time. So the driver delays its flush, and first receives the answers that are about
+//! to arrive.
 //!
-//! The client gathers, and polls for answers, only while most calls begin within 20 microseconds of
-//! the end of another. Only such a program runs faster for that.
+//! The driver gathers only while most calls are back to back (`spin.rs`), because only such a program runs
+//! faster with larger batches.
 //!
 //! # Invariants
-//! 1. The driver waits for no timer and no server. It only lets the tasks and threads run that are ready,
-//!    which takes a few microseconds if there are none.
+//! 1. Gathering never waits for a timer or a server. The driver only lets ready tasks and threads run, which
+//!    takes a few microseconds if there are none.
 
-/// With fewer waiting callers, too few messages are saved.
+/// The driver gathers only if this many callers wait. With fewer callers, it would save too few messages.
 pub(super) const MIN_CALLERS: usize = 8;
-/// A larger batch saves little more, and would keep the servers idle.
+/// The driver flushes once this many operations are queued. A larger batch saves little more, and would keep
+/// the servers idle.
 const FULL_BATCH: usize = 128;
-/// The turns in a row without an answer after which the rest counts as far away.
+/// After this many turns in a row without an answer, the driver assumes that no further answer comes soon.
 const MAX_QUIET_TURNS: u32 = 2;
 /// The most turns for which an operation waits.
 const MAX_TURNS: u32 = 16;
@@ -29,7 +31,8 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// Whether the `unsent` operations should wait for one more turn.
+    /// Whether the `unsent` operations should wait for one more turn. `has_received` says that this turn has
+    /// received an answer, and `expects` that a server still owes one.
     pub(super) fn goes_on(&mut self, unsent: usize, has_received: bool, expects: bool) -> bool {
         self.quiet_turns = if has_received { 0 } else { self.quiet_turns.saturating_add(1) };
         // The tasks that this turn has woken have not added their operations yet.

@@ -1,4 +1,5 @@
-//! Waits for a call on a plain thread. Calls need no runtime, because the driver has one.
+//! Blocks a plain thread until a call ends, for the blocking API. The thread needs no tokio runtime, because
+//! the driver runs the timers and waits on the sockets.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,15 +37,18 @@ pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
     block_until(Micros::NEVER, call).expect("only its end ends the wait")
 }
 
-/// Waits for a watch's next item, for at most `time`. The watch keeps the work that is under way.
+/// Waits for a watch's next item, for at most `time`. A timeout loses no item, because the watch itself owns
+/// the request that is under way.
 pub(crate) fn block_within<T>(time: Duration, next: impl Future<Output = Option<T>>) -> Option<T> {
     block_until(clock::now() + time, next).flatten()
 }
 
 fn block_until<T>(until: Micros, call: impl Future<Output = T>) -> Option<T> {
-    // A destructor of another thread-local can make a call after this one is gone.
+    // The destructor of another thread-local may make a call after `UNPARKER` was dropped.
     let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
-    // In a task, tokio's channels spend its budget, and then wait for a yield that cannot come.
+    // If this thread is inside a tokio task, tokio's channels use up the task's cooperative budget. They then
+    // return `Pending` until the task yields, which a blocked task never does. `unconstrained` turns the
+    // budget off.
     let mut call = pin!(unconstrained(call));
     loop {
         match call.as_mut().poll(&mut Context::from_waker(&waker)) {

@@ -1,22 +1,31 @@
-//! Ends the transactions that require a lock.
+//! Commits the transactions that have called `Transaction::require_lock`.
 //!
-//! Each of their commits takes a shared lock on the lock's key. A master grants only 24 of those at a time, and
-//! none may be left when the key is renewed. So a commit needs one of the lock's few *permits*, and a renewal
-//! withholds them all. While permits are short, the keeper merges the commits that wait.
+//! Such a commit must fail if the client has lost the lock. So the commit includes the lock's key, with the
+//! condition that the key still has the version of the holder's last renewal. Say that the holder has version
+//! 7. If the lock expires and another client takes it, the key has version 8, and the commit fails.
 //!
-//! Once the holder changes the lock's value, the keeper runs all commits, in turns with the values. A transaction
-//! without changes needs no turn: it validates its reads, and then checks that its locks are still held.
+//! But the holder's own renewals change that version too, and compete with its commits for the key:
 //!
-//! A transaction never reserves the lock's key, because that would delay renewals.
-//!
-//! A large commit can outlast several renewals. It locks the lock's key last, at the version of that moment, and
-//! unlocks it first. So neither starves the other.
+//! - **Permits.** A commit in two phases takes a shared lock on the lock's key. A master keeps at most 24
+//!   locks and commit records for one key, and a renewal must wait until the key has no shared lock. So a
+//!   commit needs one of the lock's few *permits*, and a renewal stops new commits by taking all permits. If
+//!   permits are scarce, a commit goes to the keeper, which merges the waiting commits
+//!   (`keeper/commit_queue.rs`).
+//! - **New values.** `LockGuard::set_value` also changes the version. After the first such call, the keeper
+//!   runs all commits, and orders them with the new values (`keeper/turns.rs`). A read-only transaction does
+//!   not queue there: it validates its reads, and then checks that its locks are still held.
+//! - **Reservations.** A transaction never reserves the lock's key, because that would delay renewals.
+//! - **Large commits.** A large commit can last longer than several renewals. So it prepares the lock's key
+//!   last, with the version of that moment, and unlocks that key first. Neither the commit nor the renewals
+//!   starve.
 //!
 //! # Invariants
 //! 1. The commit checks that the lock's key has a version which its holder has made
 //!    (rule `commit-only-under-own-lock`).
-//! 2. That version is chosen right before the commit. If a renewal overtakes it, only the commit runs again.
-//! 3. Callers never take the last permits, so one whose future is not polled holds up no other.
+//! 2. That version is chosen right before the commit. If a renewal changes it first, only the commit runs
+//!    again, and not the transaction's body.
+//! 3. Callers leave the last permits to the keeper. So a caller whose future is not polled cannot block other
+//!    commits.
 
 use std::sync::Arc;
 
@@ -39,13 +48,15 @@ use crate::session::{DEADLINE_EXCEEDED, MAYBE_APPLIED};
 use crate::transaction::{Attempt, Ending, Prepares, RenewedVersion};
 use crate::{Error, Operation, Outcome};
 
-/// The permits that only the keeper takes.
+/// The number of permits that callers leave free for the keeper.
 const KEEPER_PERMITS: usize = 6;
 
-/// The tries of a large commit. Each may see a renewal, which is seldom the cause of its conflict.
+/// How often a large commit is tried before the transaction's body runs again. A large commit lasts so long
+/// that each try may overlap a renewal, but the renewal is seldom the cause of its conflict.
 const LARGE_TRIES: u32 = 2;
 
-/// A lock's key, and what its keeper knows of it. This does not keep the lock held.
+/// A transaction's view of a lock: its key, and the state that the keeper publishes. Unlike a guard, a view
+/// does not keep the lock held.
 #[derive(Debug)]
 pub(crate) struct LockView {
     pub(crate) cluster: ClusterId,
@@ -63,7 +74,8 @@ pub(crate) struct LockView {
 pub(super) struct RequiredLock {
     lock: Arc<LockView>,
     version: Version,
-    /// Whether the attempt has neither read nor changed the key, so that any version of the holder will do.
+    /// Whether the attempt has neither read nor changed the lock's key. The attempt then does not depend on
+    /// the key's value, so the commit may switch to a newer version of the same holder.
     is_only_required: bool,
 }
 
@@ -72,8 +84,9 @@ impl LockView {
         Ok(self.state.borrow().tenure().ok_or(Error::LockLost)?.version)
     }
 
-    /// Succeeds if the lock was held at some moment of this call, and so ever since it was taken. If the key has
-    /// a version that the keeper does not know yet, it waits until the keeper has found out whose that is.
+    /// Reads the lock's key, and succeeds if this client still holds the lock at that moment. A lost lock is
+    /// never held again, so the client has then held it all along. If the key has a newer version than the
+    /// keeper knows, this waits until the keeper has learned whether its own write made that version.
     async fn verify(&self, shard: &Shard, deadline: Micros) -> Result<(), Error> {
         let earliest = self.held_version()?;
         let read = Operation::Read { table: self.table, key: &self.key };
@@ -105,8 +118,8 @@ impl RequiredLock {
         Ok(Self { lock: lock.clone(), version, is_only_required })
     }
 
-    /// Makes a plan require the lock at its current version. Returns false if the lock is over, or if the
-    /// plan depends on the earlier version.
+    /// Updates a planned commit to the lock's current version. Returns false if the lock is no longer held,
+    /// or if the attempt has used the key at an earlier version.
     pub(super) fn update(&mut self, prepares: &mut Prepares) -> bool {
         let Ok(version) = self.lock.held_version() else { return false };
         if version != self.version && self.is_only_required {
@@ -116,7 +129,8 @@ impl RequiredLock {
         version == self.version
     }
 
-    /// Whether a write of the keeper may be why a commit has failed.
+    /// Whether the keeper is writing the lock's key, or has written it since the commit chose its version.
+    /// That write may be why the commit has failed.
     pub(super) fn is_renewed(&self) -> bool {
         self.lock.gate.is_closed() || self.lock.held_version() != Ok(self.version)
     }
@@ -127,7 +141,8 @@ impl RequiredLock {
     }
 }
 
-/// Adds a permit of each lock that `held` has none of. Returns false if that would leave a lock fewer than `spare`.
+/// Takes one permit for each lock, unless `held` already has one for it, and adds the permits to `held`.
+/// Returns false if that would leave a lock with fewer than `spare` free permits.
 pub(super) fn try_permits(
     locks: &[RequiredLock],
     spare: usize,
@@ -149,9 +164,11 @@ pub(super) async fn end_under(
     transaction: &mut TransactionRunner,
     locks: &[Arc<LockView>],
 ) -> Result<(), Error> {
-    // Keys that have had a conflict are likely to have another, which would fail a whole group.
+    // A transaction that has had a conflict is likely to have another, which would fail all commits that are
+    // merged with it. So only a first attempt may be merged.
     let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
-    // Each try has the same ticket, so a commit does not lose its place.
+    // Each try has the same ticket, so a retried commit keeps its place in the order of commits and new
+    // values.
     let ticket = TurnTicket::draw();
     let mut conflicts = 0;
     loop {
@@ -170,7 +187,8 @@ pub(super) async fn end_under(
                 try_commit(transaction, prepares, required, max_group, ticket).await?
             }
             Ok(Ending::Validate(mut checks)) => {
-                // Values could change a lock's version faster than it is validated.
+                // Do not validate the lock's version: frequent calls of `set_value` could make that fail
+                // every time. `verify_all` checks the locks instead.
                 checks.retain(|check| !required.iter().any(|lock| lock.is_subject_of(check)));
                 match transaction.finish(Ending::Validate(checks)).await {
                     Ok(()) => return Box::pin(verify_all(transaction, locks)).await,
@@ -179,8 +197,9 @@ pub(super) async fn end_under(
             }
             Err(error) => CommitTry::Ended(Err(error)),
         };
-        // A conflict does not name its key. A lost lock ends the transaction, a renewal repeats only the
-        // commit, and any other conflict repeats the body.
+        // A conflict does not say which key has caused it, so check the locks. A lost lock ends the
+        // transaction. After a renewal, only the commit runs again. After any other conflict, the body runs
+        // again.
         match tried {
             CommitTry::Again { max_group: next } => max_group = next,
             CommitTry::Overtaken => {
@@ -224,7 +243,8 @@ async fn try_commit(
         let prepares = prepares.holding(permits);
         return Ok(CommitTry::of(run_commit(shard, &prepares, transaction.left()).await, &locks));
     }
-    // The permits of some locks must not stay taken while this commit waits for another's.
+    // Give back the permits that were taken, so that they are not held while the commit waits for another
+    // lock.
     drop(permits);
     let masters = shard.lock_own()?.session.masters_of_two_phases(&prepares);
     let (reply, replied) = oneshot::channel();
@@ -235,7 +255,8 @@ async fn try_commit(
     let queued = QueuedCommit {
         client: transaction.shards.clone(),
         shard: shard.clone(),
-        // Freeing the plan on the keeper's thread would contend for this thread's allocator.
+        // Pass a clone, which shares the keys, so that this thread usually frees them. Freeing them on the
+        // keeper's thread would contend for this thread's allocator.
         prepares: prepares.clone(),
         turns: turns.collect(),
         locks,
@@ -245,7 +266,7 @@ async fn try_commit(
         reply,
     };
     queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
-    // The keeper may have sent the commit before it ended.
+    // If the keeper ends without a reply, it may already have sent the commit, so the outcome is unknown.
     let span = commit_span(&prepares);
     let tried = replied.instrument(span.clone()).await.map_err(|_| MAYBE_APPLIED)?;
     match &tried {

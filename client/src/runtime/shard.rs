@@ -1,5 +1,8 @@
-//! A shard: one session behind a lock, shared by many tasks. A client has as many shards as
-//! connections to each server.
+//! A shard: one session behind a mutex, shared by its callers and its driver. Each shard has its own
+//! connection to each server, so more shards let more threads work at once.
+//!
+//! Code that has changed the state unlocks it with [`Shard::release`]. The session only collects the wakers
+//! of tasks, and `release` wakes them once the mutex is free.
 
 use std::cell::Cell;
 use std::task::Waker;
@@ -16,15 +19,16 @@ use crate::error::Error;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
 use crate::session::{ClientSession, OpenConnection, Target};
 
-/// The driver's interval while callers poll.
+/// The length of a [`CallersRound`].
 const ROUND_INTERVAL: Duration = Duration::from_millis(10);
 
 thread_local! {
-    /// An empty buffer, so that waking does not allocate once warm.
+    /// An empty list of wakers that this thread reuses, so that waking tasks needs no allocation.
     static SPARE_WAKES: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
 }
 
-/// A period in which lone calls poll the servers' sockets instead of the driver.
+/// A period in which lone calls poll the servers' sockets, and the driver ignores those sockets. At its end,
+/// the driver starts another round if any call has polled. Otherwise the driver receives again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallersRound {
     pub(crate) until: Micros,
@@ -50,17 +54,18 @@ pub(super) enum DriverLocation {
 /// The stages by which the watchdog detects a driver that does not run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DriverLiveness {
-    /// The driver has had a turn since the watchdog's last check.
+    /// The driver has run since the watchdog's last check.
     Running,
-    /// The watchdog has checked since the driver's last turn.
+    /// The driver has not run since the watchdog's last check. That is normal while it has no work.
     Quiet,
-    /// Callers wait, so the watchdog woke the driver `rounds` rounds ago.
+    /// Callers wait, so the watchdog has woken the driver, `rounds` checks ago.
     Woken { rounds: u32 },
-    /// The watchdog has woken the callers too. They yield, so that a shared runtime runs the driver.
+    /// The driver has still not run, so the watchdog has woken the callers. They yield repeatedly, which lets
+    /// the driver run if it shares their runtime.
     Silent,
     /// A caller has yielded [`WATCHDOG_YIELDS`] times, and the driver has not run.
     Missed,
-    /// The driver has one last round, in case its runtime has only just resumed.
+    /// The driver has until the next check to run, in case its runtime has only just resumed.
     Stranded,
     /// The runtime has dropped the driver.
     Dropped,
@@ -70,17 +75,18 @@ pub(super) enum DriverLiveness {
 pub(crate) struct ShardState {
     pub(crate) session: ClientSession<Link>,
     pub(super) queue: AdmissionQueue,
-    /// Callers that the driver wakes once its runtime has handled timers and IO.
+    /// The polling callers that have yielded. The driver wakes them once its runtime has handled timers and
+    /// IO.
     pub(super) yielding: Vec<Waker>,
     /// The current round of polling callers. `None` while the driver receives.
     pub(super) round: Option<CallersRound>,
-    /// Wakes the driver. `None`: the driver is woken already.
+    /// The driver's waker. `None` if the driver is about to run anyway.
     pub(super) driver: Option<Waker>,
     /// When the driver next checks the timers.
     pub(super) alarm: Micros,
     pub(super) window: PollWindow,
     pub(super) rhythm: CallRhythm,
-    /// The concurrent calls that have begun since the last send.
+    /// The number of concurrent calls that have begun since the last flush.
     pub(super) unsent_calls: usize,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
@@ -91,8 +97,9 @@ pub(crate) struct ShardState {
 pub(crate) type ShardGuard<'a> = MutexGuard<'a, ShardState>;
 
 impl ShardState {
-    /// While the driver is silent, counts a yield in `yields` and returns true. Each caller has its
-    /// own count, because a runtime may poll any number of callers once before the driver.
+    /// Returns whether the caller must yield, because the driver is [`DriverLiveness::Silent`]. `yields`
+    /// counts this caller's yields in a row. One count for all callers would prove nothing, because a healthy
+    /// runtime may poll any number of callers once each before it polls the driver.
     pub(super) fn yields_to_driver(&mut self, yields: &mut u32) -> bool {
         let is_silent = self.liveness == DriverLiveness::Silent;
         *yields = if is_silent { *yields + 1 } else { 0 };
@@ -119,7 +126,7 @@ impl ShardState {
         }
     }
 
-    /// Counts a turn of a call that polls.
+    /// Records that a lone call polls the sockets, and starts a round if none is under way.
     pub(super) fn count_turn(&mut self, now: Micros) {
         let round = self.round.get_or_insert_with(|| CallersRound::new(now));
         round.turns += 1;
@@ -127,7 +134,8 @@ impl ShardState {
         self.wake_driver_by(until);
     }
 
-    /// Hands the sockets to the driver before a caller sleeps. The caller has registered its waker.
+    /// Ends the callers' round before a caller sleeps, so that the driver receives the caller's answer. The
+    /// caller must have registered its waker.
     #[inline]
     pub(super) fn sleep(&mut self, yields: &mut u32, waker: &Waker) {
         if self.round.take().is_some() {
@@ -138,9 +146,12 @@ impl ShardState {
         }
     }
 
-    /// A caller that polls lets the runtime handle timers and IO. A task that only wakes itself
-    /// would not: tokio polls dozens of tasks in between. The caller cannot use `yield_now` either,
-    /// because it may run in another executor that blocks the runtime.
+    /// Suspends a polling caller until the runtime has handled its timers and IO. The driver then wakes the
+    /// caller.
+    ///
+    /// It would not be enough for the caller to wake itself, because tokio polls dozens of tasks before it
+    /// checks timers and IO. Nor can the caller use tokio's `yield_now`: it may run in another executor that
+    /// blocks the runtime's thread, and the runtime would then never wake it.
     pub(super) fn yield_to_runtime(&mut self, yields: &mut u32, waker: &Waker) {
         if self.yields_to_driver(yields) {
             self.session.wake(waker.clone());
@@ -169,7 +180,8 @@ impl ShardState {
             && queue.check(now, session.waiting() == 0, |waker| session.wake(waker))
             && !queue.is_empty()
         {
-            // The results of futures that nobody polls occupy slots, which the queued callers need.
+            // The queue has stalled. A finished operation keeps its slot until its future is polled, which
+            // may never happen. So free those slots for the queued callers.
             session.set_results_aside();
         }
     }
@@ -186,12 +198,12 @@ impl ShardState {
     }
 }
 
-/// A session and all that drives it.
+/// A session, with the state that its callers and its driver share.
 pub(crate) struct Shard {
     state: Mutex<ShardState>,
     pub(crate) identity: Identity,
     pub(super) mode: PollMode,
-    /// The process that connected it.
+    /// The process that created the shard, by which a forked child is detected.
     pub(super) process: ProcessMark,
 }
 
@@ -237,7 +249,7 @@ impl Shard {
         self.lock_own().ok()?.session.table_name(table).map(str::to_owned)
     }
 
-    /// Counts a call that has ended with this error, if it has run out of time.
+    /// Adds one to the counter of timeouts, if `error` means that a call has run out of time.
     pub(crate) fn count_timeout(&self, error: &Error) {
         if matches!(error, Error::Timeout { .. } | Error::Unavailable { .. })
             && let Ok(mut state) = self.lock_own()
@@ -246,8 +258,9 @@ impl Shard {
         }
     }
 
-    /// Unlocks the state, then wakes the pending wakers. Wakes the driver if the session has work for
-    /// it.
+    /// Unlocks the state, and then wakes the tasks whose wakers the session has collected. Before that, it
+    /// admits queued callers, closes the links that the session has given up, and passes new work to the
+    /// driver.
     #[inline]
     pub(crate) fn release(mut state: ShardGuard<'_>) {
         if !state.queue.is_empty() {
@@ -265,7 +278,7 @@ impl Shard {
     }
 
     fn unlock_and_wake(mut state: ShardGuard<'_>) {
-        // A thread that is ending has no spare buffer any more.
+        // `try_with` fails if the thread is ending and has dropped its thread-locals.
         let spare = SPARE_WAKES.try_with(Cell::take).unwrap_or_default();
         let mut wakes = state.session.take_wakes(spare);
         // A woken task takes this lock first, so waking it under the lock would make it block.
@@ -274,7 +287,7 @@ impl Shard {
         let _ = SPARE_WAKES.try_with(|spare| spare.set(wakes));
     }
 
-    /// Returns the lease, closes the connections and stops the driver.
+    /// Gives the client lease back to the coordinators, closes the connections and stops the driver.
     pub(super) fn shut(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -295,12 +308,14 @@ impl Shard {
         state.unsent_calls = 0;
         let mut is_first = true;
         while let Some((target, OpenConnection { link, number })) = state.session.next_send(now) {
-            // Sending takes a while, and the time decides what is too late to be sent.
+            // The previous send took time. Read the clock again, so that no operation leaves after its
+            // deadline.
             if !std::mem::take(&mut is_first) {
                 now = clock::now();
             }
-            // The link's send lock comes before the state's. The session then fills the link's
-            // buffer directly, without a copy in between.
+            // The lock order requires the link's send lock first, so unlock the state and lock it again
+            // inside `send`. With both locks, the session writes directly into the link's buffer, which saves
+            // a copy.
             let sent = ShardGuard::unlocked(state, move || {
                 if link.unsent() > MAX_LINK_UNSENT {
                     return Err(SendError::Full);
@@ -326,13 +341,14 @@ impl Shard {
         }
     }
 
-    /// Polls each socket with an outstanding response once. Returns whether anything happened.
+    /// Polls each socket on which a response is due, once. Returns whether a message has arrived or a link
+    /// has closed.
     pub(super) fn receive(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
         let mut received = false;
         let mut after = None;
         while let Some((target, up)) = state.session.next_expecting(after) {
-            // The connections can change while the state is unlocked, so the loop keeps a target
-            // and no iterator.
+            // The connections can change while the state is unlocked. So the loop remembers the last target
+            // instead of keeping an iterator.
             let up = up.clone();
             received |= ShardGuard::unlocked(state, move || self.receive_from(now, target, &up));
             after = Some(target);
@@ -340,8 +356,8 @@ impl Shard {
         received
     }
 
-    /// Polls one socket once, and returns whether anything happened. The next [`Shard::release`]
-    /// wakes the callers.
+    /// Polls one socket once. Returns whether a message has arrived or the link has closed. The next
+    /// [`Shard::release`] wakes the callers that have got their results.
     pub(super) fn receive_from(
         &self,
         now: Micros,

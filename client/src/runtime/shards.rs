@@ -1,4 +1,5 @@
-//! The shards of one client, which its clones and tables use round-robin.
+//! The shards of one client. Each table handle, transaction and request to the coordinators takes the next
+//! shard, round-robin.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,11 +19,12 @@ use crate::session::ClientSession;
 pub(crate) struct Shards {
     pub(crate) all: Vec<Arc<Shard>>,
     next: AtomicUsize,
-    /// Set when the first map has come.
+    /// The cluster's key hasher, cached from the first tablet map.
     hasher: OnceLock<KeyHasher>,
-    /// Runs the waits of watches, so that they take neither capacity nor polling from other calls.
+    /// The shard for watches, created on first use. A watch's request stays open for seconds. On a normal
+    /// shard it would use up capacity, and no other call would count as lone.
     wait_shards: Mutex<Option<Arc<Self>>>,
-    /// Takes and renews the locks.
+    /// The thread that acquires and renews the client's locks, started on first use.
     pub(crate) keeper: Mutex<Option<LockKeeper>>,
     pub(super) successors: Successors,
 }
@@ -73,7 +75,8 @@ impl Shards {
         }))
     }
 
-    /// One further shard with the same identity and map, which never polls. Its driver is still to be started.
+    /// Creates a *sibling*: an extra shard for watches or locks, with this client's identity and tablet map.
+    /// A sibling never polls its sockets in a loop. The caller must start its driver.
     pub(super) fn sibling(&self) -> Result<Arc<Self>, Error> {
         let coordinators = self.all[0].lock_own()?.session.coordinator_addresses();
         let sibling = Self::new(1, &self.all[0].identity, &coordinators, PollMode::Never)?;
@@ -81,19 +84,20 @@ impl Shards {
         Ok(sibling)
     }
 
-    /// Gives a sibling the newest map of these shards, so that it reaches every table that they reach.
+    /// Copies the newest tablet map of these shards to a sibling, so that the sibling knows every table that
+    /// the client knows.
     pub(super) fn share_map(&self, sibling: &Self) {
         for shard in &self.all {
             let source = shard.lock();
             let mut target = sibling.all[0].lock();
             target.session.learn_from(clock::now(), &source.session);
-            // The release wakes tasks, which must not happen under the lock of any state.
+            // `release` wakes tasks, which is not allowed while any shard is locked.
             drop(source);
             Shard::release(target);
         }
     }
 
-    /// The shard for waits. The first call makes it.
+    /// The shard for watches. The first call creates it.
     pub(crate) fn for_waits(&self) -> Result<Arc<Self>, Error> {
         self.all[0].check_process()?;
         let mut known = self.wait_shards.lock();
@@ -106,7 +110,7 @@ impl Shards {
         Ok(known.insert(shards).clone())
     }
 
-    /// How the cluster hashes keys. Only the first call takes a lock, and connecting makes that call.
+    /// The cluster's key hasher. Only the first call locks a shard, and `Builder::connect` makes that call.
     pub(crate) fn hasher(&self) -> KeyHasher {
         let of_map = || *self.all[0].lock().session.key_hasher();
         *self.hasher.get_or_init(of_map)

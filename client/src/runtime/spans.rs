@@ -1,4 +1,5 @@
-//! The spans of calls. They have no keys and no values, and cost no lookup while they are disabled.
+//! The `tracing` spans of calls. A span contains no keys and no values. A disabled span costs no lookup of a
+//! table's name.
 
 use ramkeep_wire::TableId;
 use tracing::field::Empty;
@@ -40,7 +41,8 @@ pub(super) fn request_span() -> Span {
     debug_span!(target: "ramkeep_client", "coordinator_request", outcome = Empty)
 }
 
-/// Records how a call has ended, in its span and in the counters. Only by then is a new table in the map.
+/// Records how a call has ended, in its span and in the counters. The table's name is recorded only now,
+/// because a new table may be missing from the map when the call begins.
 #[inline]
 pub(super) fn record_end(
     shard: &Shard,

@@ -1,4 +1,6 @@
-//! Whether a caller polls, and for how long. Times are in microseconds.
+//! Decides whether a caller or the driver polls the sockets in a loop (spins), and for how long. Polling
+//! saves the wake-up of a thread, but uses CPU time and delays the thread's other tasks. Times are in
+//! microseconds.
 
 use std::cell::Cell;
 
@@ -8,24 +10,27 @@ use ramkeep_wire::Micros;
 const MIN_WINDOW: u64 = 50;
 /// Maximum time to poll for an answer.
 const MAX_WINDOW: u64 = 1_000;
-/// How long a lone call polls before it first yields. Only shared memory answers so soon. Over a
-/// socket the call yields, so that the futures that are joined with it begin.
+/// How long a lone call polls in its first turn. Only shared memory answers so soon. Over a socket, the call
+/// returns `Pending` first, so that the other calls of a `join!` can begin.
 pub(super) const FIRST_TURN: u64 = 4;
 /// How long a lone call polls in each later turn. Other tasks of its thread wait meanwhile.
 pub(super) const LATER_TURN: u64 = 20;
-/// How long calls in a row may hold their thread before its runtime handles timers and IO. What the
-/// program does between the calls counts too.
+/// How long consecutive calls may occupy their thread before they let its runtime handle timers and IO. The
+/// time that the program spends between the calls counts too.
 const MAX_HOLD: u64 = 250;
 /// How long a thread counts as contended after the calls of two shards overlapped on it.
 const CONTENDED_FOR: u64 = 1_000;
-/// A call follows another right away if the program takes at most this long between them: about one wake-up.
+/// A call is *back to back* if it begins at most this long after the previous call has ended. That is about
+/// the cost of one wake-up.
 const BACK_TO_BACK: u64 = 20;
-/// This many calls without a pause make up for one after a pause.
+/// A call after a pause weighs as much as this many back-to-back calls. So a program polls if more than three
+/// quarters of its calls are back to back.
 const PAUSE_WEIGHT: u32 = 3;
-/// The bound on the weight of past pauses.
+/// The upper bound of [`CallRhythm::pauses`], so that old pauses are soon forgotten.
 const MAX_PAUSES: u32 = 96;
 
-/// How long a caller polls. An answer in time doubles the window; a slower one halves it.
+/// How long to poll without an answer before sleeping. An answer within the window doubles its length, and a
+/// window that ends without an answer halves it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PollWindow {
     length: u64,
@@ -56,13 +61,14 @@ impl PollWindow {
     }
 }
 
-/// Whether most calls begin right after another has ended. Only then does a wake-up lower the program's
-/// rate. Between the calls of a paced load, polling would take a core from the program for little.
+/// Tracks whether most calls begin right after another call has ended. Only such a program is limited by the
+/// latency of its calls, and runs faster without wake-ups. If a program pauses between its calls, polling
+/// uses a core and gains little.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CallRhythm {
-    /// When a caller has last got its result.
+    /// When the latest call ended.
     ended: Micros,
-    /// Rises with each call that begins after a pause, and falls with each other.
+    /// Rises by [`PAUSE_WEIGHT`] for each call after a pause, and falls by one for each back-to-back call.
     pauses: u32,
 }
 
@@ -109,13 +115,14 @@ pub(super) fn record_call_resume(shard: usize, clock: impl FnOnce() -> Micros) {
     }
 }
 
-/// Whether several shards wait on this thread. One `epoll` then costs less than polling each.
+/// Whether this thread is *contended*: calls of several shards wait on it at once. One sleep in `epoll` then
+/// costs less than polling the sockets of each shard.
 #[inline]
 pub(super) fn is_contended(now: Micros) -> bool {
     now.0 < CONTENDED_UNTIL.get()
 }
 
-/// How long a call may poll before it yields to the runtime.
+/// How much longer a call may poll before it must yield to the runtime.
 #[inline]
 pub(super) fn hold_left(now: Micros) -> u64 {
     HOLD_UNTIL.get().saturating_sub(now.0)

@@ -1,8 +1,9 @@
-//! Lets the handles of a table go on with the table that `restore --replace` has put in its place.
+//! Lets the handles of a table continue with its *successor*: the table that `restore --replace` has put in
+//! its place.
 //!
-//! A restored table has a new id, so a call with the old one fails with `TableNotFound`. The client then asks the
-//! coordinators for a successor, and remembers the answer for all its handles. The name would not do: a table
-//! that was dropped must stay an error, also if another gets its name.
+//! A restored table has a new id, so a call with the old id fails with `TableNotFound`. The client then asks
+//! the coordinators for the successor, and remembers the answer for all its handles. Looking the name up
+//! again would be wrong: calls on a dropped table must keep failing, even if a new table gets its name.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +21,14 @@ use crate::error::Error;
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     by_old: RwLock<BTreeMap<TableId, TableId>>,
-    /// Spares a client that has seen no restore the lock.
+    /// Whether `by_old` has entries. A client that has seen no restore never takes that lock.
     has_any: AtomicBool,
     /// Whether the client's handles stay with the tables that they have opened.
     are_ignored: AtomicBool,
 }
 
 impl Shards {
-    /// The table that the handles of `opened` use, as far as the client knows.
+    /// The id to use for the table that was opened as `opened`: its latest known successor, or else `opened`.
     #[inline]
     pub(crate) fn current_table(&self, opened: TableId) -> TableId {
         // A forked child may have inherited the lock while another thread held it.
@@ -58,7 +59,8 @@ impl Shards {
         let shard = &self.all[0];
         let request = Request::Successor(table);
         if !shard.lock_own()?.session.can_ask(&request) {
-            // This shard may not have heard of the upgrade yet.
+            // The request needs a newer cluster version, and the cluster may have been upgraded since this
+            // shard's last refresh.
             Box::pin(refresh_map(shard, deadline.since(clock::now()))).await?;
             if !shard.lock_own()?.session.can_ask(&request) {
                 return Ok(false);
@@ -66,7 +68,8 @@ impl Shards {
         }
         let asking = ask(shard, request, deadline.since(clock::now()));
         let Answer::Successor(Some(successor)) = Box::pin(asking).await? else { return Ok(false) };
-        // A later answer may have overtaken this one.
+        // While this request was under way, another call may have learned that the successor was replaced
+        // too.
         let successor = self.current_table(successor);
         let mut by_old = self.successors.by_old.write();
         by_old.values_mut().filter(|known| **known == table).for_each(|known| *known = successor);

@@ -1,7 +1,9 @@
-//! Does the IO of a transaction: the reads that its [`Attempt`] asks for, and the commit.
+//! Does the IO of a transaction: the reads that its [`Attempt`] asks for, and the commit. An *attempt* is one
+//! run of the transaction's closure, which is called its *body*. After conflicts, an attempt *reserves* its
+//! keys, so that competing transactions wait for it (`docs/design/transactions.md`).
 //!
 //! # Invariants
-//! 1. At most one attempt of a transaction commits: another follows only after a conflict.
+//! 1. At most one attempt of a transaction commits, because a new attempt begins only after a conflict.
 //! 2. All attempts share one deadline.
 //! 3. However a transaction ends, its reservations are released at once.
 //! 4. An attempt that has used a table which a restore has replaced ends in a conflict
@@ -41,7 +43,8 @@ impl Drop for TransactionRunner {
         };
         let now = clock::now();
         self.attempt.release_reservations(&mut state.session, now);
-        // This may be the last handle of its client, whose driver then stops.
+        // Flush here instead of leaving it to the driver. This may be the client's last handle, and dropping
+        // that stops the driver.
         self.shard.flush(&mut state, now);
         state.wake_driver();
         Shard::release(state);
@@ -72,8 +75,8 @@ impl TransactionRunner {
         }
     }
 
-    /// Whether a read has failed because a restore has replaced its table. It then runs again on the successor.
-    /// An attempt that has also used the old table cannot end but in a conflict.
+    /// Whether a read has failed because a restore has replaced its table. The caller then repeats the read
+    /// on the restored table. If the attempt has also used the old table, it will end in a conflict.
     async fn is_replaced(
         &self,
         fetch: &EncodedOperation,
@@ -110,10 +113,12 @@ impl TransactionRunner {
         }
     }
 
-    /// Ends an attempt, with or without its changes. Returns false if the next attempt has begun.
+    /// Ends an attempt: commits its changes if `commits`, and else discards them. Returns true if the
+    /// transaction is over. Returns false after a conflict, when the next attempt has begun and the body must
+    /// run again.
     pub(crate) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
-        // The reads are still validated, because the body's error may come from reads that never
-        // held at one instant.
+        // The body has failed, but its reads are still validated. The body's error may come from values that
+        // never existed at the same time, and the body must then run again.
         if !commits {
             self.attempt.discard_changes();
             self.locks.clear();
@@ -135,7 +140,7 @@ impl TransactionRunner {
 
     pub(crate) async fn end(&mut self) -> Result<(), Error> {
         self.shard.check_process()?;
-        // The next attempt requires its locks anew.
+        // The body calls `require_lock` again in the next attempt.
         let locks = std::mem::take(&mut self.locks);
         let mut ended = self.commit_or_validate(&locks).await;
         if self.attempt.needs_validation_after(&ended) {
@@ -165,7 +170,8 @@ impl TransactionRunner {
         }
     }
 
-    /// The error of an attempt that has not found a table. It is a conflict if a restore has replaced one.
+    /// Chooses the error for an attempt that has not found a table. If a restore has replaced any of its
+    /// tables, the error is a conflict, so that the body runs again on the restored table.
     async fn explain_missing_table(&self) -> Result<(), Error> {
         let mut is_replaced = false;
         for table in self.attempt.tables() {

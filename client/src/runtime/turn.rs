@@ -1,8 +1,9 @@
-//! A caller's turn: a lone call polls the sockets for itself, and all others sleep.
+//! A call's *turn*: one poll of its future. A *lone* call, which is the only open call of its shard, sends
+//! and polls the sockets itself. Concurrent calls sleep, and leave their IO to the driver.
 //!
-//! Waking a thread can take as long as a whole read. A program that makes one call after another would
-//! pay that for each, if the driver did its IO. But concurrent calls need the driver, which batches them.
-//! So each call chooses, in each poll of its future:
+//! Waking a thread can take as long as a whole read. If the driver did all IO, a program that makes one call
+//! after another would pay for a wake-up in each call. But concurrent calls gain from the driver, because it
+//! batches them. So a call chooses its next stage in each turn:
 //!
 //! ```text
 //!  Sending --alone--> Polling <--each 250 us--> Yielding
@@ -11,10 +12,12 @@
 //!     +----> Asleep <----+
 //! ```
 //!
-//! Say that a lone read is answered after 30 us. Its first turn sends, polls for 4 us, and returns
-//! `Pending`, so that futures which are joined with it can begin. If none does, it polls for 20 us in
-//! each later turn, and takes its own answer in the third. If one does, both sleep until the driver
-//! wakes them.
+//! Say that a lone read is answered after 30 us. Its first turn sends, polls for 4 us, and returns `Pending`.
+//! That lets other futures of the same task begin, as in `join!`. If no other call begins, the read polls for
+//! 20 us in each later turn, and receives its answer in the third. If another call begins, both calls sleep
+//! until the driver wakes them.
+//!
+//! The *window* in the drawing is the longest time for which a call polls without an answer (`spin.rs`).
 
 use std::ptr;
 use std::task::{Context, Poll, Waker};
@@ -29,11 +32,11 @@ use super::shard::{Shard, ShardGuard, ShardState};
 use super::spin::{self, FIRST_TURN, LATER_TURN};
 use crate::session::CallId;
 
-/// Number of lone calls in a row after which a call sends without waiting for a batch. The first of
-/// several joined calls is always lone.
+/// After this many lone calls in a row, a call sends at once instead of waiting for a batch. One lone call
+/// proves nothing, because the first call of a `join!` also finds no other call open.
 const LIKELY_ALONE: u32 = 2;
-/// Number of lone calls in a row after which a call skips a costly yield, although joined calls may
-/// then begin later.
+/// After this many lone calls in a row, a call on a multi-thread runtime no longer ends its first turn early,
+/// because a yield is expensive there. The price is that the other calls of a `join!` may begin later.
 const SURELY_ALONE: u32 = 16;
 
 /// An open call between its turns.
@@ -47,13 +50,13 @@ pub(super) struct Turn {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TurnStage {
-    /// The call's operations are queued, and the sender is not chosen yet.
+    /// The call's operations are queued. Its first turn decides whether the call or the driver sends them.
     Sending,
-    /// The call polls for its answers, and has yielded to other tasks.
+    /// The call polls for its answers. Between its turns, other ready tasks run.
     Polling,
-    /// The call polls for its answers, and lets its runtime handle timers and IO.
+    /// The call polls for its answers, but first pauses so that the runtime can handle timers and IO.
     Yielding,
-    /// The driver receives its answers.
+    /// The call sleeps, and the driver receives its answers.
     Asleep,
 }
 
@@ -70,8 +73,8 @@ impl Turn {
 }
 
 impl Shard {
-    /// Gives the call a turn, and keeps the lock if its results are there. `begun` is the time, if
-    /// the call began in this poll.
+    /// Runs one turn of a call. If the call has all its results, returns the state still locked, so that the
+    /// caller can take them. `begun` is the current time if the call began in this poll, and else `None`.
     #[inline]
     pub(super) fn poll_call<'a>(
         &self,
@@ -89,7 +92,8 @@ impl Shard {
         }
         if turn.stage == TurnStage::Yielding {
             spin::record_yield(clock::now());
-            // Its answer must not wake the task again: that would cut the next pause short.
+            // Remove the waker that the call registered for its yield. Otherwise the answer would wake the
+            // task once more, and that wake-up would end the next yield too early.
             state.session.unfollow(turn.call);
         }
         if turn.stage != TurnStage::Asleep && !state.session.is_over(turn.call) {
@@ -109,8 +113,9 @@ impl Shard {
                 state.yield_to_runtime(&mut turn.yields, cx.waker());
             }
             TurnStage::Sending | TurnStage::Polling | TurnStage::Yielding => {
-                // A worker that sleeps notices its timers up to a millisecond later than one that
-                // has turns, as it would if this call slept.
+                // This thread runs no timers, but wake the driver as a sleeping call would. That gives a
+                // worker of the runtime a turn. A worker that stays asleep notices its timers up to a
+                // millisecond later.
                 if turn.stage == TurnStage::Yielding && !park::is_blocking(cx.waker()) {
                     state.wake_driver();
                 }
@@ -124,7 +129,8 @@ impl Shard {
         Poll::Pending
     }
 
-    /// Sends the operations that follow from a call's answers. A lone call sends them itself.
+    /// Sends the operations that a call's answers have queued, such as the decisions of a commit. A lone call
+    /// flushes them itself, and any other call wakes the driver.
     pub(super) fn send_after(&self, state: &mut ShardGuard<'_>, turn: Turn) {
         match turn.stage {
             TurnStage::Asleep => state.wake_driver(),
@@ -132,21 +138,23 @@ impl Shard {
         }
     }
 
-    /// Whether this thread polls for answers, rather than sleep.
+    /// Whether this thread should poll for answers rather than sleep.
     pub(super) fn polls(&self, state: &ShardState, now: Micros) -> bool {
         match self.mode {
             PollMode::Always => true,
             PollMode::Never => false,
             PollMode::Adaptive => {
-                // The calls of a front wait for its clients, whose pace `may_poll` judges.
+                // The Redis front makes a call when one of its clients sends a command, so its calls have
+                // pauses between them. It records those commands, and `may_poll` decides from their rate.
                 let pays = state.rhythm.is_back_to_back() || records_requests();
                 pays && !spin::is_contended(now) && may_poll(now)
             }
         }
     }
 
-    /// Runs one turn. A lone call sends at once and polls. With concurrent calls, the driver sends
-    /// when the other tasks have added their operations.
+    /// Sends or polls, and returns the call's next stage. A lone call sends at once. A concurrent call
+    /// usually leaves that to the driver, which runs after the other ready tasks have queued their
+    /// operations.
     fn take_turn(&self, state: &mut ShardGuard<'_>, turn: &Turn, now: Micros) -> TurnStage {
         if state.session.lone_calls() < LIKELY_ALONE || !state.queue.is_empty() {
             state.unsent_calls += 1;
@@ -207,18 +215,20 @@ impl Shard {
     }
 }
 
-/// Whether the queued calls should leave without the others.
+/// Whether to flush now, because about half of a *wave* of calls has been queued. A wave is the calls of the
+/// tasks that one response has woken.
 ///
-/// Say that one response wakes 64 tasks. If the driver sent their next calls together, the server would
-/// idle while they run, and they while it works. So the 32nd task sends, and the driver sends the rest.
-/// From then on, each side works on one half.
+/// Say that one response wakes 64 tasks. If the driver sent their next calls together, the server would be
+/// idle while the tasks run, and the tasks would be idle while the server works. So the 32nd task flushes,
+/// and the driver sends the rest. From then on, the server works on one half while the program works on the
+/// other.
 fn is_half_of_a_wave(state: &ShardState) -> bool {
     let open = state.session.open_calls();
     (open / 2..=open * 2 / 3).contains(&state.unsent_calls) && state.session.has_useful_batches()
 }
 
-/// Whether a task of a multi-thread runtime is calling. Each of its yields wakes an idle worker,
-/// which costs as much as a read. That holds for `tokio::task::yield_now` too.
+/// Whether the caller is a task of a multi-thread runtime. Each yield of such a task wakes an idle worker
+/// thread, which costs as much as a read. The same holds for `tokio::task::yield_now`.
 fn is_on_worker() -> bool {
     let has_workers = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     tokio::task::try_id().is_some() && Handle::try_current().is_ok_and(has_workers)

@@ -1,11 +1,13 @@
 //! The watchdog: one thread per process that notices when a driver's runtime does not run it.
 //!
-//! A driver begins on the runtime that connected the client. There an answer wakes no other thread.
-//! But that runtime may be idle, blocked or dropped while other threads make calls. The watchdog
-//! then gives the driver a thread of its own.
+//! A driver begins as a task on the runtime that connected the client. If the callers run there too, an
+//! answer reaches them without waking another thread. But that runtime may be idle, blocked or dropped while
+//! other threads make calls, and nobody would receive their answers. The watchdog then gives the driver a
+//! thread of its own.
 //!
 //! For example, a program connects inside `block_on` of a runtime with one thread, and then reads from
-//! another thread. Nobody runs the driver, and its [`DriverLiveness`] advances:
+//! another thread. Nobody runs the driver. The watchdog checks every 25 ms, and the driver's
+//! [`DriverLiveness`] advances:
 //!
 //! ```text
 //!  Running -> Quiet -> Woken -> Silent -> Missed -> Stranded -> moved to a thread
@@ -13,11 +15,12 @@
 //! ```
 //!
 //! # Invariants
-//! 1. A driver moves only if a caller runs and the driver does not. A runtime that is slow, or
-//!    pauses with its callers, keeps its driver.
-//! 2. A runtime that has workers, or finishes polls, is busy rather than idle. It keeps its driver
-//!    for [`WATCHDOG_PATIENCE`]. Calls end at their deadlines meanwhile.
-//! 3. The watchdog wakes no driver that takes turns, and no driver that nobody waits for.
+//! 1. A driver moves only if a caller runs and the driver does not. So a runtime keeps its driver if it is
+//!    only slow, or if the callers are paused together with it.
+//! 2. A runtime counts as busy, not idle, if it has worker threads or has run other tasks meanwhile. A busy
+//!    runtime keeps its driver for [`WATCHDOG_PATIENCE`]. Meanwhile the watchdog ends calls at their
+//!    deadlines.
+//! 3. The watchdog wakes a driver only if callers wait and the driver has not run since the last check.
 //! 4. The thread runs exactly while [`WATCHED`] is not empty.
 
 use std::io;
@@ -42,9 +45,10 @@ struct WatchedShard {
     busy_time_at_wake: Duration,
 }
 
-/// Starts a shard's driver on the current runtime, under watch. Outside of a runtime the driver gets
-/// a thread at once. So it does in a forked child, whose runtime may be the parent's, and which has
-/// inherited [`WATCHED`] without its thread.
+/// Starts a shard's driver on the current runtime, and has the watchdog check it.
+///
+/// The driver gets a thread at once if there is no runtime, or if the process is a forked child. A child's
+/// runtime may be its parent's, and the child has inherited [`WATCHED`] without the watchdog's thread.
 pub(crate) fn drive(shard: &Arc<Shard>) -> io::Result<()> {
     let runtime = Handle::try_current().ok();
     let Some(runtime) = runtime.filter(|_| !shard.process.is_of_child()) else {
@@ -91,7 +95,8 @@ impl WatchedShard {
             ),
             Err(error) => tracing::warn!(%error, "cannot start a thread for the client"),
         }
-        // A driver on its own thread needs no watch. After a failure, a later round tries again.
+        // A driver on its own thread needs no more checks. If the thread could not start, a later check tries
+        // again.
         moved.is_err()
     }
 
@@ -109,7 +114,7 @@ impl WatchedShard {
                 self.busy_time_at_wake = self.busy_time();
                 DriverLiveness::Woken { rounds: 0 }
             }
-            // Callers that yield would only make a busy runtime busier.
+            // Do not wake the callers yet: their yields would only add load to a busy runtime.
             DriverLiveness::Woken { rounds }
                 if WATCHDOG_ROUND * rounds < self.silence_timeout() =>
             {
@@ -123,7 +128,7 @@ impl WatchedShard {
             DriverLiveness::Missed => DriverLiveness::Stranded,
         };
         if !matches!(state.liveness, DriverLiveness::Quiet | DriverLiveness::Woken { rounds: 0 }) {
-            // The driver does not run its timers, and calls must still end at their deadlines.
+            // Run the timers in the driver's place, so that calls still end at their deadlines.
             state.handle_tick(clock::now());
         }
         Shard::release(state);
@@ -140,7 +145,8 @@ impl WatchedShard {
         }
     }
 
-    /// How long the runtime's first thread has run tasks. The runtime updates it now and then.
+    /// The total time for which the runtime's first thread has run tasks. Tokio updates this value only from
+    /// time to time.
     fn busy_time(&self) -> Duration {
         self.runtime.metrics().worker_total_busy_duration(0)
     }
@@ -158,7 +164,7 @@ mod tests {
     use crate::limits::WATCHDOG_YIELDS;
     use crate::session::ClientSession;
 
-    /// A shard whose driver never runs, and for which a caller waits from `poll` on.
+    /// A shard whose driver never runs. A caller waits on it after the first call of `poll`.
     fn watched(runtime: &Runtime) -> (Arc<Shard>, WatchedShard) {
         let identity = Identity::from_files(None, None, false, false).unwrap();
         let session = ClientSession::new(identity.clone(), vec!["a:1".to_owned()], [0; 16]);
@@ -173,7 +179,7 @@ mod tests {
         state.sleep(yields, Waker::noop());
     }
 
-    /// Rounds until the driver moves, with a caller that does not run.
+    /// The number of checks until the driver moves, while each caller runs only once.
     fn rounds(watched: &mut WatchedShard, shard: &Shard) -> Option<u32> {
         (0..1_000).find(|_| {
             poll(shard, &mut 0);

@@ -1,4 +1,6 @@
-//! Timers that count the time for which the machine is suspended. Those of tokio do not.
+//! Timers that keep counting while the machine is suspended, which tokio's timers do not. A lock expires on
+//! its master also while the holder's machine is suspended, so the keeper must notice that soon after it
+//! resumes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The timers of one runtime, which must run [`AlarmClock::detect_jumps`].
 pub(super) struct AlarmClock {
     clock: fn() -> Micros,
-    /// Each sleeper has a receiver.
+    /// Signals that the clock has jumped ahead. Each sleeping task holds a receiver.
     jumps: watch::Sender<()>,
     has_sleepers: Notify,
 }
@@ -32,7 +34,8 @@ impl AlarmClock {
         }
     }
 
-    /// Wakes all sleepers whenever the clock has run ahead of the runtime's. It never returns.
+    /// Wakes all sleeping tasks whenever the clock has jumped ahead of tokio's clock, as after a suspension.
+    /// Never returns.
     pub(super) async fn detect_jumps(&self) {
         let started = tokio::time::Instant::now();
         let lead = || (self.clock)().since(Micros(0)).saturating_sub(started.elapsed());

@@ -1,4 +1,5 @@
-//! Bounds the commits under one lock, and holds them back while its key is written.
+//! Limits how many commits that require one lock run at once, and pauses new commits while the keeper writes
+//! the lock's key. [`crate::runtime::required_lock`] explains why.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,9 +11,11 @@ use ramkeep_rpc::clock;
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
 
-/// The commits under one lock that run at a time. As many earlier ones may still have their records.
+/// How many commits that require one lock may run at once. As many earlier commits may still have their
+/// commit records, and a master keeps at most 24 locks and commit records for one key.
 const COMMIT_PERMITS: u32 = 10;
-/// After a write has waited for shared locks, its master refuses new ones for as long again, up to this time.
+/// After a write has waited for shared locks, its master refuses new shared locks for as long as the write
+/// has waited, up to this time. The gate stays closed for that time too, because a commit would fail.
 const MAX_WRITERS_TURN: Duration = Duration::from_millis(10);
 
 /// The permits of one lock.
@@ -35,10 +38,11 @@ impl CommitGate {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Lets no further commit start until a `write` of the lock's key is over.
+    /// Runs a `write` of the lock's key, and lets no new commit start until the write is over.
     pub(super) async fn close_for<T>(&self, write: impl Future<Output = T>) -> T {
         self.is_closed.store(true, Ordering::Release);
-        // Once it is in line, this request gets each permit that comes back, and keeps it until the end.
+        // Ask for all permits, but do not wait for them. The semaphore is fair, so this request collects each
+        // permit that a running commit gives back, and holds it until this function returns.
         let mut all = pin!(maybe_done(unconstrained(self.permits.acquire_many(COMMIT_PERMITS))));
         let has_commits = poll_immediate(&mut all).await.is_none();
         let began = clock::now();

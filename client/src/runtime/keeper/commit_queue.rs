@@ -1,15 +1,18 @@
-//! Commits the transactions that wait for a [permit](crate::runtime::required_lock) of their lock or for their
-//! [turn](super::turns), in groups.
+//! Group commit for the transactions that require a lock. A commit comes here if it must wait for a
+//! [permit](crate::runtime::required_lock) or for its [turn](super::turns). The keeper merges waiting commits
+//! into a *group*, which runs as one commit and needs only one permit.
 //!
-//! A group commits or fails as a whole, and a failure does not tell whose fault it is. So the members of a
-//! failed group try again in smaller ones. If one of 256 has a stale read, 240 commit in the second round,
-//! and the other 16 run alone in the third. Only a commit that was alone reports a refusal.
+//! A group commits or fails as a whole, and a failure does not say which member has caused it. So the members
+//! of a failed group try again in smaller groups. Say that one of 256 members has a stale read. The second
+//! round has 16 groups of 16, of which 15 commit. In the third round, the remaining 16 members run alone. A
+//! member reports a refusal to its caller only if it ran alone.
 //!
 //! # Invariants
-//! 1. A commit is tried again only if it has surely not taken effect.
-//! 2. A group has one client, whose rights it uses, and the earliest deadline of its members.
-//! 3. The members of a group have the same masters, and such groups take only some permits. So a master that
-//!    is down holds up only the commits that need it.
+//! 1. A commit is tried again only if it has certainly not taken effect.
+//! 2. All members of a group come from one client, whose rights the group uses. The group has the earliest
+//!    deadline of its members.
+//! 3. All members of a group involve the same masters, and the groups for one set of masters take only some
+//!    of the permits. So a master that is down delays only the commits that need it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,14 +31,16 @@ use crate::runtime::shard::Shard;
 use crate::runtime::shards::Shards;
 use crate::transaction::{MergeRefusal, MergedCommit, Prepares};
 
-/// The most members of a group: at first, and after a larger group has failed.
+/// The maximum size of a group in the first try.
 pub(in crate::runtime) const LARGE_GROUP: usize = 256;
+/// The maximum size of a group after a larger group has failed.
 const SMALL_GROUP: usize = 16;
-/// A member gives up at most its remaining time divided by this for the deadline of its group.
+/// A group has the earliest deadline of its members. So commits are merged only if that costs each member at
+/// most `1 / DEADLINE_TOLERANCE_DIVISOR` of its remaining time.
 const DEADLINE_TOLERANCE_DIVISOR: u32 = 8;
-/// The groups with the same masters that run at a time, if they take two phases.
+/// How many two-phase groups may run at once on the same set of masters.
 const GROUPS_PER_MASTERS: usize = 2;
-/// How often new commits are looked at while all others wait for such groups, or for their turn.
+/// How often the queue checks for new commits while a permit is free but no waiting commit may start.
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often deadlines are checked while no permit is free.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,7 +51,7 @@ pub(in crate::runtime) struct QueuedCommit {
     pub(in crate::runtime) shard: Arc<Shard>,
     pub(in crate::runtime) prepares: Prepares,
     pub(in crate::runtime) locks: Vec<RequiredLock>,
-    /// One for each lock.
+    /// The commit's place in the order of each lock that it requires.
     pub(in crate::runtime) turns: Vec<Turn>,
     pub(in crate::runtime) deadline: Micros,
     /// The masters of its keys, sorted. Empty if it takes one phase, on the master of its lock.
@@ -59,16 +64,19 @@ pub(in crate::runtime) struct QueuedCommit {
 #[derive(Clone, Debug)]
 pub(in crate::runtime) enum CommitTry {
     Ended(Result<(), Error>),
-    /// It has not taken effect. The transaction checks its locks and its deadline, and plans it anew.
+    /// The commit has not taken effect. The transaction checks its locks and its deadline, and tries again in
+    /// a group of at most `max_group` members.
     Again {
         max_group: usize,
     },
-    /// It has had a conflict while the key of one of its locks was written, which may be the cause.
+    /// The commit has had a conflict while the keeper wrote the key of one of its locks. That write may be
+    /// the cause.
     Overtaken,
 }
 
 impl CommitTry {
-    /// Judges a result at once, because a later write of a lock's key would hide a true conflict.
+    /// Classifies a commit's result. Call this as soon as the result is known: after a later renewal, a real
+    /// conflict would look like [`Self::Overtaken`].
     pub(in crate::runtime) fn of(result: Result<(), Error>, locks: &[RequiredLock]) -> Self {
         match result {
             Err(Error::Conflict) if locks.iter().any(RequiredLock::is_renewed) => Self::Overtaken,
@@ -82,8 +90,9 @@ impl QueuedCommit {
         self.turns.iter().all(Turn::is_due)
     }
 
-    /// Gives a commit whose turn has come the current versions of its locks. Returns false if it must go
-    /// back to its caller.
+    /// If the commit's turn has come, updates it to the current versions of its locks. Returns false if the
+    /// commit must go back to its caller: its deadline has passed, its caller is gone, or a version cannot be
+    /// updated.
     fn update(&mut self, now: Micros) -> bool {
         now < self.deadline
             && !self.reply.is_closed()
@@ -123,8 +132,8 @@ impl CommitQueue {
     /// Serves the queue until `holding` ends.
     pub(super) async fn serve_during(mut self, holding: impl Future<Output = ()>) {
         unless(holding, self.serve()).await;
-        // Each waiting commit gets an answer. A dropped one would tell its caller that it may have
-        // been applied.
+        // Answer each waiting commit. If its channel were only dropped, the caller would have to assume that
+        // the commit may have been applied.
         self.arrivals.close();
         self.waiting.into_iter().for_each(|commit| commit.send_back());
         while let Some(commit) = self.arrivals.recv().await {
@@ -162,7 +171,8 @@ impl CommitQueue {
         }
     }
 
-    /// Takes the oldest commit whose turn has come, and whose masters may get a further group.
+    /// Takes the oldest commit whose turn has come, and whose masters have not reached
+    /// [`GROUPS_PER_MASTERS`].
     fn take_first(&mut self) -> Option<QueuedCommit> {
         let running = self.running.borrow();
         let at = self.waiting.iter().position(|commit| {
@@ -172,7 +182,7 @@ impl CommitQueue {
         Some(*self.waiting.remove(at)?)
     }
 
-    /// Starts a commit, together with all that fit it.
+    /// Starts `first`, merged with all waiting commits that can join its group.
     fn start_group(
         &mut self,
         now: Micros,
@@ -180,7 +190,7 @@ impl CommitQueue {
         mut permits: Vec<OwnedSemaphorePermit>,
     ) {
         if !try_permits(&first.locks, 0, &mut permits) {
-            // It queues at its other lock next.
+            // Another lock of this commit has no free permit. The caller's next try queues at that lock.
             return first.send_back();
         }
         let mut merged = MergedCommit::new(&first.prepares);
@@ -196,7 +206,8 @@ impl CommitQueue {
                         members.push(*next);
                         continue;
                     }
-                    // Its reads are about to be stale, so it would fail any group.
+                    // This group and `next` use the same key, so `next` is likely to conflict once the group
+                    // has committed. Let it run alone, so that it fails no other group.
                     Err(MergeRefusal::Overlaps) => next.max_group = 1,
                     Err(MergeRefusal::DoesNotFit) => {}
                 }

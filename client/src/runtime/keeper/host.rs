@@ -18,10 +18,10 @@ use crate::session::MAYBE_APPLIED;
 use crate::waiting::{LockHost, WaitingHost};
 use crate::{AnyOperation, Error, NewObject, NewValue, Outcome};
 
-/// Interval at which a write past its deadline checks whether it blocks other writes.
+/// How often a write in its grace period checks whether it is about to block other writes.
 const GRACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The caller's table, and the keeper's shard for one lock.
+/// What the operations of one lock run on: the caller's table, and a shard of the keeper (`own`).
 #[derive(Clone)]
 pub(super) struct KeeperHost {
     pub(super) client: Arc<Shards>,
@@ -41,8 +41,9 @@ pub(crate) async fn unless<T>(stop: impl Future, work: impl Future<Output = T>) 
 }
 
 impl KeeperHost {
-    /// The first shard that has a client lease. Only the coordinators can give the keeper its own, so it
-    /// writes through its client until then.
+    /// The keeper's shard if it has a client lease, or else a shard of the client that has one. A write needs
+    /// a client lease, which only the coordinators grant. So the keeper uses the client's shard until its own
+    /// has a lease.
     fn leased_shard(&self) -> Option<&Arc<Shard>> {
         let mut shards = self.own.all.iter().chain(&self.client.all);
         shards.find(|shard| shard.lock().session.has_lease())
@@ -52,8 +53,11 @@ impl KeeperHost {
         self.leased_shard().unwrap_or(&self.own.all[0])
     }
 
-    /// Runs a write to a lock's key. If that has no answer at `deadline`, `report` gets the error, and the
-    /// write goes on for as long as it holds up no others.
+    /// Runs a write to a lock's key, and lets it continue after its deadline in a *grace period*.
+    ///
+    /// If the write has no answer at `deadline`, `report` gets the timeout. The write may still acquire or
+    /// renew the lock, and the keeper can release such a lock only if it learns the result. So the keeper
+    /// keeps waiting, unless the write is about to block other writes.
     pub(super) async fn with_grace_period<T>(
         &self,
         deadline: Micros,
@@ -72,8 +76,8 @@ impl KeeperHost {
             return Err(reason.map_or(MAYBE_APPLIED, |reason| Error::Unavailable { reason }));
         }
         report(MAYBE_APPLIED);
-        // An unanswered write keeps the window of rpc ids from advancing, which would in the end
-        // stop the renewals of other locks.
+        // A session can use only a limited range of rpc ids above its oldest unanswered write. Give up before
+        // they run out, because that would stop the renewals of other locks.
         let blocks_others = async {
             while !shard.lock().session.is_short_of_rpc_ids() {
                 tokio::time::sleep(GRACE_CHECK_INTERVAL).await;
@@ -136,7 +140,8 @@ impl LockHost for KeeperHost {
                 }
             }
         };
-        // Boxed, so that the many locks that never edit do not pay for the size of this future.
+        // Boxed, because this future is large and most locks never call `edit`. Inline, it would enlarge the
+        // task of every lock.
         Box::pin(edited).await
     }
 }

@@ -1,4 +1,6 @@
-//! Keeps a member's entry in its group's roster for as long as the member holds its key.
+//! Keeps a member listed in its group. Each member holds a lock on a key of its own. One more key, the
+//! *roster*, lists the members, so that watchers know which keys to read. The keeper adds the member's entry,
+//! checks it regularly, and removes it when the lock ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,15 +16,16 @@ use crate::Error;
 use crate::session::MAYBE_APPLIED;
 use crate::waiting::{GroupKeys, Listing, LockHost, RosterChange, WaitingHost};
 
-/// A member checks the roster once in its time to live, within these bounds.
+/// A member checks the roster once per time to live, but the interval stays within these bounds.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Where the keeper sends the result of a caller's request.
 pub(crate) type KeeperReply = oneshot::Sender<Result<(), Error>>;
 
-/// Merges the changes that the members of one client make to one roster. A thousand rivals for its key
-/// would take seconds, and fill the connections that renewals need.
+/// Merges the changes that the members of one client make to one roster. If a thousand members each ran a
+/// transaction on the roster's key, their conflicts would take seconds, and would fill the connections that
+/// renewals need.
 struct RosterEditor {
     keys: GroupKeys,
     pending: Mutex<(RosterChange, Vec<KeeperReply>)>,
@@ -58,7 +61,8 @@ impl RosterEditor {
             merged.merge(change);
             replies.push(reply);
             if replies.len() == 1 {
-                // On a task of its own, the others' changes go on if this member ends.
+                // Use a separate task, so that the other members' changes are applied even if this member's
+                // task ends.
                 tokio::task::spawn_local(self.clone().apply_pending(host.clone()));
             }
         }
@@ -66,8 +70,8 @@ impl RosterEditor {
     }
 
     async fn apply_pending(self: Arc<Self>, host: KeeperHost) {
-        // The changes are taken only after the wait, so all that arrive during one edit share the
-        // next.
+        // Take the changes only after the previous edit has ended, so that all changes that arrived meanwhile
+        // share one edit.
         let _turn = self.turn.lock().await;
         let (change, replies) = std::mem::take(&mut *self.pending.lock());
         let applied = change.apply(&host, &self.keys).await;
@@ -77,7 +81,8 @@ impl RosterEditor {
     }
 }
 
-/// A listing, and the member's requests to announce it.
+/// A member's entry in the roster, and the member's requests to *announce* it. An announcement adds the entry
+/// or raises its revision, which makes watchers read the member's key.
 pub(crate) struct KeptListing {
     pub(crate) listing: Listing,
     pub(crate) requests: mpsc::UnboundedReceiver<KeeperReply>,
@@ -94,12 +99,12 @@ impl KeptListing {
         let editor = host.rosters.of(host.table(), &self.listing.keys);
         unless(holding, self.keep(host, &editor)).await;
         drop(self.requests);
-        // If this fails, watchers miss the key at its deadline.
+        // If this fails, watchers still find the member's key gone when they read it at its expiry time.
         let withdrawal = editor.edit(host, self.listing.withdrawal());
         unless(host.sleep_until(host.now() + host.operation_timeout()), withdrawal).await;
     }
 
-    /// Never returns.
+    /// Handles the member's announcements, and checks the roster regularly. Never returns.
     async fn keep(&mut self, host: &KeeperHost, editor: &Arc<RosterEditor>) {
         let mut next_check = None;
         loop {

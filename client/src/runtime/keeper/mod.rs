@@ -1,8 +1,28 @@
-//! The thread that takes, renews and releases the locks of a client. It has shards of its own, so a lock
-//! is renewed although the program blocks its runtime or fills its connections.
+//! The *keeper*: the thread that acquires, renews and releases the locks of a client. These are the locks of
+//! `Table::lock`, elections and group memberships.
+//!
+//! A lock is a key with a time to live, so its holder loses it if a renewal is late. The program may block
+//! its runtime, or fill its connections with other operations. So the keeper has its own thread, runtime and
+//! shards.
+//!
+//! Say that a program calls `table.lock("job", ttl)` with a `ttl` of 30 s. [`LockKeeper::submit`] starts a
+//! task for this lock on the keeper's thread, and returns a [`LockHandle`]. The task creates the key, and
+//! publishes [`LockState::Held`], which lets the call return. The task then renews the key every 10 s. When
+//! the program drops the handle, the task removes the key.
+//!
+//! | file | job |
+//! |---|---|
+//! | `request.rs` | the task of one lock |
+//! | `host.rs` | runs a lock's operations on the keeper's shards |
+//! | `alarm.rs` | has timers that keep counting while the machine is suspended |
+//! | `commit_gate.rs` | limits the commits that require a lock, and pauses them during a renewal |
+//! | `commit_queue.rs` | merges the commits that have to wait |
+//! | `turns.rs` | orders those commits with the holder's calls of `set_value` |
+//! | `listing.rs` | keeps a group member in its group's list |
 //!
 //! # Invariants
-//! 1. The locks of a shard are limited, so that their waits always leave capacity for renewals.
+//! 1. A shard serves a limited number of locks, so that their pending waits always leave capacity for
+//!    renewals.
 
 mod alarm;
 mod commit_gate;
@@ -42,8 +62,8 @@ use crate::limits::{MAX_LOCKS, MAX_PENDING};
 use crate::transaction::RenewedVersion;
 use crate::waiting::{Contender, LockQueue};
 
-/// Maximum number of locks on one shard. A lock needs several slots, because a wait keeps its slot
-/// until its master answers, even after its deadline.
+/// Maximum number of locks on one shard. A lock can need several slots, because a *wait* (a read that the
+/// master answers when the key changes) keeps its slot until the master answers, even after its deadline.
 const LOCKS_PER_SHARD: usize = MAX_PENDING / 32;
 
 const _: () = assert!(LOCKS_PER_SHARD * 16 <= MAX_WAITS);
@@ -53,9 +73,10 @@ const _: () = assert!(MAX_LOCKS.is_multiple_of(LOCKS_PER_SHARD));
 #[derive(Debug)]
 pub(crate) struct LockHandle {
     pub(crate) view: Arc<LockView>,
-    /// Locked, so that values reach the keeper in the order of their tickets. The first could otherwise wait
-    /// for a commit that waits for the second.
+    /// Sends new values to the keeper. The mutex makes them arrive in the order of their tickets. Otherwise
+    /// value 3 could arrive before value 1, and wait for commit 2, which waits for value 1: a deadlock.
     values: Mutex<mpsc::UnboundedSender<Box<ValueChange>>>,
+    /// Dropping this receiver tells the keeper to release the lock.
     _interest: watch::Receiver<()>,
 }
 
@@ -75,7 +96,8 @@ enum KeeperTask {
 
 /// The handle of the keeper thread, which ends when this is dropped and all locks have ended.
 pub(crate) struct LockKeeper {
-    /// Each lock has one further reference to its shard.
+    /// The keeper's shards. Each lock holds a reference to its shard, so the reference count tells how many
+    /// locks a shard serves.
     shards: Vec<Arc<Shards>>,
     alarm: Arc<AlarmClock>,
     rosters: Arc<listing::RosterEditors>,
@@ -135,15 +157,16 @@ impl LockKeeper {
             )));
         }
         let own = client.sibling()?;
-        // The keeper writes through its client until it has a lease, so no write would ever ask for
-        // one.
+        // Ask for a client lease explicitly. A session normally asks with its first write, but the keeper
+        // sends no write through this shard until the shard has a lease.
         own.all[0].lock().session.request_lease();
         let _ = self.tasks.send(KeeperTask::Drive(own.all[0].clone()));
         self.shards.push(own.clone());
         Ok(own)
     }
 
-    /// Submits a lock request to the client's keeper. Without `waits`, it makes a single attempt.
+    /// Starts the keeper's task for one lock, and the keeper's thread if it does not run yet. If `waits` is
+    /// false, the task tries once instead of queueing for the lock.
     pub(crate) fn submit(
         client: &Arc<Shards>,
         table: TableId,

@@ -1,9 +1,14 @@
 //! The keeper's task for one lock: acquires, renews and releases it.
 //!
+//! A [`Tenure`] is the result of acquiring or renewing the lock: the key's version, the time of the next
+//! renewal, and the time at which the holder must stop without one. The task publishes each tenure to the
+//! caller's guard.
+//!
 //! # Invariants
-//! 1. Only waiting is cancelled. A write to the lock's key goes on after its caller was told of a timeout,
-//!    and a lock that it takes or renews too late is released.
-//! 2. A lock that is over is never held again.
+//! 1. A caller that gives up cancels only the waiting, and no write to the lock's key. The write continues
+//!    after the caller has got a timeout. If the write then acquires or renews the lock, the task releases
+//!    the lock.
+//! 2. A lock in the state [`LockState::Over`] is never held again.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +31,8 @@ use crate::waiting::{Contender, LockHost, LockQueue, Tenure, WaitingHost};
 
 /// Backoff of a waiter after an operation has failed in an outage.
 const OUTAGE_BACKOFF: Duration = Duration::from_millis(200);
-/// The pause after a value was refused. Each refusal abandons a wait, which keeps its slot for seconds.
+/// The pause after a master has refused a new value. Each try abandons the pending wait on the lock's key,
+/// which keeps its slot for seconds. Without the pause, fast retries could use up the slots.
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The state of a lock. Its channel closes when the keeper has cleaned up.
@@ -52,7 +58,7 @@ impl LockState {
     }
 }
 
-/// A holder's request for another value.
+/// A call of `LockGuard::set_value`, on its way to the keeper.
 pub(super) struct ValueChange {
     pub(super) value: Vec<u8>,
     pub(super) reply: KeeperReply,
@@ -61,7 +67,7 @@ pub(super) struct ValueChange {
 
 /// The values that wait for their turn, oldest first.
 struct ValueQueue {
-    /// It stays here while a renewal interrupts its wait.
+    /// The oldest value. It is stored here so that it is not lost when a renewal cancels [`Self::next`].
     first: Option<Box<ValueChange>>,
     arrivals: mpsc::UnboundedReceiver<Box<ValueChange>>,
 }
@@ -88,7 +94,8 @@ impl ValueQueue {
     }
 }
 
-/// What the task of a lock serves besides its key.
+/// The work of a lock's task besides renewals: the queue of waiters, commits, new values, and a group's
+/// roster.
 pub(super) struct LockDuties {
     pub(super) queue: LockQueue,
     pub(super) commits: CommitQueue,
@@ -150,8 +157,8 @@ impl LockRequest {
     }
 
     async fn acquire(&self, queue: &mut LockQueue) -> Result<Option<Tenure>, Error> {
-        // The key is free for a moment in each handover, and a newcomer must not take it from the
-        // waiters.
+        // Try at once only if nobody waits. The key is free for a moment whenever the lock passes to the next
+        // waiter, and a new caller must not overtake that waiter.
         if queue.is_vacant(&self.host).await?
             && self.is_wanted()
             && let Some(tenure) = self.take(|error| self.finish(Err(error))).await?
@@ -196,7 +203,8 @@ impl LockRequest {
 
     /// Publishes a tenure to the caller. Returns false if the previous one has already ended.
     fn publish(&self, tenure: Tenure) -> bool {
-        // The clock is read under the channel's lock, so a guard that has seen the end never holds again.
+        // `tenure` reads the clock under the channel's lock. So once a guard has seen its tenure end, no late
+        // renewal can make the lock held again.
         self.state.send_if_modified(|state| {
             let is_in_time = matches!(state, LockState::Wanted) || state.tenure().is_some();
             if is_in_time {
@@ -217,7 +225,8 @@ impl LockRequest {
         drop(reply.send(set.clone().map(drop)));
         match set {
             Ok(renewed) => Some(renewed),
-            // A renewal needs the key's version, which is unknown after such a timeout.
+            // After such a timeout the key's version is unknown. A renewal needs that version, so the lock is
+            // lost.
             Err(Error::LockLost | Error::Timeout { maybe_applied: true }) => None,
             Err(_) => {
                 self.host.sleep_until(tenure.renews.min(self.host.now() + REFUSAL_BACKOFF)).await;
@@ -236,7 +245,7 @@ impl LockRequest {
             }
             let idle =
                 unless(host.sleep_until(tenure.renews), contender.wait_for_renewal(host, tenure));
-            // A renewal that is due goes first, so values that are refused cannot starve it.
+            // A renewal that is due goes before new values, so a series of refused values cannot delay it.
             let change = match unless(interest.closed(), unless(idle, values.next())).await {
                 None | Some(Some(None)) => break,
                 Some(change) => change.flatten(),
@@ -248,7 +257,8 @@ impl LockRequest {
                     }
                     None => (contender.renew(host, tenure).await, None),
                 };
-                // The next commit must know the version as soon as the turn ends and the gate opens.
+                // Publish the new version before the gate opens and `_turn` is dropped, because the next
+                // commit starts then and needs it.
                 if let Some(renewed) = renewed {
                     self.publish(renewed);
                 }

@@ -1,4 +1,6 @@
-//! The order of a holder's values and commits: first come, first served.
+//! Orders a holder's calls of `set_value` with the commits that require its lock: first come, first served.
+//! Each call draws a *ticket*, and its *turn* comes when the earlier calls of the other kind have ended.
+//! These turns are unrelated to the polls of `runtime/turn.rs`.
 //!
 //! Each new value gives the lock's key another version, which fails the commits that are under way. So a value
 //! waits for the commits that came before it, and a commit for the values that came before it:
@@ -8,12 +10,14 @@
 //!   runs:   1, then 2 and 3 together, then 4, then 5
 //! ```
 //!
-//! Renewals and the release take no turn, so no call can cost the lock by waiting here.
+//! Renewals and the release of the lock do not wait here. So a long queue cannot make the holder lose its
+//! lock.
 //!
 //! # Invariants
 //! 1. A call waits only for lower tickets, and all locks draw from one counter. So commits that require several
 //!    locks cannot deadlock.
-//! 2. A turn travels with its request to the keeper. So a future that is not polled holds up no other.
+//! 2. The keeper owns each [`Turn`], not the caller's future. So a future that is not polled blocks no other
+//!    call.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
