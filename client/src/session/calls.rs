@@ -1,12 +1,13 @@
 //! Calls. A call is the group of operations that one caller waits for.
 //!
-//! A driver may let one waiting caller, the *poller*, poll the connections for all calls.
+//! A driver may let one waiting caller, the *poller*, poll the connections for all calls. The async client
+//! does not: it opens every call with `may_poll` set to false.
 //!
 //! # Invariants
-//! 1. A call is over when none of its operations remains; its waker is then woken, once.
+//! 1. A call is *over* when all its operations have their results. Its waker is then woken, once.
 //! 2. A call that waits and may poll is in `candidates`.
-//! 3. Only the results of calls that are over count as ready. Their callers need no further answer to
-//!    take them, so a driver that waits for that cannot deadlock.
+//! 3. Only the results of calls that are over count as *ready*. A driver may stop receiving while too many
+//!    bytes are ready. That cannot deadlock, because callers need no further answer to take those results.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -25,7 +26,7 @@ pub struct CallId(u32);
 struct OpenCall {
     open: bool,
     remaining: usize,
-    /// The bytes of its results that wait for its remaining operations.
+    /// The bytes of the results that have arrived while the call is not over yet.
     partial_bytes: usize,
     /// The bytes of its results that its caller can take.
     ready_bytes: usize,
@@ -45,12 +46,13 @@ pub(super) struct OpenCalls {
     /// The bytes of the results that callers can take.
     ready_bytes: usize,
     pub(super) max_ready_bytes: Option<usize>,
-    /// Calls in a row that opened while no other was open.
+    /// How many of the latest calls in a row were *lone*: they opened while no other call was open.
     lone: u32,
     /// The callers' unanswered requests to the coordinators, and their commits.
     requests: BTreeMap<OpId, CallId>,
     last_request: u64,
-    /// The results that no slot holds.
+    /// The results of requests and commits, which have no slot, and the results that were moved out of their
+    /// slots.
     results: BTreeMap<OpId, Result<Outcome, Error>>,
     /// The tasks that the driver must wake.
     wakes: Vec<Waker>,
@@ -124,7 +126,7 @@ impl OpenCalls {
         self.waiting
     }
 
-    /// Whether the results that callers can take exceed their limit.
+    /// Whether there is a *backlog*: the results that callers can take exceed `max_ready_bytes`.
     #[inline]
     pub(super) fn is_backlogged(&self) -> bool {
         self.max_ready_bytes.is_some_and(|max| self.ready_bytes > max)

@@ -7,7 +7,8 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 use crate::operations::AnyOperation;
 use crate::transaction::Prepares;
 
-/// Maximum number of operations of one call in flight.
+/// Maximum number of operations of one call in flight. A larger batch runs as several *windows*, one after
+/// another.
 pub(crate) const WINDOW: usize = 4_096;
 /// A window takes no further operation once it has this many bytes.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;

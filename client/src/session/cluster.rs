@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. A caller that wants a fresh map is never satisfied by a request that was sent earlier.
-//! 2. There is one request for the map at most, and one about the lease.
+//! 2. At most one request for the map is pending, and at most one about the lease.
 //! 3. A refresh counts as answered only with the last page of the map.
 
 use std::collections::BTreeSet;
@@ -67,7 +67,8 @@ pub(super) struct KnownCluster {
     shared_version: ProtocolVersion,
     /// The coordinators that refused this client permanently. Cleared when one accepts it.
     refused: BTreeSet<usize>,
-    /// Why no coordinator will answer, however long the client waits.
+    /// Set if waiting is useless: all coordinators refuse this client, or another cluster has replaced
+    /// theirs.
     fatal_error: Option<Error>,
 }
 
@@ -89,7 +90,7 @@ impl KnownCluster {
         &self.conversation
     }
 
-    /// The conversation, for the events that concern nothing else in the view.
+    /// The exchange of requests with the coordinators, for events that affect neither the map nor the lease.
     pub(super) fn conversation_mut(&mut self) -> &mut Conversation<AnswerOwner> {
         &mut self.conversation
     }
@@ -105,8 +106,8 @@ impl KnownCluster {
 
     /// Requests a fresh map. Returns the number of the first refresh that is new enough.
     pub(super) fn request_map(&mut self) -> u64 {
-        // The leader may have answered that request before the change that this caller must see. An
-        // unsent request can be shared.
+        // A request that is already sent will not do: the leader may have answered it before the change that
+        // this caller must see. So queue another refresh. A request that is not sent yet can be shared.
         if self.conversation.is_sent(&AnswerOwner::Map) {
             self.refreshes.is_queued = true;
             return self.refreshes.latest + 1;
@@ -138,7 +139,8 @@ impl KnownCluster {
             .then(|| feature_of_version_19(slot.op, &slot.item))?
     }
 
-    /// Copies the cluster version of `other`, and its map if that is newer. Returns whether it was.
+    /// Copies the cluster version of `other`, and its map if that is newer. Returns whether the map was
+    /// copied.
     #[cfg(feature = "shell")]
     pub(super) fn learn_from(&mut self, other: &Self) -> bool {
         self.shared_version = self.version().max(other.version());
@@ -155,13 +157,14 @@ impl KnownCluster {
         self.lease.held()
     }
 
-    /// Makes the client keep a lease from the next tick on. Returns whether it kept none so far.
+    /// Makes the client request a lease at the next tick, and renew it from then on. Returns true the first
+    /// time.
     #[inline]
     pub(super) fn want_lease(&mut self) -> bool {
         self.lease.want()
     }
 
-    /// Requests or renews the lease if that is due. Returns whether it was.
+    /// Requests or renews the lease if that is due. Returns whether it was due.
     pub(super) fn renew_lease(&mut self, now: Micros) -> bool {
         let Some(request) = self.lease.due(now) else {
             return false;
@@ -268,7 +271,8 @@ impl KnownCluster {
         self.conversation.next_timeout().into_iter().chain(self.lease.next_timeout()).min()
     }
 
-    /// Handles the answers and timeouts of requests, up to the next that concerns operations.
+    /// Handles the coordinators' answers and the timeouts of requests. Stops at the first new map or lease,
+    /// and returns it, because pending operations may wait for it.
     pub(super) fn poll_update(
         &mut self,
         now: Micros,
@@ -297,7 +301,8 @@ impl KnownCluster {
         }
     }
 
-    /// Installs a page of the map, and starts a queued refresh. `None`: the map is unchanged.
+    /// Installs a page of the map, and starts the next refresh if one is queued. `page` is `None` if the map
+    /// has not changed.
     fn handle_map(&mut self, page: Option<TabletMap>) -> ClusterUpdate {
         if page.as_ref().is_some_and(|page| page.more) {
             self.refreshes.is_queued = true;

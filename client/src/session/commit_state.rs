@@ -1,8 +1,11 @@
-//! The state machine of one commit.
+//! The state machine of one commit in two phases (`docs/design/transactions.md`).
 //!
-//! A client may crash at any point, so the masters must be able to reach its decision without it. A
-//! transaction has therefore committed as soon as all its keys are locked. The later rounds only
-//! spread that fact:
+//! A commit runs in *rounds*, each with one operation for each key. In the first round, a *prepare* asks the
+//! key's master to check and lock the key, and the master *votes* yes or no.
+//!
+//! A client may crash at any point, so the masters must be able to reach the same decision without it. A
+//! transaction has therefore committed as soon as all its keys are locked. The later rounds only tell the
+//! masters so:
 //!
 //! ```text
 //!   prepare --all yes--> [Confirm] --> Commit --all durable--> Forget
@@ -35,7 +38,8 @@ use crate::error::Error;
 use crate::transaction::{CommitKind, PlannedKey, Prepares};
 use crate::types::Outcome;
 
-/// Timeout for delivering a decision. The masters take over far sooner.
+/// Timeout for delivering a decision. Retrying for longer is useless, because the masters resolve the commit
+/// themselves much sooner.
 pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One key of a commit under way.
@@ -61,10 +65,13 @@ pub(super) struct OpenCommit {
     /// The id under which the caller waits for the result.
     request: OpId,
     prepares: Prepares,
-    /// In the order of their prepares, so the primary is first.
+    /// The keys, in the order of their prepares. The first key is the *primary*, whose lock lists all other
+    /// keys.
     keys: Vec<CommitKey>,
-    /// The index of the first key that is renewed. Decisions begin there, so that renewals hardly wait.
+    /// The index of the first key that belongs to a required lock, which its holder keeps renewing. Such keys
+    /// are prepared last and decided first, so that the commit blocks renewals only briefly.
     first_renewed: usize,
+    /// The rpc id of the first prepare. With the client's id, it identifies the transaction.
     first: RpcId,
     lease: ClientLease,
     deadline: Micros,
@@ -73,8 +80,9 @@ pub(super) struct OpenCommit {
     takes_locks: bool,
     /// Whether its masters may vote before their disks have the locks.
     is_fast: bool,
-    /// Whether the caller also waits for the decisions. A large commit's decisions are slow, so the
-    /// next attempt would overtake them, or the program would end first.
+    /// Whether the caller gets its result only after the decisions. The decisions of a large commit take
+    /// long. If the caller did not wait, its next attempt could find the keys still locked, or the program
+    /// could end before the decisions are sent.
     reports_last: bool,
     /// The result, from when it is known until it is reported.
     result: Option<Result<Outcome, Error>>,
@@ -109,7 +117,8 @@ impl CommitRound {
         self.unsent > 0 && self.in_flight < COMMIT_WINDOW_KEYS && self.bytes < COMMIT_WINDOW_BYTES
     }
 
-    /// Handles the result of one key's decision. Returns whether to drop the commit records.
+    /// Handles the result of one key's decision. Returns true once the commit is durable on every key, so
+    /// that the commit records may be dropped.
     fn handle_decision_ack(&mut self, is_durable: bool) -> bool {
         self.in_flight -= 1;
         self.is_in_doubt |= !is_durable;
@@ -134,7 +143,7 @@ impl OpenCommit {
         if prepares.is_large() {
             keys = prepares.order().map(|at| keys[at]).collect();
         }
-        // All ids are taken at once, even for later windows, because a key's id must be the first
+        // Allocate the rpc ids of all keys now, even for later windows, because a key's id must be `first`
         // plus its index.
         let first = dispatcher.allocate_rpc(now, cluster);
         (1..keys.len()).for_each(|_| _ = dispatcher.allocate_rpc(now, cluster));
@@ -152,7 +161,8 @@ impl OpenCommit {
             is_fast: prepares.kind == CommitKind::Fast && !prepares.is_large(),
             reports_last: prepares.is_large(),
             result: None,
-            // A measured retry has another id, so it is not measured again.
+            // A commit that is retried after measuring has another id than its request. So it is measured
+            // only once.
             may_retry: id == request && prepares.gains_by_measuring(),
             prepares,
         };
@@ -194,7 +204,7 @@ impl OpenCommit {
             due = self.fill_window(now, dispatcher, cluster);
         }
         if let Some(decision) = due.filter(|_| self.takes_locks) {
-            // Late results of the last round then find no commit.
+            // The new round gets a new id, so that late results of the previous round are ignored.
             self.id = calls.next_request();
             self.end_prepares(dispatcher, calls);
             self.round = CommitRound::new(Some(decision), self.keys.len());
@@ -202,7 +212,9 @@ impl OpenCommit {
         }
     }
 
-    /// Gives the result to the caller if it is due, unless the commit must be measured for a retry.
+    /// Gives the result to the caller, if it is known and the caller need not wait for the decisions. If a
+    /// master has refused the commit for lack of memory or quota, this may instead return a [`Measuring`],
+    /// which prepares a retry.
     pub(super) fn report(
         &mut self,
         now: Micros,
@@ -230,13 +242,14 @@ impl OpenCommit {
         if self.round.decision.is_some() {
             return;
         }
-        // These prepares never begin, and their ids would keep the ack id from advancing.
+        // Free the rpc ids of the prepares that were never sent. The ack id cannot advance past an unfinished
+        // id, and masters keep all results above the ack id.
         for index in self.keys.len() - self.round.unsent..self.keys.len() {
             dispatcher.release_rpc(self.rpc(index));
         }
         for key in &mut self.keys {
             if let Some(op) = key.prepare.take() {
-                // This must be asked before the cancel, which can free the slot.
+                // Check this before `cancel`, which can free the slot.
                 key.may_be_locked = dispatcher.may_have_run(op);
                 dispatcher.cancel(op);
                 calls.wake_capacity_waiters();
@@ -244,7 +257,8 @@ impl OpenCommit {
         }
     }
 
-    /// Begins further operations of a round. Returns an abort if there is no capacity for any prepare.
+    /// Begins further operations of the round, until its window is full. Returns an abort if prepares remain,
+    /// but none is in flight and none can begin.
     fn fill_window(
         &mut self,
         now: Micros,
@@ -256,7 +270,8 @@ impl OpenCommit {
         while self.round.may_send() && dispatcher.free_capacity().slots > 0 {
             let start = self.round.decision.map_or(0, |_| self.first_renewed);
             let index = (start + self.keys.len() - self.round.unsent) % self.keys.len();
-            // A renewed key would otherwise stay locked for a whole window.
+            // Prepare a required lock's key only after all earlier prepares have ended. Otherwise the key
+            // would stay locked, and block renewals, for a whole window.
             if self.round.decision.is_none()
                 && index == self.first_renewed
                 && self.round.in_flight > 0
@@ -284,7 +299,8 @@ impl OpenCommit {
         })
     }
 
-    /// Sends the decision to a key, if it may need it.
+    /// Sends the decision to a key's master, if the key may be locked. `Confirm` goes only to keys whose vote
+    /// was not synced.
     fn send_decision(
         &mut self,
         now: Micros,
@@ -384,8 +400,8 @@ impl OpenCommit {
                 key.is_unsynced = true;
                 planted::hook!(DECIDE_UNCONFIRMED => key.is_unsynced = false);
             }
-            // The vote may have been yes. The masters could then commit, so the client must not
-            // abort for this.
+            // The vote is unknown, and may have been yes. The masters could then commit, so the client must
+            // not abort.
             Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
                 self.round.is_in_doubt = true;
                 key.may_be_locked = true;
@@ -441,7 +457,7 @@ fn check_commit(
     if !cluster.has_hash_seed() {
         Err(Error::Unavailable { reason: "no coordinator has sent the map yet".to_owned() }.into())
     } else if hashes.windows(2).any(|two| two[0] == two[1]) {
-        // Keys of one hash share their locks, so the commit would conflict with itself.
+        // Masters lock by key hash. With two keys of the same hash, the commit would conflict with itself.
         Err(Error::Crowded.into())
     } else if now >= deadline {
         Err(DEADLINE_EXCEEDED.into())

@@ -1,19 +1,21 @@
 //! Commits: the prepares of a transaction, and the decisions that follow its result
 //! (`docs/design/transactions.md`).
 //!
-//! The client sends prepares and decisions in windows, so that its other operations pass between
-//! them. The prepares of a large commit ask the masters to leave the locks alone for up to 8 s
-//! (rule `give-large-commits-time`). Such a commit returns only after its decisions.
+//! A commit sends its prepares and decisions in *windows* of at most 4,096 keys or 4 MiB, so that the
+//! client's other operations can run in between. A *large* commit needs several windows. Masters could
+//! mistake its locks for those of a dead client, so its prepares ask them to wait up to 8 s longer
+//! (rule `give-large-commits-time`). A large commit returns only after its decisions.
 //!
 //! # Invariants
 //! 1. All prepares of a commit have consecutive rpc ids under one lease.
-//! 2. The client decides only what is certain: a commit after every yes, and an abort after a prepare
-//!    that has never locked and never will. All else is left to the masters.
-//! 3. Commit records are dropped only after every commit is durable (rule `keep-commit-record`).
+//! 2. The client decides only what is certain. It commits after all votes are yes. It aborts after a prepare
+//!    that has not locked its key and never will. In every other case, the masters decide.
+//! 3. Commit records are dropped only after the commit is durable on every key (rule `keep-commit-record`).
 //! 4. A commit goes on without its caller, so a dropped future leaves no lock behind.
 //! 5. A commit has at most one window under way, so other operations pass between its steps.
-//! 6. A fast commit reports success after unsynced votes, but decides only when they are confirmed. It
-//!    never aborts after that report (rule `fast-commit-syncs-locks`).
+//! 6. A fast commit (`Client::with_fast_commits`) reports success before its locks are synced to disk. It
+//!    sends its decision only after the masters have confirmed the sync, and never aborts after that report
+//!    (rule `fast-commit-syncs-locks`).
 
 use std::collections::BTreeMap;
 
@@ -50,8 +52,8 @@ impl Prepares {
         self.size().min(2 * COMMIT_WINDOW_BYTES) + self.slots() * PREPARE_BYTES
     }
 
-    /// Number of rpc ids that must be free. A last prepare beyond the window runs when the first
-    /// has ended.
+    /// Number of rpc ids that must be free. The largest commit has one key more than the window of rpc ids.
+    /// Its last prepare can run once the first has ended.
     pub(crate) fn rpc_ids(&self) -> usize {
         self.keys.len().min(MAX_RPC_WINDOW as usize)
     }
@@ -82,7 +84,7 @@ impl OpenCommits {
         Ok(())
     }
 
-    /// Begins a commit, as [`OpenCommit::begin`] describes.
+    /// Begins a commit in two phases, as [`OpenCommit::begin`] describes.
     fn begin_prepares(
         &mut self,
         now: Micros,
@@ -101,7 +103,7 @@ impl OpenCommits {
         self.commits.values_mut().for_each(|commit| commit.bind(lease, dispatcher));
     }
 
-    /// Advances the commit or the measuring whose step has ended.
+    /// Passes a finished step to the commit that owns it, or to that commit's size queries.
     pub(super) fn handle_step(
         &mut self,
         now: Micros,

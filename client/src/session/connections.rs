@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! 1. Connection numbers are never reused. Events of a closed or replaced connection are ignored.
-//! 2. Each handle is returned once for closing, unless the driver reported it lost before.
+//! 2. `pop_closed` returns each connection's handle once, unless the driver has reported the connection as
+//!    lost.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,12 +29,12 @@ pub struct Connect {
     pub target: Target,
     /// Identifies the connection.
     pub number: u64,
-    /// Where the target listens; the first that answers will do.
+    /// The target's addresses. The driver uses the first that answers.
     pub addresses: Vec<String>,
 }
 
 impl Connect {
-    /// The party that the handshake must find.
+    /// The identity that the peer must have in the handshake.
     #[must_use]
     pub fn party(&self) -> Party {
         match self.target {

@@ -37,7 +37,7 @@ use crate::limits::{
 use crate::operations::{AnyOperation, result_of};
 use crate::types::Outcome;
 
-/// The parameters of a step, which is an operation that a commit owns instead of a call.
+/// The parameters of a *step*: an operation whose result goes to a commit, and not to a caller.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewStep {
     pub(super) of: StepOwner,
@@ -52,7 +52,7 @@ pub(super) struct Dispatcher {
     slots: Slots,
     rpcs: RpcIds,
     servers: ServerQueues,
-    /// The operations of commits that have ended during this event.
+    /// The steps that have ended while the session handles the current envelope, tick or lost connection.
     ended_steps: VecDeque<EndedStep>,
     /// A lower bound on the deadlines and retry times of all slots.
     wake_bound: Micros,
@@ -174,14 +174,15 @@ impl Dispatcher {
         }
     }
 
-    /// Whether a server may have run this step. A step that has ended has no slot to tell.
+    /// Whether a server may have run this step. A step that has ended has no slot any more, and counts as
+    /// run.
     pub(super) fn may_have_run(&self, op: OpId) -> bool {
         self.slots.get(op).is_none_or(|slot| {
             slot.uncertain || matches!(slot.phase, OperationPhase::Sent | OperationPhase::Abandoned)
         })
     }
 
-    /// Takes the step that ended first, unless `only` names another owner.
+    /// Takes the step that ended first. If `only` is set, takes that step only if it belongs to this owner.
     #[inline]
     pub(super) fn pop_ended_step(&mut self, only: Option<OpId>) -> Option<EndedStep> {
         self.ended_steps.pop_front_if(|step| only.is_none_or(|id| step.of.id == id))
@@ -208,7 +209,8 @@ impl Dispatcher {
         let bytes = self.slots.bytes() + data::item_len(item);
         (!item.op.mutates() || self.rpcs.has_capacity())
             && count < MAX_PENDING
-            // An idle session takes any item, because waiting would free nothing.
+            // A session without pending operations accepts an item of any size, because waiting would free
+            // nothing.
             && (bytes <= MAX_PENDING_BYTES || count == 0)
     }
 
@@ -295,8 +297,8 @@ impl Dispatcher {
                 self.wait(op, Awaited::AnyMap, until);
             }
             Route::NoTable => {
-                // The table may be newer than the cached map. Only a map that is requested from
-                // here on proves that it is missing.
+                // The table may be newer than the cached map. Only a map that is requested after this point
+                // can prove that the table does not exist.
                 let map = cluster.request_map();
                 self.wait(op, Awaited::Map(map), Micros::NEVER);
             }
@@ -315,7 +317,8 @@ impl Dispatcher {
         }
     }
 
-    /// Lets the next sweep fail an operation, if it is an interruptible wait.
+    /// If the operation is an interruptible wait, moves its deadline into the past, so that the next tick
+    /// fails it.
     fn interrupt(&mut self, op: OpId) {
         if let Some(slot) = self.slots.get_mut(op).filter(|slot| slot.is_interruptible) {
             slot.deadline = Micros(0);
@@ -338,7 +341,8 @@ impl Dispatcher {
         self.slots.rehash(cluster.routes().hasher());
     }
 
-    /// Routes the operations again that the map sends elsewhere, or that have waited for it.
+    /// After a new map, routes again each queued operation whose owner has changed, and each operation that
+    /// has waited for this map.
     pub(super) fn reroute(
         &mut self,
         now: Micros,
@@ -379,11 +383,13 @@ impl Dispatcher {
             return self.complete(op, Err(Error::NeedsUpgrade { feature }), calls);
         }
         match cluster.routes().route(slot.table, slot.hash) {
-            // The table's successor may be restored from a snapshot that has this mutation, so the
-            // caller must not repeat it there (rule `follow-only-restored-tables`).
+            // The mutation may have run before its table went away. A restored table may then contain it, so
+            // `TableNotFound` would be unsafe: the caller would repeat the mutation there
+            // (rule `follow-only-restored-tables`).
             Route::NoTable if slot.uncertain => self.complete(op, Err(MAYBE_APPLIED), calls),
             Route::NoTable => self.complete(op, Err(Error::TableNotFound), calls),
-            // The map still names this server, which may not know yet that it owns the tablet.
+            // The new map still names the server that has refused the operation. That server may not know yet
+            // that it owns the tablet, so retry after a backoff.
             Route::Server(server) if slot.refused_by == Some(server) => {
                 slot.refused_by = None;
                 let until = now + backoff(slot.attempts);
@@ -505,7 +511,8 @@ impl Dispatcher {
             Status::WrongServer => {
                 self.counters.redirects += 1;
                 slot.attempts += 1;
-                // One redirect is followed between two maps: two servers may name each other.
+                // The answer names another owner. Follow at most one such redirect until the next map
+                // arrives, because two servers could redirect to each other forever.
                 let is_first = slot.refused_by.replace(server).is_none();
                 let map = cluster.request_map();
                 let owner = ServerId(item.version.0);
@@ -531,7 +538,9 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Schedules the retry of a transaction's read that is at `position` in its key's queue.
+    /// Schedules the retry of a transaction's read that has to wait for its key. The master has answered with
+    /// the read's `position` in the key's queue. A read near the front retries at once, and a read further
+    /// back waits in proportion to its position.
     fn wait_in_key_queue(
         &mut self,
         now: Micros,
@@ -554,8 +563,8 @@ impl Dispatcher {
         self.wait(op, Awaited::Time, now + pause.min(MAX_BUSY_BACKOFF));
     }
 
-    /// Resends an operation whose lease has expired under the next lease, unless an earlier attempt
-    /// may have been applied.
+    /// Handles a master's answer that an operation's client lease has expired. Resends the operation under a
+    /// new lease, unless an earlier send may have been applied.
     #[cold]
     fn handle_lease_expired(
         &mut self,
@@ -573,7 +582,8 @@ impl Dispatcher {
         if slot.uncertain {
             return self.complete(op, Err(MAYBE_APPLIED), calls);
         }
-        // The other prepares of its commit have that lease.
+        // All prepares of a commit must share one lease, so this step cannot switch to a new one. The
+        // transaction runs again instead.
         if slot.step.is_some() {
             return self.complete(op, Err(Error::Conflict), calls);
         }
@@ -636,7 +646,8 @@ impl Dispatcher {
         }
     }
 
-    /// If no coordinator will answer, asks for a tick that fails what waits for one.
+    /// If the coordinators will never answer, asks for a tick at once. The tick fails the operations that
+    /// need a coordinator.
     #[inline]
     pub(super) fn sweep_if_fatal(&mut self, cluster: &KnownCluster) {
         if cluster.fatal_error().is_some() {

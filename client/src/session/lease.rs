@@ -1,7 +1,7 @@
-//! The client lease: the right to have this client's completions kept.
+//! The client lease. While it lasts, masters keep the saved results of this client's mutations.
 //!
-//! Taken with the first mutation and renewed while the client lives. Mutations wait for it, since
-//! only under a lease can they be sent again without running twice.
+//! The client requests the lease with its first mutation, and renews it for as long as the client lives.
+//! Mutations wait for the lease, because without saved results a resent mutation could run twice.
 
 use std::time::Duration;
 
@@ -39,13 +39,13 @@ impl Lease {
         self.held
     }
 
-    /// Records that the client needs a lease. Returns whether it needed none so far.
+    /// Records that the client needs a lease. Returns true the first time.
     #[inline]
     pub(super) fn want(&mut self) -> bool {
         !std::mem::replace(&mut self.wanted, true)
     }
 
-    /// The request that is due.
+    /// Returns the request that opens or renews the lease, if one is due.
     pub(super) fn due(&mut self, now: Micros) -> Option<Request> {
         if !self.wanted || now < self.next_request_at {
             return None;

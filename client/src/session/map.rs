@@ -91,7 +91,7 @@ impl Routes {
         }
     }
 
-    /// The owner of a key's tablet, in whatever state that is.
+    /// The owner of a key's tablet, even if the tablet is not served at present.
     pub(super) fn owner_of(&self, table: TableId, key: &[u8]) -> Option<ServerId> {
         let mapped = self.table(table)?;
         match &mapped.tablets[..] {
@@ -106,7 +106,8 @@ impl Routes {
             .is_some_and(|mapped| mapped.tablets.windows(2).all(|two| two[0].owner == two[1].owner))
     }
 
-    /// Divides hashes into those that the owner of `near` has and the rest.
+    /// Splits `hashes` into two lists: the ranges on the master that owns the hash `near`, and all other
+    /// ranges.
     pub(super) fn divide(
         &self,
         table: TableId,
@@ -163,7 +164,7 @@ impl Routes {
     }
 }
 
-/// Appends a range, or makes the last longer if it ends where this begins.
+/// Appends a range, or extends the last range if the two are adjacent.
 fn append(ranges: &mut Vec<RangeInclusive<KeyHash>>, next: RangeInclusive<KeyHash>) {
     match ranges.last_mut() {
         Some(last) if last.end().0.checked_add(1) == Some(next.start().0) => {

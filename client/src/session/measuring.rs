@@ -1,9 +1,14 @@
-//! Retries a commit that was refused for memory or quota, if it shrinks as a whole. To find that
-//! out, the client fetches the sizes of the objects that the commit changes without a read.
+//! Retries a commit that was refused for lack of memory or quota, if the commit as a whole adds no data.
+//!
+//! A full master accepts a commit that *shrinks*, so that a program can still free space. Say that a
+//! transaction removes `a`, which has 100 KiB, and writes 1 KiB to `b`. The transaction has not read `a`, so
+//! the client does not know that the commit shrinks, and the master of `b` refuses it. The client then
+//! *measures*: it asks for the sizes of the objects that the commit changes without having read them. It
+//! finds that the commit frees 99 KiB, and sends the commit again, marked as shrinking.
 //!
 //! # Invariants
-//! 1. The first commit has aborted for certain, so at most one of the two changes anything.
-//! 2. A commit is measured once.
+//! 1. The refused commit has certainly aborted, so the transaction takes effect at most once.
+//! 2. A commit is measured at most once.
 
 use std::sync::Arc;
 
@@ -39,7 +44,7 @@ pub(super) struct Measuring {
     left: usize,
 }
 
-/// Decodes an object's size. After an error, such as a missing right to read, it counts as absent.
+/// Decodes an object's size. After an error, such as a missing right to read, the object counts as absent.
 fn size_of_answer(result: Result<Outcome, Error>) -> StoredSize {
     match result {
         Ok(Outcome::Read(Some(answer))) if answer.version != Version(0) => answer.value[..]
@@ -90,7 +95,7 @@ impl Measuring {
         self.left > 0
     }
 
-    /// The commit to retry, or the refusal if a retry cannot pass.
+    /// The commit to retry, or the original refusal if the commit does not shrink.
     pub(super) fn finish(self) -> Result<RetryableCommit, Error> {
         assert_eq!(self.left, 0, "all sizes are known");
         let may_pass = self.commit.prepares.shrinks().any(|shrinks| match self.refusal {

@@ -1,8 +1,9 @@
-//! A commit whose keys share a master. It is one operation, which takes no lock.
+//! A commit in one phase. If all keys share a master, the commit is one operation, which takes no lock. The
+//! master may *decline* it, for example because a key has moved. The client then commits in two phases.
 //!
 //! # Invariants
-//! 1. Two phases follow only after the master has declined, and never after an unknown outcome
-//!    (rule `resent-commit-gets-result`).
+//! 1. The client falls back to two phases only after the master has declined. After an unknown outcome it
+//!    does not, because the transaction could commit twice (rule `resent-commit-gets-result`).
 
 use ramkeep_wire::commit::{Commit, CommitPart};
 use ramkeep_wire::data::{Item, Op};
@@ -30,7 +31,7 @@ pub(super) fn is_possible(prepares: &Prepares, cluster: &KnownCluster) -> bool {
             .is_some_and(|first| prepares.keys[1..].iter().all(|key| owner(key) == Some(first)))
 }
 
-/// Sends the commit, as a step that its request owns.
+/// Begins the commit as a single step, whose owner is the id of the caller's request.
 pub(super) fn begin(
     now: Micros,
     commit: &RetryableCommit,

@@ -1,12 +1,14 @@
 //! The servers as this client sees them: their queued and unanswered operations, and their health.
 //!
-//! A server that hangs closes no connection. So a client asks for changes of the map once a server
-//! has left requests unanswered for 500 ms. It asks again after each further sixteenth of that
-//! silence, and at least every 500 ms.
+//! A server that hangs closes no connection, so only a new tablet map shows that it has been replaced. The
+//! client therefore refreshes the map once a server has left requests unanswered for 500 ms. It refreshes
+//! again whenever that *silence* has grown by a sixteenth, and at least every 500 ms: at 500 ms, 532 ms,
+//! 566 ms and so on.
 //!
 //! # Invariants
 //! 1. At most [`MAX_IN_FLIGHT_ITEMS`] items are on a connection; others wait in order.
-//! 2. A server is in the ready list at most once, and always when it is ready.
+//! 2. A server is *ready* if the client can send it queued operations now. Every ready server is in the ready
+//!    list, and no server is in it twice.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -90,8 +92,8 @@ impl ServerQueues {
         if slot.scan.is_some() {
             slots.fit_scan(op, routes);
         }
-        // Only sending skips the ids of finished operations, so they pile up while a server is
-        // unreachable.
+        // Only `fill` removes the ids of finished operations from the queue. While a server is unreachable
+        // they would pile up, so remove them here.
         if known.queue.len() >= 2 * MAX_PENDING {
             let phase = |op: &OpId| slots.get(*op).map(|slot| slot.phase);
             known.queue.retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
@@ -149,7 +151,7 @@ impl ServerQueues {
                 break;
             };
             let slot = slots.get_mut(op);
-            // The next sweep ends an operation that is late.
+            // Skip an operation that is past its deadline. The next tick fails it.
             let slot = slot.filter(|slot| now < slot.deadline);
             let Some(slot) = slot.filter(|slot| slot.phase == OperationPhase::Queued(server))
             else {
@@ -186,7 +188,8 @@ impl ServerQueues {
             out.truncate(envelope_start);
             return false;
         }
-        // Further sends must not restart the silence, or they would hide a dead server.
+        // The silence counts from the first unanswered request. If each send restarted it, a busy client
+        // would never notice a dead server.
         if was_idle && (known.in_flight > 0 || known.waits == count) {
             known.silent_since = now;
         }
@@ -197,7 +200,8 @@ impl ServerQueues {
         true
     }
 
-    /// The server answered. So it has read, and a full send buffer may have room again.
+    /// Records a response. The server has evidently read from the connection, so a full send buffer may have
+    /// room again.
     #[inline]
     pub(super) fn record_response(&mut self, now: Micros, server: ServerId) {
         if let Some(known) = self.servers.get_mut(&server) {
@@ -255,7 +259,8 @@ impl ServerQueues {
         }
     }
 
-    /// Ends the pauses that have expired. Returns a server whose silence calls for a fresh map.
+    /// Ends the pauses that have expired. Returns a server that has been silent for so long that the map must
+    /// be refreshed.
     pub(super) fn handle_tick(&mut self, now: Micros) -> Option<ServerId> {
         for (server, known) in &mut self.servers {
             if known.paused_until.take_if(|until| *until <= now).is_some() && known.mark_ready() {
@@ -270,8 +275,8 @@ impl ServerQueues {
     }
 }
 
-/// The header of a data request. It names the party of the handshake. The client's id is in the
-/// payload, because a connection outlives a lease.
+/// The header of a data request. It does not name the client: the client's id comes with its lease, and a
+/// connection can outlive a lease. So that id is in the payload.
 fn request_header(server: ServerId, correlation: u64) -> Header {
     Header::new(Kind::DataRequest, correlation, Party::server(server), Party::NONE)
 }
@@ -285,7 +290,8 @@ struct KnownServer {
     /// Operations to be sent; those finished meanwhile are skipped.
     queue: VecDeque<OpId>,
     in_flight: usize,
-    /// Number of outstanding waits. `in_flight` excludes them, because no answer is due.
+    /// Number of outstanding *waits*: reads that the master answers only when a key changes. `in_flight`
+    /// excludes them, because a healthy server may hold them for seconds.
     waits: usize,
     /// Whether the server is in the ready list.
     is_marked_ready: bool,

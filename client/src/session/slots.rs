@@ -1,4 +1,5 @@
-//! The pending operations: a slab whose slots are reused with a new generation.
+//! The pending operations. Each has a *slot* in a slab, which holds its state and its *item*: the operation
+//! as it is encoded in a request. A slot's *generation* grows each time the slot is reused.
 //!
 //! An answer finds its operation without a search, because its id names the slot:
 //!
@@ -11,11 +12,12 @@
 //! generation could wrap around meanwhile, and the late answer would go to another operation.
 //!
 //! # Invariants
-//! 1. A wire id is not reused on a connection while its server owes an answer under it: a slot
-//!    with `owed_by` set is not free, also when nobody waits for its result any more.
-//! 2. A slot's item is encoded once, when the operation begins, and lies unchanged until it
-//!    has its result (a scan's alone is fitted to the server it is sent to).
-//! 3. Once warm, an operation allocates only its result, and a scan also its position.
+//! 1. A wire id is not reused on a connection while the server still owes an answer with that id. So a slot
+//!    with `owed_by` set is not free, even if nobody waits for its result.
+//! 2. An item is encoded once, when its operation begins, and stays unchanged until the result arrives. The
+//!    exception is a scan, whose item is narrowed to the hashes of the server that gets it.
+//! 3. Slots keep their buffers. So in the steady state an operation allocates only its result, and a scan
+//!    also its position.
 
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, Item, Op};
@@ -47,8 +49,8 @@ impl OpId {
         self.0 & Self::CONTROL != 0
     }
 
-    /// The slot of a data operation: below [`MAX_PENDING`], and unique among the operations not yet
-    /// taken. `None` for a request to the coordinators.
+    /// The index of a data operation's slot. It is below [`MAX_PENDING`], and unique among the operations
+    /// whose results are not taken yet. `None` for a request to the coordinators.
     #[must_use]
     #[inline]
     pub fn slot(self) -> Option<usize> {
@@ -67,7 +69,7 @@ pub(super) enum Awaited {
     Time,
     /// Whichever refresh of the map is answered next.
     AnyMap,
-    /// The refresh of the map of this number.
+    /// The map refresh with this number, or a later one.
     Map(u64),
     /// The client lease.
     Lease,
@@ -90,10 +92,11 @@ pub(super) enum OperationPhase {
     Abandoned,
 }
 
-/// The key of a commit on whose behalf an operation runs.
+/// The commit, and the key in it, to which a step belongs. A *step* is an operation that a commit runs, such
+/// as a prepare. Its result goes to the commit, and not to a caller.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StepOwner {
-    /// The id of the commit, or of its measuring.
+    /// The id of the commit's current round, or of its size queries (`measuring.rs`).
     pub(super) id: OpId,
     /// The key's index among the keys of the commit.
     pub(super) index: u16,
@@ -127,7 +130,8 @@ pub(super) struct OperationSlot {
     pub(super) lease: ClientLease,
     /// An answer was lost, so the operation may have been applied.
     pub(super) uncertain: bool,
-    /// It is a wait that ends early if its master is lost, silent or not ready.
+    /// Whether the operation is a wait that fails early if its master is lost, silent or not ready. That lets
+    /// a watch notice an outage before the wait's long deadline.
     pub(super) is_interruptible: bool,
     pub(super) deadline: Micros,
     /// The number of retries, for the backoff.
@@ -345,7 +349,7 @@ impl Slots {
         }
         slot.scan = None;
         slot.phase = OperationPhase::Free;
-        // The servers' queues may still have the old id, which must find nothing.
+        // A server's queue may still contain the old `OpId`. With a new generation, that id matches no slot.
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(op.index());
         self.free_item(op);

@@ -80,8 +80,8 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// Begins a request of `call` to the coordinators. Its result is [`Outcome::Answer`] unless the
-    /// coordinators refuse. Making and dropping a table is run once however often it must be sent:
-    /// `once` is filled in here.
+    /// coordinators refuse. The session fills in the request's field `once`, so that a change such as
+    /// creating a table runs only once, however often it is sent.
     ///
     /// # Errors
     /// If the session is at capacity, or the operation cannot succeed.
@@ -117,7 +117,8 @@ impl<L: Clone> ClientSession<L> {
         Some(&self.cluster.routes().table(table)?.tablets)
     }
 
-    /// The sorted masters of a commit's keys, or none if the cached map lets it take one phase.
+    /// The masters of a commit's keys, sorted. Empty if the commit can take one phase according to the cached
+    /// map.
     #[cfg(feature = "shell")]
     pub(crate) fn masters_of_two_phases(&self, prepares: &Prepares) -> Vec<ServerId> {
         if crate::session::one_phase::is_possible(prepares, &self.cluster) {
@@ -239,7 +240,8 @@ impl<L: Clone> ClientSession<L> {
         self.calls.unfollow(call);
     }
 
-    /// Sets the bytes of results that may wait for their callers.
+    /// Limits the bytes of results that callers have not taken yet. Above the limit, the session is
+    /// backlogged.
     pub(crate) fn limit_ready_results(&mut self, bytes: usize) {
         self.calls.max_ready_bytes = Some(bytes);
     }
@@ -256,7 +258,8 @@ impl<L: Clone> ClientSession<L> {
         Capacity { requests, ..self.dispatcher.free_capacity() }
     }
 
-    /// Whether an unanswered mutation is so old that it will soon hold up new ones.
+    /// Whether half of the window of rpc ids is used. The window begins at the oldest unanswered mutation,
+    /// and new mutations must wait when it is full.
     pub(crate) fn is_short_of_rpc_ids(&self) -> bool {
         (self.free_capacity().rpc_ids as u64) < ramkeep_wire::limits::MAX_RPC_WINDOW / 2
     }

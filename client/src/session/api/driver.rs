@@ -32,7 +32,7 @@ impl<L: Clone> ClientSession<L> {
         self.dispatcher.servers().unsent()
     }
 
-    /// Whether the unsent operations are worth their messages, although more are about to follow.
+    /// Whether enough operations are queued to send them now, although more are about to follow.
     #[cfg(feature = "shell")]
     pub(crate) fn has_useful_batches(&self) -> bool {
         self.dispatcher.servers().has_useful_batches()
@@ -104,8 +104,8 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// The target refused the connection, and retrying will not help. Once all coordinators have
-    /// refused, all that waits for them fails.
+    /// The target has refused the connection, and retrying will not help. Once all coordinators have refused,
+    /// every operation that needs a coordinator fails.
     pub fn refused(&mut self, now: Micros, target: Target, number: u64, reason: &str) {
         if let Target::Coordinator(peer) = target {
             self.cluster.record_refusal(peer, reason);
@@ -167,8 +167,8 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// Appends envelopes for a target to `out`: until nothing is left to be sent to it now, or more
-    /// than `max_bytes` bytes were appended.
+    /// Appends envelopes for a target to `out`, until nothing more can be sent to it now, or more than
+    /// `max_bytes` were appended.
     pub fn fill(&mut self, now: Micros, target: Target, out: &mut Vec<u8>, max_bytes: usize) {
         let begin = out.len();
         while out.len() - begin <= max_bytes {
@@ -191,7 +191,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    /// The envelope that returns the lease when the client ends, and the connection to send it on.
+    /// The envelope that gives the client lease back when the client ends, and the connection to send it on.
     /// The client does not await the answer.
     #[must_use]
     pub fn close_request(&self) -> Option<(L, Vec<u8>)> {
@@ -236,7 +236,7 @@ impl<L: Clone> ClientSession<L> {
         self.end_event(now);
     }
 
-    /// When [`ClientSession::handle_tick`] is to be called at the latest.
+    /// The latest time at which the driver must call [`ClientSession::handle_tick`].
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
         let timeouts = [
@@ -278,7 +278,7 @@ impl<L: Clone> ClientSession<L> {
         self.calls.choose_poller()
     }
 
-    /// Wakes one task.
+    /// Adds a waker to those that [`ClientSession::take_wakes`] returns.
     pub fn wake(&mut self, waker: Waker) {
         self.calls.wake(waker);
     }
@@ -338,7 +338,7 @@ impl<L: Clone> ClientSession<L> {
         Ok(())
     }
 
-    /// Resumes what has waited for the coordinators' answers.
+    /// Handles the coordinators' answers, and resumes the operations that have waited for a map or a lease.
     fn apply_cluster_updates(&mut self, now: Micros) {
         while let Some(update) = self.cluster.poll_update(now, &mut self.calls) {
             match update {

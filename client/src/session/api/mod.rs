@@ -1,7 +1,7 @@
 //! [`ClientSession`], which composes the parts of a session. Only this module sees its fields.
 //!
-//! Each part owns its state, and takes the parts that it needs as arguments. Commits use the
-//! dispatcher, the dispatcher uses the view of the cluster, and all three report to the calls.
+//! Each part owns its state, and takes the parts that it needs as arguments. `OpenCommits` uses the
+//! `Dispatcher`, which uses the `KnownCluster`. All three report their results to `OpenCalls`.
 
 mod callers;
 mod driver;
@@ -33,8 +33,8 @@ pub struct ClientSession<L> {
 }
 
 impl<L: Clone> ClientSession<L> {
-    /// A session with the cluster of these coordinators. It first asks for the map. `nonce` is
-    /// random, or drawn from the seed in a simulation.
+    /// Creates a session for the cluster of these coordinators, and queues a request for the map. `nonce`
+    /// identifies the client's request for a lease. It must be random, or come from the seed in a simulation.
     #[must_use]
     pub fn new(identity: Identity, coordinators: Vec<String>, nonce: [u8; 16]) -> Self {
         let mut session = Self {
@@ -108,7 +108,7 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.has_hash_seed()
     }
 
-    /// Whether the cluster's version, as far as this session knows it, has this request.
+    /// Whether the cluster's version, as far as this session knows it, supports this request.
     #[cfg(feature = "shell")]
     pub(crate) fn can_ask(&self, request: &ramkeep_wire::coordinator::Request) -> bool {
         self.cluster.version() >= request.since()
