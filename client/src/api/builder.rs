@@ -65,8 +65,9 @@ impl Builder {
     /// The coordinators' addresses, as `host:port` or `unix:/path`. One running coordinator is
     /// enough to find the others.
     ///
-    /// An element may list several with commas: `["a:7100,b:7100"]`. A socket's path may have commas
-    /// too. It stays whole if the socket exists, or if one of the parts is no address.
+    /// An element may list several addresses with commas: `["a:7100,b:7100"]`. The path of a Unix socket may
+    /// contain commas too. So an element that begins with `unix:` is not split if that socket exists, or if
+    /// one of its parts is not a valid address.
     pub fn coordinators<I>(mut self, addresses: I) -> Self
     where
         I: IntoIterator,
@@ -76,8 +77,8 @@ impl Builder {
         self
     }
 
-    /// The file with the cluster's shared key. Without it, and without a certificate, only
-    /// processes of the same user on this machine can be talked to.
+    /// The file with the cluster's shared key. Without a key or a certificate, the client can connect only to
+    /// processes of the same user on this machine.
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
         self.credentials_from = None;
@@ -117,21 +118,21 @@ impl Builder {
         self
     }
 
-    /// The fastest transport to servers of the same user on this machine. Shared memory unless set.
+    /// The transport to try first for servers of the same user on this machine. Shared memory unless set.
     pub fn transport(mut self, transport: Transport) -> Self {
         self.transport = transport;
         self
     }
 
-    /// The number of connections to each server; 1 unless set. Clones of the client and of its
-    /// tables use them round-robin. Many tasks can share one; more help when many threads use one
+    /// The number of connections to each server; 1 unless set. Clones of the client and of its tables use
+    /// them round-robin. Many tasks can share one connection. More connections help when many threads use one
     /// client.
     pub fn connections(mut self, count: usize) -> Self {
         self.connections = count.clamp(1, MAX_CONNECTIONS_PER_SERVER);
         self
     }
 
-    /// Connects: returns when a coordinator has answered with the tablet map.
+    /// Connects to the cluster. Returns when a coordinator has sent the tablet map.
     ///
     /// # Errors
     /// [`Error::Config`], [`Error::KeyFile`], and [`Error::Unavailable`] when no coordinator

@@ -20,13 +20,17 @@ use crate::transaction::CommitKind;
 
 /// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
 ///
-/// The client does its background work on the tokio runtime that connected it. If that runtime is
-/// idle or dropped while calls wait elsewhere, the client moves the work to a thread of its own.
-/// The move delays those calls once, by about a tenth of a second. A runtime that is busy keeps the
-/// work, unless it has no turn for it in two seconds.
+/// The client does its background work on the tokio runtime that connected it. If that runtime is idle or
+/// dropped while other threads wait for calls, the client moves the work to a thread of its own. The move
+/// delays those calls once, by about a tenth of a second. If the runtime is busy with other tasks, the client
+/// moves the work only after it has not run for two seconds.
 ///
 /// A client belongs to the process that connected it. In a forked child its calls fail with
-/// [`Error::Forked`], and dropping it does nothing. It detects only forks that use the C library's `fork`.
+/// [`Error::Forked`], and dropping it does nothing. The client detects only forks that use the C library's
+/// `fork`.
+///
+/// Any call that sends a request can fail with [`Error::Timeout`] or [`Error::Unavailable`]. The methods'
+/// documentation calls these "the errors of any request".
 #[derive(Clone)]
 pub struct Client {
     pub(super) shards: Arc<Shards>,
@@ -94,11 +98,12 @@ impl Client {
         Self { deadline, ..self.clone() }
     }
 
-    /// A clone of this client whose transactions wait for no disk, or again do.
+    /// A clone of this client with fast commits turned on or off. By default, a commit of several keys waits
+    /// until the backups have synced it to disk. A *fast commit* returns once it is in the backups' memory,
+    /// as a plain write does.
     ///
-    /// A fast commit is as durable as a plain write. After a power failure of the whole cluster it is whole
-    /// or absent, and only those of the last `--sync-every` can be absent. Above 4,096 keys or 4 MiB,
-    /// a commit waits for the disks anyway.
+    /// A power failure of the whole cluster can lose the fast commits of the last `--sync-every`, but never a
+    /// part of one commit. A commit of more than 4,096 keys or 4 MiB always waits for the disks.
     #[must_use]
     pub fn with_fast_commits(&self, are_fast: bool) -> Self {
         Self {
@@ -107,12 +112,16 @@ impl Client {
         }
     }
 
-    /// Keeps the table of this name on one master with all other such tables, or spreads it over all masters.
-    /// Transactions within these tables commit in one phase. Call it before [`Client::create_table`], or
-    /// else moves gather or spread the table in the background.
+    /// Sets where the table of this name is placed. If `is_together` is true, the table stays on one master
+    /// with all other tables that are kept together, so transactions within these tables commit in one phase,
+    /// which is faster. If it is false, the table is spread over all masters.
     ///
-    /// This is a hint, on which no result depends. Keeping tables together needs balancing, and the
-    /// cluster spreads a table for good when it outgrows or saturates its master.
+    /// Call this before [`Client::create_table`]. For a table that exists, the cluster moves the data in the
+    /// background.
+    ///
+    /// This is only a hint: it affects speed, and never a result. Keeping tables together works only while
+    /// the cluster's balancing is on. If a table becomes too large or too busy for its master, the cluster
+    /// spreads it permanently.
     ///
     /// # Errors
     /// [`Error::Denied`], [`Error::LimitReached`], and those of any request.
@@ -124,21 +133,24 @@ impl Client {
         self.ask(Request::SetTogether { name: name.to_owned(), is_together }).await.map(drop)
     }
 
-    /// Like [`Client::create_table`], but a new table lies on all masters from its first key. A table that
-    /// exists spreads in the background. This saves the moves of a table that will be large or very busy.
+    /// Like [`Client::create_table`], but a new table is spread over all masters from the start. Use this for
+    /// a table that will be large or very busy, so that its data need not move later. If the table exists, it
+    /// is spread in the background.
     ///
     /// # Errors
-    /// As [`Client::create_table`]. It needs the right to administer the table even if that exists.
+    /// As [`Client::create_table`]. The caller needs the right to administer the table, even if the table
+    /// exists.
     ///
     /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, the table may still be made, or be spread once it is made.
+    /// Not cancel safe: if the future is dropped, the table may still be created. If it is not, a later table
+    /// of this name may still be spread.
     pub async fn create_spread_table(&self, name: &str) -> Result<Table, Error> {
         self.keep_together(name, false).await?;
         self.create_table(name).await
     }
 
-    /// Makes a table, or finds the one of that name. A new table begins on one master, and spreads over
-    /// all when it is too large or too busy for one.
+    /// Creates a table, or opens it if it exists. A new table begins on one master, and spreads over all
+    /// masters when it becomes too large or too busy for one.
     ///
     /// # Errors
     /// [`Error::InvalidTableName`], [`Error::LimitReached`], and those of any request.
@@ -154,8 +166,9 @@ impl Client {
         }
     }
 
-    /// The table of that name. The leader confirms the cached map in one short round trip, so the
-    /// call never returns a table that was dropped before it began. Keep the [`Table`] for reuse.
+    /// Opens the table of this name. The call checks the cached tablet map with the leading coordinator, so
+    /// it never returns a table that was dropped before the call began. That costs a round trip, so keep the
+    /// [`Table`] for reuse.
     ///
     /// # Errors
     /// [`Error::UnknownTable`], and those of any request.
@@ -211,13 +224,13 @@ impl Client {
         each.fold(Counters::default(), |sum, counters| sum + counters)
     }
 
-    /// How the cluster hashes keys: a key is in the tablet that has its hash.
+    /// The cluster's hash function for keys. A key belongs to the tablet whose range contains the key's hash.
     #[must_use]
     pub fn key_hasher(&self) -> KeyHasher {
         self.shards.hasher()
     }
 
-    /// All tables, by id.
+    /// All tables, sorted by id.
     ///
     /// # Errors
     /// The errors of any request: [`Error::Timeout`] and [`Error::Unavailable`].
@@ -233,7 +246,7 @@ impl Client {
         self.with_fresh_map(|session| session.tables().iter().map(info).collect()).await
     }
 
-    /// All tables by id, with their tablets and owners.
+    /// All tables, sorted by id, with their tablets and the servers that own them.
     ///
     /// # Errors
     /// Those of any request.

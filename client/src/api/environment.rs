@@ -1,7 +1,7 @@
 //! A client's settings from the environment.
 //!
 //! # Invariants
-//! 1. A variable means what it means to the command line, and what that refuses is refused here.
+//! 1. Each variable has the same meaning as for the `ramkeep` command, and the same values are invalid.
 //! 2. An error names the variable.
 
 use std::ffi::OsString;
@@ -29,7 +29,7 @@ const LOCAL_COORDINATORS: &str = "127.0.0.1:7100,127.0.0.1:7101,127.0.0.1:7102";
 type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 impl Builder {
-    /// The settings that these environment variables give the command line:
+    /// Creates a builder from these environment variables, which the `ramkeep` command reads too:
     ///
     /// | variable | method | if it is not set |
     /// |---|---|---|
@@ -41,11 +41,13 @@ impl Builder {
     /// | `RAMKEEP_DEADLINE`, as `200ms` | [`deadline`](Self::deadline) | `10s` |
     /// | `RAMKEEP_TRANSPORT`: `tcp`, `unix` or `shm` | [`transport`](Self::transport) | `shm` |
     ///
-    /// The file of `RAMKEEP_CONFIG` is not read. If that variable is set, `RAMKEEP_COORDINATORS`
-    /// must be set too, so that a program does not miss the cluster that the file names.
+    /// The client does not read the settings file that `RAMKEEP_CONFIG` names. If that variable is set,
+    /// `RAMKEEP_COORDINATORS` must be set too. Otherwise the program would connect to the default addresses,
+    /// and not to the cluster in the file.
     ///
     /// # Errors
-    /// [`Error::Config`] names a variable with a wrong value, or two that exclude each other.
+    /// [`Error::Config`] if a variable has an invalid value, or if two variables exclude each other. The
+    /// error names the variables.
     pub fn from_env() -> Result<Self, Error> {
         builder(&|name| std::env::var_os(name))
     }

@@ -29,16 +29,16 @@ pub async fn run_all<'o, O: Into<AnyOperation<'o>>>(
     run_batch(&table.shard, count, operation, |result| result, table.deadline).await
 }
 
-/// The times between which a master read the object that `scan` has returned last. The object's time to
-/// live counts from that read.
+/// The interval in which a master read the object that `scan` has returned last. The object's time to live
+/// counts from that read.
 #[must_use]
 pub fn read_between(scan: &Scan) -> Range<Instant> {
     scan.read_between.clone()
 }
 
-/// Makes a client receive nothing from its servers while more than `bytes` of results wait for their
-/// callers. The servers then hold the further answers back. The program must keep polling all its calls:
-/// the results of one that it forgets can stall the others.
+/// Makes a client stop receiving from its servers while callers have more than `bytes` of results left to
+/// take. The servers then hold back further answers. The program must keep polling all its calls, because the
+/// results of a forgotten call can stall all other calls.
 pub fn limit_ready_results(client: &Client, bytes: usize) {
     for shard in &client.shards.all {
         shard.lock().session.limit_ready_results(bytes);
@@ -51,7 +51,7 @@ pub fn ignore_restores(client: &Client) {
     client.shards.ignore_successors();
 }
 
-/// Asks the masters of a table for their counts.
+/// Asks each master of a table how much of the table it stores.
 ///
 /// # Errors
 /// Those of a read.

@@ -16,11 +16,12 @@ use crate::types::{NewObject, NewValue, Object};
 
 /// Reads and changes of any keys that take effect together, at one instant, or not at all.
 ///
-/// Changes stay in the client until the commit, and later reads see them. An object that the
-/// transaction has written has version 0 in those reads. A change that breaks a limit lets the commit
-/// fail.
+/// Changes stay in the client until the commit, but the transaction's own later reads see them. In such a
+/// read, an object that the transaction has written has version 0. A change that exceeds a limit, such as a
+/// value that is too large, makes the commit fail.
 ///
-/// Reads take no locks, so two of them may be inconsistent. Such a transaction never commits.
+/// Reads take no locks. So another client can change keys between two reads, and the transaction then sees
+/// values that never existed together. Such a transaction never commits.
 #[must_use = "a transaction changes nothing until it is committed"]
 pub struct Transaction {
     pub(super) runner: TransactionRunner,
@@ -33,18 +34,21 @@ impl std::fmt::Debug for Transaction {
 }
 
 impl Client {
-    /// Runs `body` as a transaction, and again after each conflict. Returns what its last run
-    /// returned. Transactions are strictly serializable, among each other and with all other
-    /// operations on keys.
+    /// Runs `body` as a transaction, and runs it again after each conflict. Returns the result of the last
+    /// run. Transactions are strictly serializable, with each other and with all other operations on keys.
     ///
-    /// If `body` returns an error, nothing is changed. The error is returned only if all that `body`
-    /// has read was there at one instant; otherwise `body` runs again. So `body` should have no other
-    /// effects, and should not panic or loop on values that do not fit each other.
+    /// If `body` returns an error, nothing is changed. The client first checks that all values which `body`
+    /// has read existed at the same instant. If they did, the error is returned. If not, they may have caused
+    /// the error, so `body` runs again.
     ///
-    /// Each run gets a clone of `body`, so it cannot change the variables that it captures. Return what
-    /// you need.
+    /// Because `body` can run several times and can see inconsistent values, it should have no side effects,
+    /// and should not panic or loop forever on such values.
     ///
-    /// The client's deadline covers all runs. Under contention the oldest transaction goes first.
+    /// Each run uses a clone of `body`, so `body` cannot change the variables that it captures. Return what
+    /// you need instead.
+    ///
+    /// The client's deadline covers all runs. If transactions keep conflicting on a key, the oldest
+    /// transaction goes first.
     ///
     /// ```
     /// # use ramkeep_client::{Client, Error};
@@ -61,8 +65,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of `body`, and of [`Transaction::commit`] except [`Error::Conflict`]. If conflicts leave it
-    /// no time to commit, it fails with [`Error::Timeout`], a little before the deadline.
+    /// The errors of `body`, and those of [`Transaction::commit`] except [`Error::Conflict`]. If conflicts
+    /// leave no time for a commit, the call fails with [`Error::Timeout`] shortly before the deadline.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.
@@ -80,8 +84,9 @@ impl Client {
         }
     }
 
-    /// Begins a transaction that the caller commits, and repeats if it wants. Dropping it changes
-    /// nothing. The client's deadline counts from now. [`Client::transact`] suits most programs better.
+    /// Begins a transaction for a single attempt. The caller calls [`Transaction::commit`], and must handle a
+    /// conflict itself. Dropping the transaction changes nothing. The client's deadline counts from this
+    /// call. Most programs should use [`Client::transact`], which retries.
     pub fn transaction(&self) -> Transaction {
         let mut runner =
             TransactionRunner::new(self.shards.clone(), self.shards.next(), self.deadline);
@@ -91,15 +96,18 @@ impl Client {
 }
 
 impl Transaction {
-    /// Lets the transaction commit only while `guard` holds its lock. Otherwise it fails with
-    /// [`Error::LockLost`]. The lock's master checks that as part of the commit, so a holder that has stalled
-    /// changes nothing after the next one has begun.
+    /// Lets the transaction commit only while `guard` holds its lock. Otherwise the commit fails with
+    /// [`Error::LockLost`]. The master of the lock's key checks this as part of the commit. So a holder that
+    /// has stalled cannot change anything after another client has taken the lock.
     ///
-    /// The lock's key counts as a key that the transaction reads. It causes no conflicts: when many
-    /// transactions require one lock, the client merges their commits. These take turns with the guard's
-    /// `set_value`, in the order of the calls, and `release` waits for none. A master that is down delays the
-    /// commits that have a key on it, and through them the lock's values and renewals. A table that moves during a
-    /// commit of tens of thousands of keys pauses for longer than usual.
+    /// - The lock's key counts as a key that the transaction reads, but causes no conflicts. If many
+    ///   transactions require one lock, the client merges their commits.
+    /// - These commits and the calls of [`LockGuard::set_value`] run in the order in which they were called.
+    ///   [`LockGuard::release`] does not wait for those that are queued.
+    /// - If a master is down, the commits with a key on that master wait. They can in turn delay `set_value`
+    ///   and the lock's renewals.
+    /// - If a table moves during a commit of tens of thousands of keys, the table pauses for longer than
+    ///   usual.
     pub fn require_lock(&mut self, guard: &LockGuard) {
         if guard.process.is_inherited() {
             self.runner.attempt.refuse(Error::Forked);
@@ -179,14 +187,14 @@ impl Transaction {
         self.put(table, key, NewObject { value, ttl: Some(ttl) });
     }
 
-    /// Sets a key's value, kind and time to live.
+    /// Sets a key's value, its kind (bytes or counter) and its time to live.
     pub fn put(&mut self, table: &Table, key: impl AsRef<[u8]>, object: NewObject<'_>) {
         self.change(table, |attempt, id| {
             attempt.put(id, key.as_ref(), Some(object));
         });
     }
 
-    /// Sets a key's value and kind, and keeps its time to live.
+    /// Sets a key's value and its kind (bytes or counter), and keeps its time to live.
     pub fn put_keeping_ttl(&mut self, table: &Table, key: impl AsRef<[u8]>, value: NewValue<'_>) {
         self.change(table, |attempt, id| {
             attempt.put_keeping_ttl(id, key.as_ref(), value);
@@ -198,19 +206,23 @@ impl Transaction {
         self.change(table, |attempt, id| attempt.put(id, key.as_ref(), None));
     }
 
-    /// Adds to a counter at the commit, without reading it. So transactions that add to the same counter do
-    /// not conflict on one master. Across masters, they take turns, which may cost an [`Error::Conflict`] that
-    /// [`Client::transact`] hides. The rules are those of [`Table::increment`], and its errors are those of the
-    /// commit.
+    /// Adds to a counter without reading it: the master computes the sum at the commit. The rules are those
+    /// of [`Table::increment`], and the commit returns any error.
     ///
-    /// A read of the key sees the sum, and makes the transaction conflict with other changes of the counter.
-    /// So does a later write or removal of the key.
+    /// Transactions that add to the same counter do not conflict if each has all its keys on one master.
+    /// Transactions across masters lock the counter one at a time, so one may get [`Error::Conflict`].
+    /// [`Client::transact`] then retries.
+    ///
+    /// If the transaction also reads the key, the read includes the addition, and the transaction conflicts
+    /// with other changes of the counter. It also conflicts with them if it writes or removes the key after
+    /// the addition.
     pub fn add(&mut self, table: &Table, key: impl AsRef<[u8]>, delta: i64) {
         self.add_within(table, key, delta, ..);
     }
 
-    /// Like [`Transaction::add`]. If the sum would be outside of `bounds`, the commit fails with
-    /// [`Error::OutOfBounds`], and changes nothing. Only what other transactions have committed counts for that.
+    /// Like [`Transaction::add`], but if the sum would be outside of `bounds`, the commit fails with
+    /// [`Error::OutOfBounds`] and changes nothing. The check uses the counter's committed value, so additions
+    /// of unfinished transactions do not count.
     ///
     /// ```
     /// # use ramkeep_client::{Client, Error};
@@ -308,16 +320,17 @@ impl Transaction {
         self.set_ttl(table, key.as_ref(), None).await
     }
 
-    /// Makes all changes durable, if nothing that was read has changed. Without changes it only checks
-    /// that.
+    /// Applies all changes, provided that no key which the transaction has read has changed since. A
+    /// transaction without changes only checks its reads.
     ///
-    /// A transaction that adds no data in total may use 1/256 of a full master's memory, or at least 512 KiB.
-    /// Likewise, a quota admits a transaction that adds no data to that table.
+    /// A transaction that adds no data in total can commit even on a full master, where it may use 1/256 of
+    /// the memory, or 512 KiB if that is more. Likewise, a full quota does not stop a transaction that adds
+    /// no data to that table.
     ///
     /// # Errors
-    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::LockLost`], those of its adds,
-    /// and those of [`Table::write`]. After `Timeout { maybe_applied: true }` all changes are made, or none.
-    /// After any other error none is.
+    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::LockLost`], the errors of its calls of
+    /// [`Transaction::add`], and those of [`Table::write`]. After `Timeout { maybe_applied: true }`, either
+    /// all changes are applied or none. After any other error, no change is applied.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.

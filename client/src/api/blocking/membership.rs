@@ -78,7 +78,7 @@ impl BlockingMembership {
 pub struct BlockingGroupWatch(GroupWatch);
 
 impl BlockingGroupWatch {
-    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    /// Like `next`, but also returns `None` if no item arrives within `time`. A timeout loses no item.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Vec<Member>, Error>> {
         block_within(time, self.0.next())
     }
@@ -112,7 +112,7 @@ impl BlockingElection {
 pub struct BlockingLeaderWatch(LeaderWatch);
 
 impl BlockingLeaderWatch {
-    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    /// Like `next`, but also returns `None` if no item arrives within `time`. A timeout loses no item.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Leader>, Error>> {
         block_within(time, self.0.next())
     }

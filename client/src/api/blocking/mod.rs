@@ -300,7 +300,7 @@ impl BlockingTable {
 pub struct BlockingWatch(KeyWatch);
 
 impl BlockingWatch {
-    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    /// Like `next`, but also returns `None` if no item arrives within `time`. A timeout loses no item.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Object>, Error>> {
         block_within(time, self.0.next())
     }
@@ -314,7 +314,7 @@ iterator!(BlockingWatch, Result<Option<Object>, Error>);
 pub struct BlockingPrefixWatch(PrefixWatch);
 
 impl BlockingPrefixWatch {
-    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    /// Like `next`, but also returns `None` if no item arrives within `time`. A timeout loses no item.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Change, Error>> {
         block_within(time, self.0.next())
     }
@@ -363,7 +363,7 @@ impl BlockingScan {
         Self(self.0.after(position))
     }
 
-    /// As [`Scan::position`]. An iterator's `position` is another method.
+    /// As [`Scan::position`]. The name differs because `Iterator` has a method `position`.
     #[must_use]
     pub fn last_position(&self) -> Option<ScanPosition> {
         self.0.position()
@@ -399,7 +399,7 @@ impl BlockingRange {
         block_on(self.0.count_objects())
     }
 
-    /// As [`Range::position`]. An iterator's `position` is another method.
+    /// As [`Range::position`]. The name differs because `Iterator` has a method `position`.
     #[must_use]
     pub fn last_position(&self) -> Option<RangePosition> {
         self.0.position()

@@ -81,7 +81,7 @@ impl<T: Serialize + DeserializeOwned> BlockingTypedTable<T> {
 pub struct BlockingTypedWatch<T>(TypedWatch<T>);
 
 impl<T: DeserializeOwned> BlockingTypedWatch<T> {
-    /// As `next`, but `None` also if no item comes within `time`. A later call then gets it.
+    /// Like `next`, but also returns `None` if no item arrives within `time`. A timeout loses no item.
     pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<TypedObject<T>>, Error>> {
         block_within(time, self.0.next())
     }
@@ -106,7 +106,7 @@ impl<T> BlockingEntries<T, Scan> {
         Self(self.0.after(position))
     }
 
-    /// As [`Scan::position`]. An iterator's `position` is another method.
+    /// As [`Scan::position`]. The name differs because `Iterator` has a method `position`.
     #[must_use]
     pub fn last_position(&self) -> Option<ScanPosition> {
         self.0.position()
@@ -114,7 +114,7 @@ impl<T> BlockingEntries<T, Scan> {
 }
 
 impl<T> BlockingEntries<T, Range> {
-    /// As [`Range::position`]. An iterator's `position` is another method.
+    /// As [`Range::position`]. The name differs because `Iterator` has a method `position`.
     #[must_use]
     pub fn last_position(&self) -> Option<RangePosition> {
         self.0.position()

@@ -13,8 +13,8 @@ impl Table {
     /// Reads many keys, batched per server. The results are in the order of the keys. They are not
     /// a snapshot: each key is read separately.
     ///
-    /// All keys have one type, and byte literals of different lengths do not. Write `&["k", "key"]`
-    /// or `&[&b"k"[..], b"key"]`.
+    /// All keys must have the same type, but byte literals of different lengths have different types. So
+    /// write `&["k", "key"]` or `&[&b"k"[..], b"key"]`.
     ///
     /// # Errors
     /// The first error of any read.
@@ -65,18 +65,18 @@ impl Table {
         self.run_each(items.len(), operation, written_outcome).await
     }
 
-    /// Like [`Table::multi_put`], but each object keeps the version and deadline that it brings.
-    /// Only operators may restore. Keys that a master creates later get higher versions.
+    /// Like [`Table::multi_put`], but each object is stored with the version and expiry time that the caller
+    /// gives. Only operators may restore. Keys that a master creates later get higher versions.
     ///
-    /// An item is written only if its key has not reached its version, so a restore that was
-    /// interrupted can be repeated.
+    /// An item is written only if its key has never had this version or a higher one. So it is safe to repeat
+    /// a restore that was interrupted.
     ///
     /// # Errors
     /// For each item, those of [`Table::write`], and:
-    /// - [`Error::Rejected`]: the key has reached the version already. It has the version in the
-    ///   error, or its object was removed.
-    /// - [`Error::BelowRemoval`]: the key is absent, and it is not known whether it has reached the
-    ///   version. This does not happen in a table from which nothing was removed or overwritten.
+    /// - [`Error::Rejected`]: the key has already had this version or a higher one. The error contains the
+    ///   key's current version, unless the object was removed.
+    /// - [`Error::BelowRemoval`]: the key is absent, and the master cannot tell whether a removed object had
+    ///   such a version. This does not happen in a table from which nothing was removed or overwritten.
     /// - [`Error::InvalidVersion`].
     ///
     /// # Cancel safety
@@ -110,7 +110,8 @@ impl Table {
     }
 
     /// Runs [`Table::increment`] for many keys, batched per server, and returns each sum, in order. Not
-    /// atomic: each increment may fail separately. Those of the same key all count, in any order.
+    /// atomic: each increment may fail separately. Several increments of the same key are all applied, in any
+    /// order.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, each item may still be applied, at most once.

@@ -82,7 +82,7 @@ bounds_of_numbers!(
     (Bound<N>, Bound<N>)
 );
 
-/// A bound as text. One with the text `endless` excludes nothing.
+/// Converts a bound to text. A bound whose text is `endless`, such as `inf`, becomes unbounded.
 fn bound_text<N: BoundNumber>(bound: Bound<&N>, endless: &str) -> Bound<Vec<u8>> {
     match bound.map(N::to_string) {
         Bound::Included(text) | Bound::Excluded(text) if text == endless => Bound::Unbounded,

@@ -18,7 +18,8 @@ use super::lock::random_number;
 use super::{KeyWatch, LockGuard, Table};
 use crate::Error;
 
-/// An election on one key. The leader holds that key as a lock, whose value has the leader's term and value.
+/// A leader election on one key. The leader holds that key as a lock. The key's value contains the leader's
+/// [term](Leader::term) and the value with which it campaigned.
 #[derive(Clone, Debug)]
 pub struct Election {
     table: Table,
@@ -29,8 +30,9 @@ pub struct Election {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Differs for each new leader, and stays when a leader changes its value. It is random, so it is no fencing
-    /// token. `None` if the key's value has no term, as when [`Table::lock`] has taken the key.
+    /// Identifies one period of leadership: it differs for each new leader, and stays the same when a leader
+    /// changes its value. It is random, so do not use it as a fencing token. `None` if the key's value has no
+    /// term, as when [`Table::lock`] has taken the key.
     pub term: Option<u64>,
     /// The leader's value.
     pub value: Bytes,
@@ -86,7 +88,8 @@ impl Election {
         Ok(guard)
     }
 
-    /// Follows the leaders. It tells a new one from the old one, even if their values are equal.
+    /// Watches who the leader is. The watch reports a new leader even if its value equals that of the old
+    /// leader.
     pub fn watch_leader(&self) -> LeaderWatch {
         LeaderWatch(self.table.watch_value(&self.key))
     }

@@ -14,10 +14,10 @@ use crate::runtime::keeper::{KeeperReply, KeptListing};
 use crate::waiting::{GroupKeys, Listing, MemberView};
 use crate::{Error, Member};
 
-/// A named set of living programs, each with a value such as its address. Cheap to clone.
+/// A named set of programs that are alive, each with a value such as its address. Cheap to clone.
 ///
-/// Its keys begin with its name and a zero byte. Members need the rights to read and to write, and watchers the
-/// right to read.
+/// The group is stored in its table, under keys that begin with its name and a zero byte. Members need the
+/// rights to read and to write, and watchers need the right to read.
 ///
 /// A table with an eviction policy can evict a member, which is then [lost](Membership::lost). After a power failure,
 /// a member that had just joined can be missing from the list for its time to live, and at most a minute.
@@ -27,7 +27,7 @@ pub struct Group {
     pub(super) keys: GroupKeys,
 }
 
-/// A place in a [`Group`]. A thread of the client renews it.
+/// A program's membership in a [`Group`]. A thread of the client renews it.
 ///
 /// Dropping it leaves the group in the background. If the program ends first, the member stays for its time to
 /// live, so prefer [`Membership::leave`].
@@ -48,12 +48,13 @@ impl Table {
 }
 
 impl Group {
-    /// Becomes a member. If the program dies, it is gone after `ttl`. The membership survives an outage of
-    /// half that time.
+    /// Joins the group. If the program dies, its membership ends after `ttl`. A membership survives an outage
+    /// of the cluster that lasts up to half of `ttl`.
     ///
     /// # Errors
-    /// As [`Table::lock`], because a membership counts as a lock. [`Error::LimitReached`] if the group has
-    /// [`MAX_GROUP_MEMBERS`]. After any error, the caller is no member, or leaves in the background.
+    /// As [`Table::lock`], because a membership counts as a lock. [`Error::LimitReached`] if the group
+    /// already has [`MAX_GROUP_MEMBERS`] members. After any error, the caller either has not joined, or
+    /// leaves again in the background.
     ///
     /// # Cancel safety
     /// Cancel safe: a member that has just joined leaves again.
@@ -85,8 +86,8 @@ impl Group {
         }
     }
 
-    /// The members, in the order in which they joined. It has each that is a member during the whole call.
-    /// It is empty only if the group was so at some moment.
+    /// The members, in the order in which they joined. The list includes every program that is a member
+    /// during the whole call. It is empty only if the group was empty at some moment of the call.
     ///
     /// # Errors
     /// As [`Table::read`].
@@ -104,10 +105,12 @@ impl Group {
         GroupWatch::new(self)
     }
 
-    /// Reads the members that are due, after the roster if it `needs_roster`.
+    /// Reads the keys of the members that are new, changed or about to expire. If `needs_roster`, first reads
+    /// the *roster*, the key that lists the members.
     ///
     /// Say that the roster lists A. Then B joins, A leaves, and the read of A's key finds nothing. Only a
-    /// later roster shows B. So the roster is read again after a loss, and for as long as nobody is left.
+    /// later roster shows B. So the roster is read again after a member has gone, and for as long as no
+    /// member is left.
     pub(super) async fn update(
         &self,
         view: &mut MemberView,
@@ -142,8 +145,8 @@ impl Membership {
     /// Changes the member's value.
     ///
     /// # Errors
-    /// As [`LockGuard::set_value`]. After `Timeout { maybe_applied: true }`, watchers may see the new value only
-    /// within the time to live.
+    /// As [`LockGuard::set_value`]. After `Timeout { maybe_applied: true }`, the value may be stored without
+    /// the watchers being notified. They can then take up to the time to live to see it.
     ///
     /// # Cancel safety
     /// Not cancel safe: dropping the future is like such a timeout.
@@ -164,7 +167,7 @@ impl Membership {
         self.guard.lost().await;
     }
 
-    /// Leaves the group at once. Returns false if the membership was lost before.
+    /// Leaves the group at once. Returns false if the membership was already lost.
     ///
     /// # Errors
     /// As [`LockGuard::release`].

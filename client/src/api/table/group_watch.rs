@@ -20,8 +20,9 @@ const MAX_SLEEP: Duration = Duration::from_hours(1);
 
 type MemberList = Result<Vec<Member>, Error>;
 
-/// The members of a [`Group`]: a [`Stream`] of `Result<Vec<Member>, Error>`. The first item is the present list.
-/// Each further one is the whole list after a change, so changes in quick succession can merge.
+/// The members of a [`Group`]: a [`Stream`] of `Result<Vec<Member>, Error>`. The first item is the current
+/// list. Each further item is the whole list after a change. Changes in quick succession may appear as one
+/// item.
 ///
 /// It reports outages, and their end, as a [`KeyWatch`] does.
 #[must_use = "streams do nothing unless polled"]
@@ -123,10 +124,10 @@ impl GroupWatch {
         Self { table: group.table.clone(), lists: lists.fuse().boxed() }
     }
 
-    /// The next list. As the stream's `next`, without an extension trait.
+    /// The next list. Same as `StreamExt::next`, but needs no import.
     ///
     /// # Cancel safety
-    /// Cancel safe: the watch keeps its waits, so no change is lost.
+    /// Cancel safe: the watch keeps its pending requests, so no change is lost.
     pub async fn next(&mut self) -> Option<Result<Vec<Member>, Error>> {
         self.lists.next().await
     }

@@ -25,14 +25,15 @@ pub struct IndexInfo {
 }
 
 impl Client {
-    /// Makes a table that has [`Table::range`], or finds the one of that name. A table that exists is
-    /// ordered from now on; its masters sort it while they serve, and ranges wait for that.
+    /// Creates an *ordered* table, which supports [`Table::range`] and [`Table::prefix`]. If the table
+    /// exists, it becomes ordered. Its masters then sort it while they keep serving, and ranges wait until
+    /// they have finished.
     ///
     /// # Errors
     /// As [`Client::create_table`].
     ///
     /// # Cancel safety
-    /// Not cancel safe: if the future is dropped, the table may be made, and be ordered or not.
+    /// Not cancel safe: if the future is dropped, the table may still be created, with or without its order.
     pub async fn create_ordered_table(&self, name: &str) -> Result<Table, Error> {
         let table = self.create_table(name).await?;
         table.set_index(BY_KEY, Some(SortedBy::Key)).await?;
@@ -41,16 +42,18 @@ impl Client {
 }
 
 impl Table {
-    /// Makes an index for [`Table::find`], unless the same one exists. It sorts the objects whose
-    /// values are JSON objects by their `field`, and changes together with each object. The masters
-    /// build it while they serve, and a `find` waits for that.
+    /// Creates an index for [`Table::find`] and [`Table::find_range`], unless the same index exists. The
+    /// index covers the values that are JSON objects, and sorts them by their `field`. Each write updates the
+    /// object and the index together. The masters build the index while they keep serving, and a `find` waits
+    /// until they have finished.
     ///
-    /// `b.c` names the field `c` of the object `b`, unless the value has a top-level field `b.c`. A stored
-    /// index without [`IndexInfo::is_nested`] has only top-level fields.
+    /// The field `b.c` means the field `c` of the nested object `b`, unless the value has a top-level field
+    /// named `b.c`. An existing index whose [`IndexInfo::is_nested`] is false looks only at top-level fields.
     ///
-    /// Numbers come first, by their size. Then come strings, `true` and `false`, by the bytes of their
-    /// text. A bound matches numbers if it is the text of a number, and always matches texts. Objects
-    /// without such a field are left out.
+    /// Numbers sort first, in numeric order. Strings, `true` and `false` follow, sorted by the bytes of their
+    /// text. A bound that is given as text, such as `"10"`, is always compared with those texts. If it is the
+    /// text of a number, it is also compared with the numbers. The index leaves out objects whose field is
+    /// missing or has another type.
     ///
     /// # Errors
     /// [`Error::InvalidIndex`], [`Error::LimitReached`], [`Error::Denied`] without the right to
@@ -88,7 +91,7 @@ impl Table {
         }
     }
 
-    /// The table's indexes, by name.
+    /// The table's indexes, sorted by name.
     ///
     /// # Errors
     /// Those of any request.
@@ -108,7 +111,7 @@ impl Table {
         Ok(self.all_indexes().await?.of(self.id()).filter_map(info).collect())
     }
 
-    /// Whether the table has [`Table::range`].
+    /// Whether the table is ordered, and so supports [`Table::range`].
     ///
     /// # Errors
     /// Those of any request.

@@ -17,9 +17,10 @@ use crate::{Error, TableId, Version};
 
 /// A lock that is held. A thread of the client renews it.
 ///
-/// A holder can stall until another client takes the lock, and then continue without knowing. So
-/// pass [`LockGuard::token`] to the guarded resource, which must refuse lower tokens than it has
-/// seen. For data in Ramkeep, use [`Transaction::require_lock`](crate::Transaction::require_lock).
+/// A holder can stall, for example while its process is paused, until the lock expires and another client
+/// takes it. The old holder then continues without knowing. So pass [`LockGuard::token`] to the resource that
+/// the lock protects. That resource must refuse a token that is lower than one it has already seen. For data
+/// in Ramkeep, use [`Transaction::require_lock`](crate::Transaction::require_lock).
 ///
 /// Dropping the guard releases the lock in the background. If the program ends first, the lock stays until
 /// it expires, so prefer [`LockGuard::release`].
@@ -53,9 +54,11 @@ fn holder_name() -> String {
 }
 
 impl Table {
-    /// Waits for a lock, for as long as that takes. Waiters get it in the order in which they came. If the
-    /// holder dies, the lock is free after `ttl`. It needs the rights to read and to write. The key's value
-    /// names the holder's process and host.
+    /// Acquires a lock, and waits without a time limit while another caller holds it. Waiters get the lock in
+    /// the order of their arrival. If the holder dies, the lock is free after `ttl`.
+    ///
+    /// The caller needs the rights to read and to write. The lock is stored under `key`, with the holder's
+    /// process id and host name as its value.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -67,10 +70,13 @@ impl Table {
     /// ```
     ///
     /// # Errors
-    /// As [`Table::write`]. [`Error::Config`] if `ttl` is below
-    /// [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`]. A caller that has found the lock taken
-    /// outlasts any outage. [`Error::LimitReached`] if the client has [`MAX_LOCKS`](crate::limits::MAX_LOCKS).
-    /// If the cluster grants the lock after a timeout, the client releases it.
+    /// As [`Table::write`], and:
+    /// - [`Error::Config`] if `ttl` is below [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`].
+    /// - [`Error::LimitReached`] if the client already holds or waits for
+    ///   [`MAX_LOCKS`](crate::limits::MAX_LOCKS) locks.
+    ///
+    /// Only the first try can time out. Once the call has found the lock taken, it keeps waiting through any
+    /// outage. If the cluster grants the lock after the call has timed out, the client releases it.
     ///
     /// # Cancel safety
     /// Cancel safe: the caller loses its place in the queue, and a lock that was just taken is released.
@@ -174,7 +180,7 @@ impl Table {
 }
 
 impl LockGuard {
-    /// The fencing token. Each holder of this lock has a higher one than all before it.
+    /// The fencing token. Each holder of this lock has a higher token than all earlier holders.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token.0
@@ -186,8 +192,9 @@ impl LockGuard {
         !self.process.is_inherited() && self.handle.view.state.borrow().tenure().is_some()
     }
 
-    /// Waits until the lock is lost: its key was changed, its table was dropped or restored, or no renewal has succeeded
-    /// in time. Unless this process stalls or a server's clock jumps, it returns before the lock expires.
+    /// Waits until the lock is lost. That happens if its key is changed, if its table is dropped or restored,
+    /// or if no renewal succeeds in time. The call returns before the lock expires, unless this process
+    /// stalls or a server's clock jumps.
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
@@ -198,11 +205,12 @@ impl LockGuard {
         }
     }
 
-    /// Changes the value of the lock's key, such as a leader's address. The lock and its token stay.
-    /// Values, and commits that require the lock, take turns in the order of their calls.
+    /// Changes the value of the lock's key, such as a leader's address. The caller keeps the lock and its
+    /// token. These calls, and the commits that require the lock, run in the order in which they were called.
     ///
     /// # Errors
-    /// As [`Table::write`], and [`Error::LockLost`]. A value that is refused does not cost the lock.
+    /// As [`Table::write`], and [`Error::LockLost`]. If the master refuses the value, the caller still holds
+    /// the lock.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the change may still be applied.
@@ -229,10 +237,11 @@ impl LockGuard {
             .inspect_err(|error| self.table.shard.count_timeout(error))
     }
 
-    /// Frees the lock. Returns false if it was lost before.
+    /// Releases the lock. Returns false if the lock was already lost.
     ///
     /// # Errors
-    /// As [`Table::remove`]. After a timeout the release goes on in the background. Otherwise the lock expires.
+    /// As [`Table::remove`]. After a timeout, the release continues in the background. After any other error,
+    /// the lock stays until it expires.
     ///
     /// # Cancel safety
     /// Cancel safe: the release goes on in the background.

@@ -40,12 +40,16 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 
 /// A table of a cluster. Cheap to clone, and usable from any task and thread.
 ///
-/// Every call ends by the client's deadline, and hands nothing to a connection after it. Dropping
-/// its future cancels the call, but a mutation may still be applied. When more is under way than
-/// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
+/// Every call returns by the client's deadline, and the client sends nothing for it after that deadline.
+/// Dropping a call's future cancels the call, but a mutation that was already sent may still be applied. If
+/// more operations are pending than [`limits`](crate::limits) allows, further calls wait, and begin in the
+/// order of their arrival.
 ///
-/// After `ramkeep restore --replace`, the handle goes on with the restored table. After a drop, it fails
-/// with [`Error::TableNotFound`], also if a new table gets the name.
+/// After `ramkeep restore --replace`, the handle continues with the restored table. After the table is
+/// dropped, calls fail with [`Error::TableNotFound`], even if a new table gets the same name.
+///
+/// Every operation can fail with the errors that [`Table::read`] lists. The other methods list only their
+/// further errors.
 pub struct Table {
     pub(super) shards: Arc<Shards>,
     pub(super) shard: Arc<Shard>,
@@ -104,7 +108,7 @@ impl Table {
     ///
     /// # Errors
     /// [`Error::TableNotFound`], [`Error::TooLarge`], [`Error::EmptyKey`], [`Error::Timeout`] and
-    /// [`Error::Unavailable`], as all operations.
+    /// [`Error::Unavailable`]. Every operation can fail with these errors.
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
@@ -113,12 +117,13 @@ impl Table {
         self.run(|table| Operation::Read { table, key }).await?.into_object()
     }
 
-    /// Reads an object and lets it expire after `ttl`, in one step; `None` if there is no object.
-    /// It needs the rights to read and to write, costs a write of the object, and makes a new
-    /// version.
+    /// Reads an object and sets its time to live to `ttl`, in one step; `None` if there is no object. The
+    /// call needs the rights to read and to write. It costs as much as writing the object, and gives the
+    /// object a new version.
     ///
-    /// The renewal happens exactly once. If its answer is lost, the client returns the object as it
-    /// is when the client asks again: a change by another client after the renewal may show in it.
+    /// The time to live is set exactly once. If the master's answer is lost, the client asks again, and gets
+    /// the object as it is at that later time. So the result may include a change that another client has
+    /// made in between.
     ///
     /// # Errors
     /// As [`Table::write`].
@@ -134,11 +139,13 @@ impl Table {
         self.run(|table| AnyOperation::Touch { table, key, ttl }).await?.into_object()
     }
 
-    /// Sets a key's value, whatever was there, and returns the new version. The write is then in the memory
-    /// of the backups, and on their disks within a second by default. The new object is plain bytes and does not expire.
+    /// Sets a key's value, and returns the new version. When the call returns, the write is in the memory of
+    /// the backups. By default, it reaches their disks within a second. The new object is plain bytes and
+    /// does not expire.
     ///
     /// # Errors
-    /// Also [`Error::OutOfMemory`], [`Error::QuotaExceeded`] and [`Error::NotEnoughBackups`].
+    /// As [`Table::read`], and [`Error::OutOfMemory`], [`Error::QuotaExceeded`] and
+    /// [`Error::NotEnoughBackups`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
@@ -153,7 +160,7 @@ impl Table {
     /// Sets a key's value unless `reject` applies.
     ///
     /// # Errors
-    /// Also [`Error::Rejected`].
+    /// As [`Table::write`], and [`Error::Rejected`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the write may still be applied, at most once.
@@ -169,8 +176,8 @@ impl Table {
         written_outcome(self.run(operation).await)
     }
 
-    /// Sets a key's value for the time `ttl`, which the wall clocks of the servers measure. Once
-    /// any client has found the object expired, no client sees it again.
+    /// Sets a key's value, which expires after `ttl`. The servers measure that time with their wall clocks.
+    /// Once any client has found the object expired, no client sees it again.
     ///
     /// # Errors
     /// As [`Table::write`].
@@ -188,7 +195,7 @@ impl Table {
         self.put(key, NewObject { value, ttl }, Reject::never()).await
     }
 
-    /// Sets a key's value, kind and time to live, unless `reject` applies.
+    /// Sets a key's value, its kind (bytes or counter) and its time to live, unless `reject` applies.
     ///
     /// # Errors
     /// As [`Table::write_with`].
@@ -223,8 +230,11 @@ impl Table {
         self.put_keeping_ttl(key, value, Reject::never()).await
     }
 
-    /// Sets a key's value and kind unless `reject` applies, and keeps its time to live. With
-    /// [`Reject::absent`], an object that has just expired does not come back for good.
+    /// Sets a key's value and its kind (bytes or counter) unless `reject` applies, and keeps its time to
+    /// live.
+    ///
+    /// If the old object has just expired, the new object gets no time to live, and so never expires. To fail
+    /// instead, pass [`Reject::absent`].
     ///
     /// # Errors
     /// As [`Table::write_with`].
@@ -285,10 +295,10 @@ impl Table {
         self.set_ttl(key.as_ref(), None, Reject::never()).await
     }
 
-    /// Removes a key's object and returns the version of what was removed, if anything was.
+    /// Removes a key's object. Returns the version that the object had; `None` if there was no object.
     ///
     /// # Errors
-    /// As all operations.
+    /// As [`Table::read`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
@@ -299,7 +309,7 @@ impl Table {
     /// Removes a key's object unless `reject` applies.
     ///
     /// # Errors
-    /// Also [`Error::Rejected`].
+    /// As [`Table::remove`], and [`Error::Rejected`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the removal may still be applied, at most once.
@@ -316,8 +326,8 @@ impl Table {
     /// text (`5` or `-12`, but not `+5` or `05`) becomes a counter. The time to live stays.
     ///
     /// # Errors
-    /// Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum does not fit in an `i64`.
-    /// The counter is then unchanged.
+    /// As [`Table::write`]. Also [`Error::NotACounter`], and [`Error::Overflow`] if the sum does not fit in
+    /// an `i64`. After these two errors, the object is unchanged.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
@@ -327,10 +337,11 @@ impl Table {
         sum_outcome(self.run(|table| Operation::Increment { table, key, delta }).await)
     }
 
-    /// Like [`Table::increment`], but only if the sum is within `bounds`, such as `0..` for a stock.
+    /// Like [`Table::increment`], but only if the sum is within `bounds`. For example, `0..` keeps a stock
+    /// from becoming negative.
     ///
     /// # Errors
-    /// Also [`Error::OutOfBounds`]. The counter is then unchanged.
+    /// As [`Table::increment`], and [`Error::OutOfBounds`]. The counter is then unchanged.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
@@ -345,8 +356,8 @@ impl Table {
         sum_outcome(self.run(|table| AnyOperation::IncrementWithin { table, key, addition }).await)
     }
 
-    /// Like [`Table::increment`]. In the same step, a counter that has no time to live gets `ttl`.
-    /// So the window of a rate limit begins with its first increment, and always ends.
+    /// Like [`Table::increment`], but a counter that has no time to live gets `ttl` in the same step. This
+    /// suits a rate limit: its window begins with the first increment, and the counter always expires.
     ///
     /// # Errors
     /// As [`Table::increment`].

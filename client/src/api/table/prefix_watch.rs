@@ -17,15 +17,18 @@ type Changes = BoxStream<'static, Result<Change, Error>>;
 
 /// The changes of the keys with a prefix: a [`Stream`] of `Result<Change, Error>`.
 ///
-/// The first item is [`Change::Reset`]. After it, each write, removal, eviction and expiry is followed by an
-/// item for its key, or by another reset. A read that begins after an item sees that change or a later one.
-/// An item comes only when its change is in the memory of the backups.
+/// The first item is [`Change::Reset`]. A reset means that any key may have changed, so discard or reload
+/// what you know. After a reset, each write, removal, eviction and expiry is followed by an item for its key,
+/// or by another reset. A read that begins after an item sees that change or a later one. An item comes only
+/// when its change is in the memory of the backups.
 ///
-/// The items of one key are in order, and may be merged. Those of different keys have no order, even within a
-/// transaction. A crash, a move or a restore costs a reset, and so does falling far behind.
+/// The changes of one key arrive in order, and several may appear as one item. Changes of different keys
+/// arrive in any order, even if one transaction made them. A crash, a move or a restore causes a reset, and
+/// so does a reader that falls far behind.
 ///
-/// An outage gives [`Error::Timeout`] or [`Error::Unavailable`] within the table's deadline, and again after each
-/// further deadline. The watch goes on, and gives a reset when the outage ends. Any other error is its last item.
+/// During an outage, the stream returns [`Error::Timeout`] or [`Error::Unavailable`] within the table's
+/// deadline, and again after each further deadline. You can keep reading: when the outage ends, the stream
+/// returns a reset. Any other error ends the stream.
 #[must_use = "streams do nothing unless polled"]
 pub struct PrefixWatch {
     table: Table,
@@ -63,10 +66,11 @@ impl PrefixFollower {
 }
 
 impl Table {
-    /// Follows all keys that begin with `prefix`. The empty prefix is the whole table. That needs the right to
-    /// read, and no ordered table.
+    /// Watches all keys that begin with `prefix`. The empty prefix watches the whole table. The caller needs
+    /// the right to read. The table need not be ordered.
     ///
-    /// A cache is stale for up to the deadline before it learns of an outage, so give it a short one.
+    /// The watch can take up to the table's deadline to report an outage, and a cache may be stale meanwhile.
+    /// So use a short deadline for a cache.
     ///
     /// ```
     /// # use std::{collections::HashMap, time::Duration};
@@ -97,10 +101,10 @@ impl Table {
 }
 
 impl PrefixWatch {
-    /// The next change. As the stream's `next`, without an extension trait.
+    /// The next change. Same as `StreamExt::next`, but needs no import.
     ///
     /// # Cancel safety
-    /// Cancel safe: the watch keeps its waits, so no change is lost.
+    /// Cancel safe: the watch keeps its pending requests, so no change is lost.
     pub async fn next(&mut self) -> Option<Result<Change, Error>> {
         self.changes.next().await
     }

@@ -25,14 +25,16 @@ type Pages = Pin<Box<dyn Future<Output = Result<Vec<Outcome>, Error>> + Send>>;
 /// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. The table's deadline applies to each
 /// page separately.
 ///
-/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, the range goes on
-/// where it failed. Any other error is its last item. A new range can then begin [after](Range::after) this
-/// one's [position](Range::position).
+/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, you can keep
+/// reading, and the range continues where it failed. Any other error ends the stream. A new range can then
+/// begin [after](Range::after) the [position](Range::position) of the failed range.
 ///
-/// A range is no snapshot. Each object is returned as it was at some moment while the range was read,
-/// and no older than any change that had returned before. An object that keeps its place in the order
-/// during the whole range is returned once. One that is made or removed meanwhile may be returned or
-/// not. One whose indexed field changes may be returned at both places, or at neither.
+/// A range is not a snapshot. Each object is returned as it was at some moment while the range was read, and
+/// includes every change that was acknowledged before the range began. While other clients write:
+///
+/// - An object that keeps its place in the order during the whole range is returned exactly once.
+/// - An object that is created or removed may or may not be returned.
+/// - An object whose indexed field changes may be returned at both places, or at neither.
 #[must_use = "streams do nothing unless polled"]
 pub struct Range {
     table: TableBinding,
@@ -55,8 +57,8 @@ fn reader_of<Kind, B: IndexBounds<Kind>>(table: TableId, index: &str, bounds: B)
 }
 
 impl Table {
-    /// The objects of an ordered table whose keys are within `bounds`, in the order of their bytes.
-    /// For any other table the stream gives [`Error::NotOrdered`].
+    /// The objects whose keys are within `bounds`, sorted by the bytes of their keys. The table must be
+    /// [ordered](crate::Client::create_ordered_table). Otherwise the stream returns [`Error::NotOrdered`].
     ///
     /// ```
     /// # async fn newest(flights: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
@@ -80,8 +82,8 @@ impl Table {
         }
     }
 
-    /// The objects whose field in this index is `value`, in the order of their keys. A number is given
-    /// as its text. Without such an index the stream gives [`Error::IndexNotFound`].
+    /// The objects whose field in this index equals `value`, in the order of their keys. Pass a number as
+    /// text, such as `"42"`. If the index does not exist, the stream returns [`Error::IndexNotFound`].
     pub fn find(&self, index: &str, value: impl AsRef<[u8]>) -> Range {
         self.find_range(index, value.as_ref()..=value.as_ref())
     }
@@ -114,7 +116,8 @@ impl Range {
         self
     }
 
-    /// Returns at most `objects` objects. The masters then send only a few more.
+    /// Returns at most `objects` objects. The masters then send only a few more than that, so a limit also
+    /// saves work.
     ///
     /// # Panics
     /// If the range was polled.
@@ -123,8 +126,8 @@ impl Range {
         self
     }
 
-    /// Only the objects after this position, in the range's direction. If the position is of
-    /// [another range](RangePosition), the stream gives only [`Error::InvalidPosition`].
+    /// Continues after `position`, in the range's direction. If the position comes from [another
+    /// range](RangePosition), the stream returns only [`Error::InvalidPosition`].
     ///
     /// # Panics
     /// If the range was polled.
@@ -146,7 +149,7 @@ impl Range {
         ))
     }
 
-    /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    /// The next object, or `None` after the last. Same as `StreamExt::next`, but needs no import.
     ///
     /// # Cancel safety
     /// Cancel safe: the range keeps the pending pages, so no object is skipped.
@@ -154,11 +157,12 @@ impl Range {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// The number of objects that the range has yet to return. The masters count them, and send none. The time
-    /// grows with that number, and the table's deadline applies to each thousand or so.
+    /// Counts the objects that the range has not returned yet. The masters count them without sending them.
+    /// The time grows with the count, and the table's deadline applies separately to each step of about a
+    /// thousand objects.
     ///
-    /// Like the range, a count is no snapshot: it may miss an object that is made or removed meanwhile, and may
-    /// miss or repeat one whose indexed field changes.
+    /// Like the range, a count is not a snapshot. It may miss an object that is created or removed meanwhile.
+    /// An object whose indexed field changes may be missed or counted twice.
     ///
     /// ```
     /// # async fn rank(scores: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {

@@ -21,23 +21,25 @@ use crate::runtime::call::run_single;
 use crate::runtime::shard::Shard;
 use crate::types::{Object, Operation, Outcome, Page};
 
-/// A failed page is retried if the caller has spent more than its deadline divided by this on
-/// earlier objects. The caller may have blocked the thread that receives the page.
+/// A failed page is retried without an error if the caller has meanwhile spent more than
+/// `1 / CONSUMER_TIME_DIVISOR` of the deadline on earlier objects. The caller may have blocked the thread
+/// that receives the page, and so caused the timeout itself.
 const CONSUMER_TIME_DIVISOR: u32 = 8;
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 /// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`.
 ///
-/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, the scan goes on
-/// where it failed. Any other error is its last item. A new scan can then begin [after](Scan::after) this one's
-/// [position](Scan::position).
+/// After an error that [is safe to repeat](Error::is_safe_to_repeat), such as a timeout, you can keep
+/// reading, and the scan continues where it failed. Any other error ends the stream. A new scan can then
+/// begin [after](Scan::after) the [position](Scan::position) of the failed scan.
 ///
 /// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
     table: TableBinding,
-    /// What was left of the scan before the page of the last object that it has returned, or at its start.
+    /// The part of the table that remained before the page of the last returned object. At first, the scan's
+    /// starting position.
     left: ScanPosition,
     /// The key of that object.
     last_key: Option<Bytes>,
@@ -95,8 +97,8 @@ impl Table {
 }
 
 impl Scan {
-    /// Only the objects that the scan of this position had not returned yet. If that was a scan of another table,
-    /// the stream gives only [`Error::InvalidPosition`].
+    /// Continues an earlier scan from its `position`, with the objects that it had not returned yet. If the
+    /// position comes from another table, the stream returns only [`Error::InvalidPosition`].
     ///
     /// # Panics
     /// If the scan was polled.
@@ -122,7 +124,7 @@ impl Scan {
         position.table.is_some().then_some(position)
     }
 
-    /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    /// The next object, or `None` after the last. Same as `StreamExt::next`, but needs no import.
     ///
     /// # Cancel safety
     /// Cancel safe: the scan keeps the pending pages, so no object is skipped.
@@ -193,7 +195,8 @@ impl Scan {
                 page.pending_between.end = Instant::now();
             }
         }
-        // The driver may not run until the caller has used all pages that have come.
+        // Send the new requests now. The caller may use all received objects without yielding, and the driver
+        // would not run until then.
         if self.pages.len() > before && !self.ready.is_empty() {
             let shard = &self.table.handle.shard;
             let mut state = shard.lock();

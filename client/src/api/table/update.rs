@@ -18,9 +18,9 @@ use crate::runtime::call::run_single;
 use crate::types::{NewValue, Object, Operation, Reject};
 
 impl Table {
-    /// Replaces a key's value by what `change` makes of its object, atomically, and returns the new
-    /// version. The time to live stays. `change` gets `None` if there is no object. If it returns
-    /// `None`, nothing is written or removed, and the call returns `None`.
+    /// Atomically replaces a key's value with the result of `change`, and returns the new version. The object
+    /// keeps its time to live. `change` gets the current object, or `None` if there is none. If `change`
+    /// returns `None`, nothing is written or removed, and the call returns `None`.
     ///
     /// If another client changes the object first, `change` runs again after a short random
     /// backoff, so it should have no side effects. The deadline covers all attempts.

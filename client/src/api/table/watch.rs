@@ -54,12 +54,12 @@ impl WaitingHost for WaitingTable {
     }
 }
 
-/// The states of a key: a [`Stream`] of `Result<Option<Object>, Error>`. The first is the present state.
-/// Each further one is the latest state after a change, so changes in quick succession can merge.
+/// The states of a key: a [`Stream`] of `Result<Option<Object>, Error>`. The first item is the current state.
+/// Each further item is the latest state after a change. Changes in quick succession may appear as one item.
 ///
-/// An outage gives [`Error::Timeout`] or [`Error::Unavailable`], each time it has lasted about the table's
-/// deadline. The watch goes on, and gives the key's state when the outage ends, changed or not. Any other
-/// error is its last item.
+/// During an outage, the stream returns [`Error::Timeout`] or [`Error::Unavailable`] about once per deadline
+/// of the table. You can keep reading: when the outage ends, the stream returns the key's state, even if that
+/// has not changed. Any other error ends the stream.
 #[must_use = "streams do nothing unless polled"]
 pub struct KeyWatch {
     table: Table,
@@ -72,7 +72,7 @@ pub struct KeyWatch {
 }
 
 impl Table {
-    /// Follows a key through writes, removals, expiry and eviction. That needs the right to read.
+    /// Watches a key for writes, removals, expiry and eviction. The caller needs the right to read.
     ///
     /// ```
     /// # async fn follow(table: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
@@ -104,10 +104,10 @@ impl Table {
 }
 
 impl KeyWatch {
-    /// The next state. As the stream's `next`, without an extension trait.
+    /// The next state. Same as `StreamExt::next`, but needs no import.
     ///
     /// # Cancel safety
-    /// Cancel safe: the watch keeps its wait, so no state is lost.
+    /// Cancel safe: the watch keeps its pending request, so no state is lost.
     pub async fn next(&mut self) -> Option<Result<Option<Object>, Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::{TypedObject, TypedTable};
 use crate::{Error, KeyWatch, Object, PrefixWatch, Range, RangePosition, Scan, ScanPosition};
 
-/// A [`KeyWatch`] with decoded values. It also goes on after [`Error::Json`].
+/// A [`KeyWatch`] with decoded values. [`Error::Json`] does not end the stream.
 #[derive(Debug)]
 #[must_use = "streams do nothing unless polled"]
 pub struct TypedWatch<T> {

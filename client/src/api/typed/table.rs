@@ -15,7 +15,7 @@ use crate::{Error, NewObject, NewValue, Object, Reject, Table, Version};
 pub struct TypedObject<T> {
     /// The value.
     pub value: T,
-    /// For [`Reject::unless_version`].
+    /// The object's version, as [`Reject::unless_version`] takes it.
     pub version: Version,
     /// The time that the object had left when the server read it; `None`: it does not expire.
     pub ttl: Option<Duration>,
@@ -23,11 +23,12 @@ pub struct TypedObject<T> {
 
 /// A view of a table whose values are the JSON of a `T`. Cheap to clone.
 ///
-/// Each method has the effect, the errors and the cancel safety of the one of [`Table`] that it names. It also
-/// fails with [`Error::Json`] if a value cannot be encoded or decoded. That error names the table and the key.
+/// Each method has the same effect, errors and cancel safety as the method of [`Table`] that it links to. A
+/// method also fails with [`Error::Json`] if a value cannot be encoded or decoded. That error names the table
+/// and the key.
 ///
-/// JSON has only one `null`, so `Some(None)` reads back as `None`. A NaN, an infinity and more than 127 levels are
-/// refused.
+/// JSON has only one `null`, so `Some(None)` reads back as `None`. A write fails if the value contains a NaN
+/// or an infinity, or is nested more than 127 levels deep.
 pub struct TypedTable<T> {
     pub(super) table: Table,
     values: PhantomData<fn(T) -> T>,
@@ -54,7 +55,8 @@ impl Table {
 }
 
 impl<T> TypedTable<T> {
-    /// The table, for all that involves no value, such as times to live and indexes.
+    /// The underlying table, for operations that involve no value, such as setting a time to live or creating
+    /// an index.
     #[must_use]
     pub fn untyped(&self) -> &Table {
         &self.table
@@ -73,7 +75,7 @@ impl<T: DeserializeOwned> TypedTable<T> {
         self.decode_found(key, self.table.read(key).await?.as_ref())
     }
 
-    /// As [`Table::touch`]. It renews an object even if that cannot be decoded.
+    /// As [`Table::touch`]. The time to live is set even if the value cannot be decoded.
     pub async fn touch(
         &self,
         key: impl AsRef<[u8]>,
@@ -155,7 +157,8 @@ impl<T: Serialize> TypedTable<T> {
         self.table.put_keeping_ttl(key, NewValue::Bytes(&bytes), reject).await
     }
 
-    /// As [`Table::update`]. The time to live stays, and so does a value that cannot be decoded.
+    /// As [`Table::update`]. The object keeps its time to live. If the stored value cannot be decoded, the
+    /// call fails and changes nothing.
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use super::{TypedObject, TypedTable};
 use crate::{Error, NewValue, Transaction};
 
-/// The reads and changes of a [`Transaction`] in one [`TypedTable`]. After an error from a change, the
-/// transaction lacks that change.
+/// The reads and changes of a [`Transaction`] in one [`TypedTable`]. If a write returns an error, the
+/// transaction continues without that write.
 #[derive(Debug)]
 pub struct TypedTransaction<'a, T> {
     transaction: &'a mut Transaction,
@@ -73,8 +73,8 @@ impl<T: Serialize> TypedTransaction<'_, T> {
         Ok(())
     }
 
-    /// Replaces a value by what `change` makes of it, and keeps its time to live. Returns false if `change`
-    /// returns `None`, which changes nothing.
+    /// Replaces a value with the result of `change`, and keeps its time to live. If `change` returns `None`,
+    /// nothing changes, and the call returns false.
     ///
     /// # Errors
     /// As [`Self::read`] and [`Self::put_keeping_ttl`]. [`Error::IsACounter`] if `change` returns a value for a
