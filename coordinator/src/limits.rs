@@ -172,19 +172,8 @@ pub const ORDER_BACKOFF: Backoff =
 pub const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval between progress polls of a move's target.
 pub const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(4);
-/// The pause of draining and balancing after a failed move. A new server list resets it.
-pub const MOVE_BACKOFF: Backoff =
-    Backoff { min: Duration::from_secs(3), max: Duration::from_secs(48) };
-/// The interval between requests to merge neighbours, while the map does not change.
-pub const MERGE_INTERVAL: Duration = Duration::from_secs(60);
-/// Heartbeats between two counts of the masters' operations.
-pub const COUNT_HEARTBEATS: u32 = 10;
 /// Heartbeats between two counts of a master's copies, while nothing suggests a change.
 pub const COPIES_HEARTBEATS: u32 = 20;
-/// Heartbeats between two checks of the balance.
-pub const PLAN_HEARTBEATS: u32 = 2;
-/// The longest pause after a slow check of the balance. A leader that was suspended looks slow too.
-pub const MAX_PLAN_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of open moves.
 pub const MAX_OPEN_MOVES: usize = 8;
 /// Closed moves that are remembered, for operators.

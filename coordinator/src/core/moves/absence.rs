@@ -1,18 +1,12 @@
 //! Delays balancing while the cluster is degraded. It needs another server anyway, and data that the
 //! survivors exchanged meanwhile would have to move a second time.
 
-use std::time::Duration;
-
 use ramkeep_wire::Micros;
 use ramkeep_wire::moves::Balancing;
 
 use super::fills::{Fills, MasterFill};
+use super::thresholds::{DELAY_FREE_DIVISOR, MISSING_SERVER_DELAY};
 use crate::core::view::LeaderView;
-
-/// About the time in which a machine reboots. After it, the survivors share the load evenly.
-const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
-/// A master with less than `1 / ROOM_DIVISOR` of its capacity free does not wait.
-const ROOM_DIVISOR: u64 = 4;
 
 /// The reason for the delay, for operators.
 pub(super) const AWAITS_SERVER: &str =
@@ -25,7 +19,7 @@ pub(super) struct ServerAbsence(Option<Micros>);
 impl ServerAbsence {
     pub(super) fn observe(&mut self, view: &LeaderView<'_>) {
         let is_degraded = view.state.required_backups(|_| true) < view.state.replicas();
-        self.0 = is_degraded.then(|| self.0.unwrap_or(view.now + MAX_DELAY));
+        self.0 = is_degraded.then(|| self.0.unwrap_or(view.now + MISSING_SERVER_DELAY));
     }
 
     /// Ends the delay, because an operator has asked for balancing.
@@ -39,7 +33,7 @@ impl ServerAbsence {
         let draining = view.state.moves().draining();
         let can_wait = |master: &MasterFill| {
             !draining.contains(&master.server)
-                && master.free >= master.taken.saturating_add(master.free) / ROOM_DIVISOR
+                && master.free >= master.taken.saturating_add(master.free) / DELAY_FREE_DIVISOR
         };
         self.0.is_some_and(|until| view.now < until)
             && view.state.moves().balancing() == Some(Balancing::On)

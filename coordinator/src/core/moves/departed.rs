@@ -1,12 +1,9 @@
 //! Expects drained masters back for a while. The cluster forgets such a server seconds after its stop, but a
 //! drain is also the careful way to restart one. No table must spread for good meanwhile.
 
-use std::time::Duration;
-
 use ramkeep_wire::Micros;
 
-/// Long enough for a reboot or a small repair.
-const EXPECTED_BACK: Duration = Duration::from_secs(60 * 60);
+use super::thresholds::DRAINED_MASTER_TTL;
 
 #[derive(Debug, Default)]
 pub(super) struct DepartedMasters {
@@ -20,7 +17,7 @@ impl DepartedMasters {
     /// Takes the capacities of the masters that the cluster knows.
     pub(super) fn observe(&mut self, now: Micros, known: &[u64]) {
         if known.len() >= self.most.0 || now >= self.most.1 {
-            self.most = (known.len(), now + EXPECTED_BACK);
+            self.most = (known.len(), now + DRAINED_MASTER_TTL);
         }
         let sum = known.iter().copied().fold(0, u64::saturating_add);
         self.capacities = vec![sum / known.len().max(1) as u64; self.most.0 - known.len()];

@@ -7,14 +7,10 @@ use std::cmp::Reverse;
 use ramkeep_wire::ServerId;
 
 use super::fills::{Fills, MasterFill};
+use super::thresholds::{DRAIN_SURPLUS_DIVISOR, MIN_STANDBY_MOVE_DIVISOR};
 use crate::core::standbys::Standbys;
 use crate::core::view::LeaderView;
 use crate::limits::MAX_OPEN_MOVES;
-
-/// No move of a standby gives a master less than `1 / MIN_MOVE_DIVISOR` of its capacity.
-const MIN_MOVE_DIVISOR: u64 = 64;
-/// A drain may take a target `1 / SURPLUS_DIVISOR` above its share, if that saves a move.
-const SURPLUS_DIVISOR: u64 = 40;
 
 /// A move whose ranges the source is to choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +57,7 @@ fn drains(
     let all = fills.staying().map(size).sum::<u128>().max(1);
     let share = |master: &MasterFill| (taken.saturating_mul(size(master)) / all) as u64;
     let deficit = |master: &MasterFill| share(master).saturating_sub(master.taken);
-    let surplus = |master| (share(master) / SURPLUS_DIVISOR).max(u64::from(segment_size) / 2);
+    let surplus = |master| (share(master) / DRAIN_SURPLUS_DIVISOR).max(u64::from(segment_size) / 2);
     let mut targets = Vec::from_iter(fills.staying());
     targets.sort_by_key(|it| Reverse((!it.has_failed, deficit(it), it.free, it.server)));
     if let (Some(source), []) = (sources.clone().next(), &targets[..]) {
@@ -110,7 +106,7 @@ fn relief_within(
     let mean = overfull()
         .fold(all_room, |room, (_, progress)| room.saturating_sub(progress.excess))
         / fills.staying().count().max(1) as u64;
-    let min_bytes = |fill: &MasterFill| fill.capacity / MIN_MOVE_DIVISOR;
+    let min_bytes = |fill: &MasterFill| fill.capacity / MIN_STANDBY_MOVE_DIVISOR;
     let targets = others().filter(|fill| room(fill) > 4 * min_bytes(fill));
     let target = targets.max_by_key(|fill| (!fill.has_failed, room(fill)))?;
     let max_bytes = room(target) - 3 * min_bytes(target);

@@ -5,17 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
 
+use super::thresholds::{
+    NEGLIGIBLE_MASTERS_DIVISOR, TARGET_REFUSAL_DIVISOR, TARGET_RESERVE_DIVISOR,
+    TIGHT_MEMORY_DIVISOR,
+};
 use crate::core::view::LeaderView;
 use crate::state::{Server, State};
-
-/// Balancing leaves `1 / HEADROOM_DIVISOR` of a target free.
-const HEADROOM_DIVISOR: u64 = 7;
-/// A target refuses a move that would leave it less than `1 / REQUIRED_DIVISOR` of its memory.
-const REQUIRED_DIVISOR: u64 = 8;
-/// Memory is *tight* if less than `1 / TIGHT_DIVISOR` of it is free.
-const TIGHT_DIVISOR: u64 = 3;
-/// The cluster does without masters that together have `1 / NEGLIGIBLE_DIVISOR` of what the others can take.
-const NEGLIGIBLE_DIVISOR: u64 = 8;
 
 /// A master that is ready, with its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,13 +38,13 @@ impl MasterFill {
     /// The bytes that one move may add. A range's size is an estimate, and clients write meanwhile. So a move
     /// gets only half of the room that balancing may use.
     pub(super) fn move_budget(&self) -> u64 {
-        let reserve = self.taken.saturating_add(self.free) / HEADROOM_DIVISOR;
-        self.free.saturating_sub(reserve.max(self.memory / REQUIRED_DIVISOR)) / 2
+        let reserve = self.taken.saturating_add(self.free) / TARGET_RESERVE_DIVISOR;
+        self.free.saturating_sub(reserve.max(self.memory / TARGET_REFUSAL_DIVISOR)) / 2
     }
 
     /// Whether it would soon refuse the moves that spread a table.
     pub(super) fn is_tight(&self) -> bool {
-        self.free < self.taken.saturating_add(self.free) / TIGHT_DIVISOR
+        self.free < self.taken.saturating_add(self.free) / TIGHT_MEMORY_DIVISOR
     }
 }
 
@@ -125,7 +120,7 @@ impl Fills {
         let of_small = small.iter().map(|master| master.capacity).fold(0, u64::saturating_add);
         let of_large = large.iter().map(|master| master.fillable).fold(0, u64::saturating_add);
         for master in &mut self.masters {
-            if of_small <= of_large / NEGLIGIBLE_DIVISOR {
+            if of_small <= of_large / NEGLIGIBLE_MASTERS_DIVISOR {
                 master.drains |= is_small(master);
             } else {
                 // The cluster needs their memory, so they keep their shares.
@@ -160,7 +155,7 @@ impl Fills {
         let absent: u128 = self.absent.iter().copied().map(u128::from).sum();
         let free = absent + self.masters.iter().map(|it| u128::from(it.free)).sum::<u128>();
         let taken: u128 = self.masters.iter().map(|master| u128::from(master.taken)).sum();
-        free < (taken + free) / u128::from(TIGHT_DIVISOR)
+        free < (taken + free) / u128::from(TIGHT_MEMORY_DIVISOR)
     }
 }
 
@@ -179,7 +174,7 @@ fn capacity(state: &State, server: &Server) -> u64 {
 /// The part of a master's `capacity` that moves may fill. The hash index costs the log a whole segment, and a
 /// target keeps a margin. With segments of 2 MiB, that leaves 98 of 128 MiB, and nothing of 16 MiB.
 pub(super) fn fillable(memory: u64, capacity: u64, segment_size: u32) -> u64 {
-    capacity.saturating_sub(u64::from(segment_size) + memory / REQUIRED_DIVISOR).max(1)
+    capacity.saturating_sub(u64::from(segment_size) + memory / TARGET_REFUSAL_DIVISOR).max(1)
 }
 
 /// The capacities of all masters, whether they are present or absent.

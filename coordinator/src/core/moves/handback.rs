@@ -6,13 +6,11 @@ use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
 use ramkeep_wire::{Micros, ServerId};
 
+use super::thresholds::MAX_HANDBACK_ABORTS;
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
 use crate::state::check_ranges;
-
-/// After this many aborted moves to that server, the standby keeps the tablets.
-const MAX_ABORTS: usize = 2;
 
 /// Paces the requests for adopted tablets.
 #[derive(Debug, Default)]
@@ -100,7 +98,7 @@ fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
     let is_possible = state.live_server(successor).ok()?.is_ready_master()
         && state.tables().lost().next().is_none()
         && !(is_busy(standby) || is_busy(successor));
-    let is_wise = aborts.count() < MAX_ABORTS
+    let is_wise = aborts.count() < MAX_HANDBACK_ABORTS
         && !moves.draining().contains(&successor)
         && !view.detector.holds_crashes(view.now)
         && view.addresses.backoff_of(view.now, state, successor).is_none();

@@ -25,24 +25,10 @@ use ramkeep_wire::{Micros, ServerId, TableId};
 
 use super::evacuation::WantedMove;
 use super::fills::{Fills, MasterFill};
-
-/// Minimum operations per second of a hot master.
-pub(super) const HOT_RATE: u64 = 10_000;
-/// Minimum rate of a hot master, in percent of the mean.
-const HOT_PERCENT: u64 = 150;
-/// A hot range has at most `1 / HOT_RANGE_DIVISOR` of its master's bytes, which leaves the parts even.
-const HOT_RANGE_DIVISOR: u64 = 40;
-/// A master is saturated if a worker spends this much of its time on requests.
-const SATURATED_PERCENT: u8 = 90;
-/// The other masters have time if they are on average no busier than this.
-const SPARE_PERCENT: usize = 50;
-/// Tables spread only if together they have this much of their master's operations.
-const MIN_LOAD_PERCENT: u64 = 25;
-/// While a master is away, others have its tables too. A table must then have this much by itself.
-const OWN_LOAD_PERCENT: u64 = 75;
-const LASTING_COUNTS: usize = 5;
-/// Number of count intervals after which a rate is no longer reported.
-const STALE_COUNTS: u32 = 3;
+use super::thresholds::{
+    HOT_PERCENT, HOT_RANGE_DIVISOR, HOT_RATE, LASTING_COUNTS, MAX_OTHERS_BUSY_PERCENT,
+    MIN_LOAD_PERCENT, OWN_LOAD_PERCENT, SATURATED_PERCENT, STALE_COUNTS,
+};
 
 #[derive(Debug)]
 struct MasterCount {
@@ -178,7 +164,8 @@ impl Traffic {
         let all_busy: usize = counts.iter().copied().map(busy).sum();
         let others = counts.len().saturating_sub(1);
         let saturated = counts.iter().filter(|count| {
-            let have_others_time = others > 0 && all_busy - busy(count) <= others * SPARE_PERCENT;
+            let have_others_time =
+                others > 0 && all_busy - busy(count) <= others * MAX_OTHERS_BUSY_PERCENT;
             count.saturated >= LASTING_COUNTS && have_others_time
         });
         let own_percent = if fills.absent.is_empty() { 0 } else { OWN_LOAD_PERCENT };

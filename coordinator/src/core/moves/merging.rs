@@ -6,9 +6,9 @@ use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{OrderCommand, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{LogPosition, MapVersion, Micros, ServerId};
 
+use super::thresholds::MERGE_INTERVAL;
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
-use crate::limits::MERGE_INTERVAL;
 use crate::state::{State, grant, takeover_of};
 
 /// The last round of merge requests.

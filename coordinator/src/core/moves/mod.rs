@@ -24,6 +24,7 @@ mod priorities;
 mod retries;
 mod rounds;
 mod sizes;
+mod thresholds;
 
 use std::collections::BTreeMap;
 

@@ -33,13 +33,10 @@ use super::placement;
 use super::priorities::{NextWork, Priorities};
 use super::rounds::MoveRounds;
 use super::sizes::Growth;
+use super::thresholds::{COUNT_HEARTBEATS, MAX_PLAN_PAUSE, PLAN_HEARTBEATS, URGENT_GROWTH_BYTES};
 use crate::command::Command;
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
-use crate::limits::{COUNT_HEARTBEATS, MAX_PLAN_PAUSE, PLAN_HEARTBEATS};
-
-/// The bytes by which tables grow between two checks if they are filled at full speed.
-const FAST_GROWTH: u64 = 8 << 20;
 
 /// A plan, and what it was made from.
 #[derive(Clone, Debug)]
@@ -280,10 +277,10 @@ impl Planner {
     /// Records the `growth` of a master's tables. If that is fast, the next check is due at once, because all
     /// that they take meanwhile may have to move. Returns whether it is.
     pub(in crate::core) fn weighed(&mut self, now: Micros, growth: u64) -> bool {
-        if growth >= FAST_GROWTH {
+        if growth >= URGENT_GROWTH_BYTES {
             self.next_check = now;
         }
-        growth >= FAST_GROWTH
+        growth >= URGENT_GROWTH_BYTES
     }
 
     /// The report for operators. The sizes must be refreshed.

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{Micros, ServerId};
 
-use crate::limits::MOVE_BACKOFF;
-
-/// How often a move is halved after failures.
-const MAX_HALVINGS: u32 = 4;
+use super::thresholds::{MAX_HALVINGS, MOVE_BACKOFF};
 
 #[derive(Debug)]
 struct Failure {

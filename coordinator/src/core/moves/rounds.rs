@@ -18,10 +18,11 @@ use super::evacuation::WantedMove;
 use super::fills::Fills;
 use super::layout::{MoveGoal, MoveHistory, PlannedMove};
 use super::retries::MoveRetries;
+use super::thresholds::MOVE_BACKOFF;
 use crate::command::{Command, CommandOutcome};
 use crate::core::effects::{LeaderEffect, Origin};
 use crate::core::view::LeaderView;
-use crate::limits::{MAX_OPEN_MOVES, MOVE_BACKOFF};
+use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{MOVE_WHOLE, State, check_ranges};
 
 /// The present round, and what earlier ones have left.

@@ -14,14 +14,10 @@ use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::{MapVersion, Micros, ProtocolVersion, ServerId, TableId};
 
+use super::thresholds::{FAST_GROWTH_DIVISOR, GROWTH_HEARTBEATS};
 use crate::core::effects::LeaderEffect;
 use crate::core::view::LeaderView;
 use crate::state::{State, width};
-
-/// A table *grows fast* if `1 / GROWTH_DIVISOR` of it is new since its master's last answer.
-const GROWTH_DIVISOR: u64 = 32;
-/// Growth is remembered for this many heartbeats, because answers come at uneven intervals.
-const GROWTH_HEARTBEATS: u32 = 5;
 
 /// How a table or a master has changed lately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -202,7 +198,7 @@ impl TableSizes {
             if before < bytes {
                 size.grows_until = until;
             }
-            if before < bytes - bytes / GROWTH_DIVISOR {
+            if before < bytes - bytes / FAST_GROWTH_DIVISOR {
                 size.grows_fast_until = until;
                 growth = growth.saturating_add(bytes - before);
             }

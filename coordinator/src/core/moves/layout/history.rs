@@ -16,11 +16,8 @@ use std::collections::BTreeMap;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{ServerId, TableId};
 
-use crate::core::moves::load::HOT_RATE;
 use crate::core::moves::sizes::TableSize;
-
-/// A change of size ends a trail if it exceeds `1 / CHANGE_DIVISOR` of the size.
-const CHANGE_DIVISOR: u64 = 8;
+use crate::core::moves::thresholds::{HISTORY_EXPIRY_DIVISOR, HOT_RATE};
 
 #[derive(Debug, Default)]
 struct TableHistory {
@@ -50,7 +47,7 @@ impl KeptBurden {
     /// A rate fluctuates, so it must double or halve, and change by more than half of [`HOT_RATE`].
     fn differs_from(self, other: Self) -> bool {
         self.tables != other.tables
-            || self.bytes.abs_diff(other.bytes) > other.bytes / CHANGE_DIVISOR
+            || self.bytes.abs_diff(other.bytes) > other.bytes / HISTORY_EXPIRY_DIVISOR
             || self.rate.abs_diff(other.rate) > (self.rate.max(other.rate) / 2).max(HOT_RATE / 2)
     }
 }
@@ -97,7 +94,7 @@ impl MoveHistory {
     ) {
         self.by_table.retain(|table, history| {
             size_of(*table).is_some_and(|size| {
-                size.written - history.written <= size.bytes.unwrap_or(0) / CHANGE_DIVISOR
+                size.written - history.written <= size.bytes.unwrap_or(0) / HISTORY_EXPIRY_DIVISOR
             })
         });
     }

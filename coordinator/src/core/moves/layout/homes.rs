@@ -23,22 +23,15 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
 
 use super::{Growth, Layout, MoveGoal, NO_ROOM, PlanDraft, PlannedTable};
-use crate::core::moves::load::HOT_RATE;
+use crate::core::moves::thresholds::{
+    BURDEN_WEIGHTS, HOME_CANDIDATES, HOT_RATE, LEVEL_TOLERANCE, MAX_HOME_PASSES,
+    MIN_KEPT_SHARE_TOLERANCES,
+};
 use crate::state::{grant, width};
 
 /// Bytes, operations a second, and tables.
 type Burden = [f64; MEASURES];
 const MEASURES: usize = 3;
-/// How much each measure counts. The number of tables only stands in for bytes and load yet to come.
-const WEIGHTS: Burden = [1.0, 1.0, 0.25];
-/// The difference between two levels that is not worth a move.
-const MARGIN: f64 = 0.1;
-/// A share of bytes counts as at least this many times the least tolerance, so that crumbs decide nothing.
-const MIN_SHARE_SLACKS: u64 = 4;
-/// Passes over all tables in one plan. A later plan goes on from there.
-const MAX_PASSES: usize = 4;
-/// The masters with the lowest levels in each measure that a table tries.
-const CANDIDATES: usize = 4;
 
 /// Tablets that belong on one master.
 #[derive(Debug)]
@@ -79,7 +72,7 @@ pub(super) fn share_out(layout: &Layout<'_>, uncut: &[&PlannedTable<'_>], draft:
         Vec::from_iter(groups.chain(single).filter_map(|it| HomeSeeker::new(layout, &it)));
     seekers.sort_by_key(|seeker| Reverse(seeker.bytes));
     let mut levels = Levels::of(layout, &seekers);
-    for _ in 0..MAX_PASSES {
+    for _ in 0..MAX_HOME_PASSES {
         let mut has_changed = false;
         for seeker in seekers.iter_mut().filter(|seeker| seeker.pinned.is_none()) {
             if let Some(home) = levels.better_home(layout, seeker) {
@@ -167,7 +160,7 @@ impl Levels {
         }
         let count = layout.fills.staying().count() as f64;
         let capacity: f64 = layout.fills.staying().map(|master| master.capacity as f64).sum();
-        let bytes = all[0].max((MIN_SHARE_SLACKS * layout.min_tolerance()) as f64 * count);
+        let bytes = all[0].max((MIN_KEPT_SHARE_TOLERANCES * layout.min_tolerance()) as f64 * count);
         // Nothing says that a master with more memory has more time.
         let rate = (all[1] / count).max(HOT_RATE as f64);
         let fractions = masters.iter().map(|master| master.capacity as f64 / capacity);
@@ -209,14 +202,14 @@ impl Levels {
                 (self.burdens[master][at] + change) / self.shares[master][at]
             };
             let gap = level(from, -moved / 2.0) - level(to, moved / 2.0);
-            WEIGHTS[at] * moved / self.mean_share[at] * (gap - MARGIN)
+            BURDEN_WEIGHTS[at] * moved / self.mean_share[at] * (gap - LEVEL_TOLERANCE)
         };
         (0..MEASURES).map(of_measure).sum()
     }
 
     /// The master to which a move gains most, if any gains.
     fn better_home(&self, layout: &Layout<'_>, seeker: &HomeSeeker<'_>) -> Option<usize> {
-        let lowest = self.lowest.iter().flat_map(|lowest| lowest.iter().take(CANDIDATES));
+        let lowest = self.lowest.iter().flat_map(|lowest| lowest.iter().take(HOME_CANDIDATES));
         let possible = lowest
             .map(|(_, master)| *master)
             .filter(|&master| master != seeker.home && seeker.bytes < self.move_budget[master]);

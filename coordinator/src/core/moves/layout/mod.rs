@@ -27,7 +27,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::Tablet;
-use ramkeep_wire::limits::MAX_VALUE;
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::{Placement, SpreadCause};
@@ -39,6 +38,7 @@ use super::load::Traffic;
 use super::rounds::MoveRounds;
 use super::sizes::{Growth, TableSize};
 use crate::core::growth::smallest_backup;
+use crate::core::moves::thresholds::MIN_TOLERANCE_BYTES;
 use crate::core::view::LeaderView;
 use crate::limits::RESERVED_TABLETS;
 use crate::state::TableRecord;
@@ -257,7 +257,7 @@ impl<'a> Layout<'a> {
 
     /// The bytes by which a few large objects can make masters differ.
     fn min_tolerance(&self) -> u64 {
-        (2 * MAX_VALUE as u64).min(self.segment_size.into()).max(1)
+        MIN_TOLERANCE_BYTES.min(self.segment_size.into()).max(1)
     }
 
     fn growth(&self, table: &PlannedTable<'_>) -> Growth {

@@ -15,14 +15,9 @@ use ramkeep_wire::placement::SpreadCause;
 use ramkeep_wire::{ServerId, TableId};
 
 use super::{Growth, Layout, PlanDraft, PlannedTable};
-
-/// Tables may take `1 / FREE_DIVISOR` of what the other tables leave free.
-const FREE_DIVISOR: u64 = 4;
-/// A table is large above `1 / CAPACITY_DIVISOR` of a master.
-const CAPACITY_DIVISOR: u64 = 64;
-/// A table may take `1 / FRAMES_DIVISOR` of the smallest backup. Among three servers, each backup of its
-/// master holds all of it, and a move needs frames for another copy.
-const FRAMES_DIVISOR: u64 = 8;
+use crate::core::moves::thresholds::{
+    KEPT_FRAMES_DIVISOR, KEPT_LIMIT_DIVISOR, LARGE_TABLE_DIVISOR,
+};
 
 /// Kept tables that lie on one master, and count as one.
 #[derive(Clone, Copy, Debug)]
@@ -54,15 +49,15 @@ impl SizeLimits {
         let masters = (present.len() + absent.len()).max(1) as u64;
         let capacity = sum(present.iter().map(|it| it.capacity).chain(absent.iter().copied()));
         let taken = sum(layout.tables.iter().map(PlannedTable::bytes));
-        let of_frames = layout.backup_bytes.map_or(u64::MAX, |bytes| bytes / FRAMES_DIVISOR);
-        let small = of_frames.min(capacity / masters / CAPACITY_DIVISOR);
+        let of_frames = layout.backup_bytes.map_or(u64::MAX, |bytes| bytes / KEPT_FRAMES_DIVISOR);
+        let small = of_frames.min(capacity / masters / LARGE_TABLE_DIVISOR);
         Self { masters, free: capacity.saturating_sub(taken), small, of_frames }
     }
 
     /// The bytes that large tables may have on one master, if they have `bytes` in the whole cluster.
     fn on_each_master(&self, bytes: u64) -> u64 {
         let free = self.free.saturating_add(bytes) / self.masters;
-        (free / FREE_DIVISOR).min(self.of_frames).max(self.small)
+        (free / KEPT_LIMIT_DIVISOR).min(self.of_frames).max(self.small)
     }
 }
 
@@ -120,7 +115,7 @@ fn filling_their_masters(
 ) -> Vec<TableId> {
     let is_large = |group: &&KeptGroup| {
         let owner = layout.index_of(group.owner).map(|at| &layout.fills.masters[at]);
-        owner.is_some_and(|it| group.bytes > limits.small.min(it.capacity / CAPACITY_DIVISOR))
+        owner.is_some_and(|it| group.bytes > limits.small.min(it.capacity / LARGE_TABLE_DIVISOR))
     };
     let mut by_owner = BTreeMap::<_, Vec<_>>::new();
     all.iter()
@@ -133,7 +128,7 @@ fn filling_their_masters(
         let Some(groups) = by_owner.get(&master.server) else { continue };
         let fast = || groups.iter().filter(|group| group.growth == Growth::Fast);
         let bytes = sum(fast().map(|group| group.bytes));
-        if bytes > limits.of_frames.min(master.free.saturating_add(bytes) / FREE_DIVISOR) {
+        if bytes > limits.of_frames.min(master.free.saturating_add(bytes) / KEPT_LIMIT_DIVISOR) {
             tables.extend(fast().map(|group| group.largest));
         } else if layout.is_fresh
             && master.move_budget() == 0
@@ -161,7 +156,7 @@ fn last_in_tight_memory(layout: &Layout<'_>) -> Vec<TableId> {
     let is_cheap = || {
         let free = sum(masters.iter().map(|master| master.free));
         unmarked(layout).all(|table| table.size.bytes.is_some())
-            && sum(unmarked(layout).map(PlannedTable::bytes)) <= free / FREE_DIVISOR
+            && sum(unmarked(layout).map(PlannedTable::bytes)) <= free / KEPT_LIMIT_DIVISOR
     };
     if masters.len() > 1 && layout.is_fresh && is_tight && is_cheap() {
         unmarked(layout).map(|table| table.id).collect()

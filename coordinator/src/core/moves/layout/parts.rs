@@ -30,29 +30,13 @@ use ramkeep_wire::{KeyHash, ServerId};
 use super::{Layout, MoveGoal, NO_ROOM, PlanDraft, PlannedTable};
 use crate::core::moves::fills::MasterFill;
 use crate::core::moves::sizes::Growth;
+use crate::core::moves::thresholds::{
+    BYTES_TOLERANCE, FAST_GROWTH_TOLERANCE, LARGE_PART_TOLERANCES, MIN_MOVED_WIDTH,
+    MIN_REMAINING_WIDTH, NEARLY_FULL_DIVISOR, RANGE_ROUNDING_DIVISOR, TABLETS_FOR_LARGE_TABLES,
+    WIDTH_TOLERANCE,
+};
 use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{grant, width};
-
-/// Parts are even if each is within its *tolerance* of its share. For bytes, that is this part of the share.
-const BYTES_TOLERANCE: f64 = 0.05;
-/// The same while a table grows fast. Masters report at different moments, so even parts then look uneven. A move would
-/// make them so, and one master would be full before the others.
-const FAST_GROWTH_TOLERANCE: f64 = 0.15;
-/// The same for hashes. It is wider, so that a join does not cut each small table in many places.
-const WIDTH_TOLERANCE: f64 = 0.125;
-/// A table is measured in bytes if a share has this many times the least tolerance.
-const LARGE_SHARE_SLACKS: u64 = 4;
-/// A master keeps at least this part of its share of a table's hashes.
-const MIN_KEPT_WIDTH: f64 = 0.25;
-/// A move takes at least this part of a share of the hashes.
-pub(super) const MIN_MOVED_WIDTH: f64 = 1.0 / 64.0;
-/// A master with less than `1 / NEARLY_FULL_DIVISOR` free gives that much away in one short move. So all
-/// full masters accept writes again soon.
-const NEARLY_FULL_DIVISOR: u64 = 16;
-/// Small tables leave this many tablets of the map to those that need the memory of all masters.
-const TABLETS_FOR_LARGE_TABLES: usize = 2 * MAX_TABLETS_PER_TABLE;
-/// A range may be `1 / RANGE_ROUNDING_DIVISOR` wider or narrower than planned, if that saves a cut.
-const RANGE_ROUNDING_DIVISOR: u128 = 8;
 
 /// The reason why a table lacks an owner, while other masters have room.
 const TOO_FULL_FOR_PART: &str =
@@ -153,7 +137,7 @@ fn is_moved(table: &PlannedTable<'_>) -> bool {
 impl<'a> PartPlanner<'a> {
     fn is_large(&self, table: &PlannedTable<'_>) -> bool {
         let share = table.bytes() / self.targets.len().max(1) as u64;
-        share >= LARGE_SHARE_SLACKS * self.layout.min_tolerance()
+        share >= LARGE_PART_TOLERANCES * self.layout.min_tolerance()
     }
 
     /// The spare tablets that a table must leave to others.
@@ -280,7 +264,7 @@ impl<'a> PartPlanner<'a> {
         // half the tolerance fills it with a few moves, instead of one move from every master.
         let gives = source.excess.max(source.tolerance / 2.0);
         let amount = gives.min((-target.excess).max(target.tolerance / 2.0));
-        let spare = source.width - source.due_width * MIN_KEPT_WIDTH;
+        let spare = source.width - source.due_width * MIN_REMAINING_WIDTH;
         let wanted = (source.width * amount / source.amount).min(spare);
         let least = source.due_width.min(target.due_width) * MIN_MOVED_WIDTH;
         let from = source.master;

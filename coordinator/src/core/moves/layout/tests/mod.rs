@@ -9,12 +9,41 @@ use ramkeep_wire::limits::MAX_TABLES;
 
 use self::model::{MIB, ModelCluster, ONE_MASTER};
 use super::*;
+use crate::core::moves::thresholds::MIN_MOVED_WIDTH;
 
 const GIB: u64 = 1 << 30;
 const REQUESTED: Option<Placement> = Some(Placement::Spread(SpreadCause::Requested));
 
 fn spread(cause: SpreadCause, masters: usize) -> (Option<Placement>, usize) {
     (Some(Placement::Spread(cause)), masters)
+}
+
+#[test]
+fn the_example_in_thresholds_rs_holds() {
+    use MoveGoal::{Even, Relieve, Spread};
+    let mut cluster = ModelCluster::new([GIB; 3]);
+    let [orders, users] = [0, 60].map(|mib| cluster.create(ONE_MASTER, mib * MIB));
+    let grow_to = |cluster: &mut ModelCluster, mib: u64| {
+        cluster.tables[orders].bytes = mib * MIB;
+        cluster.moves_until_rest()
+    };
+    assert_eq!(grow_to(&mut cluster, 240), []);
+    assert_eq!(grow_to(&mut cluster, 300), [(Spread, 0, 2, 100), (Spread, 0, 1, 100)]);
+
+    assert_eq!(grow_to(&mut cluster, 1_200), []);
+    cluster.join(GIB);
+    assert_eq!(cluster.moves_until_rest(), [0, 1, 2].map(|from| (Even, from, 3, 100)));
+
+    assert_eq!(grow_to(&mut cluster, 2_800), [0, 2, 3].map(|to| (Spread, 1, to, 15)));
+    assert_eq!(cluster.place_of(users), spread(SpreadCause::Memory, 4));
+    assert_eq!(grow_to(&mut cluster, 3_840), []);
+
+    cluster.join(GIB);
+    assert_eq!(cluster.plan().pressed.len(), 4);
+    let mut moves = cluster.moves_until_rest();
+    moves[..4].sort_unstable();
+    assert_eq!(moves[..4], [0, 1, 2, 3].map(|from| (Relieve, from, 4, 64)));
+    assert!(cluster.mebibytes().iter().all(|mib| mib.abs_diff(780) <= 15));
 }
 
 #[test]
@@ -375,7 +404,7 @@ fn check_rules(seed: u64, masters: usize, tables: usize) {
         let tablets: usize = cluster.tables.iter().map(|table| table.tablets.len()).sum();
         // The master of a lump may give away a share of nearly empty hashes, in the smallest steps.
         let lumps: usize = cluster.tables.iter().map(|table| table.lumps.len()).sum();
-        let most = 4 * (tablets + masters) + (lumps as f64 / parts::MIN_MOVED_WIDTH) as usize;
+        let most = 4 * (tablets + masters) + (lumps as f64 / MIN_MOVED_WIDTH) as usize;
         assert!(moves <= most, "{moves} moves for {tablets} tablets and {lumps} lumps");
         let plan = cluster.plan();
         assert!(plan.is_at_rest() || !plan.waits.is_empty());

@@ -11,6 +11,9 @@ use crate::state::{grant, width};
 /// A figure of a table that the masters share out.
 type Measure = fn(&ModelTable) -> u64;
 
+/// A move's goal, source and target, and its size rounded to MiB.
+type MadeMove = (MoveGoal, u64, u64, u64);
+
 pub(super) const MIB: u64 = 1 << 20;
 const SEGMENT_SIZE: u32 = 2 << 20;
 pub(super) const ONE_MASTER: Option<Placement> = Some(Placement::OneMaster);
@@ -165,6 +168,11 @@ impl ModelCluster {
         sums
     }
 
+    fn bytes_in(&self, range: &TabletGrant) -> u64 {
+        let table = &self.tables[range.table.0 as usize];
+        table.bytes_in(&Tablet { first: range.first, last: range.last, ..table.tablets[0] })
+    }
+
     pub(super) fn mebibytes(&self) -> Vec<u64> {
         self.by_master(ModelTable::bytes_in).iter().map(|bytes| bytes / MIB).collect()
     }
@@ -220,8 +228,13 @@ impl ModelCluster {
 
     /// Follows the plans until they rest, in rounds whose moves share no master. Returns the number of moves.
     pub(super) fn settle(&mut self) -> usize {
+        self.moves_until_rest().len()
+    }
+
+    /// Does what [`Self::settle`] does, and returns the moves in their order.
+    pub(super) fn moves_until_rest(&mut self) -> Vec<MadeMove> {
         let mut given = BTreeMap::<_, Vec<TabletGrant>>::new();
-        let mut moves = 0;
+        let mut moves = Vec::new();
         for _ in 0..5_000 {
             let mut plan = self.plan();
             if let Some((tables, placement)) = plan.placed {
@@ -242,7 +255,8 @@ impl ModelCluster {
                     continue;
                 }
                 busy.extend([from, to]);
-                moves += 1;
+                let bytes = ranges.iter().map(|it| self.bytes_in(it)).sum::<u64>();
+                moves.push((goal, from.0, to.0, (bytes + MIB / 2) / MIB));
                 for range in ranges {
                     let mut earlier = given.get(&(to, range.table)).into_iter().flatten();
                     assert!(
