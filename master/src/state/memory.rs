@@ -1,21 +1,27 @@
-//! The account of a master's memory: the budget, the live data, and the cleaner's reserve.
+//! The *account* of a master's memory: how the budget (`--memory`) is divided, and whether a new object fits.
 //!
-//! A log that is full of live data cannot be cleaned, because cleaning needs space to copy into. So clients
-//! get less than the budget. Say that it is 1,024 MiB, with segments of 8 MiB and an index of 60 MiB:
+//! A log that is full of live data cannot be cleaned, because cleaning needs space to copy into. So live data
+//! may fill only a part of the budget, the *capacity*. Say that the budget is 1,024 MiB, with segments of 8
+//! MiB and an index of 60 MiB:
 //!
 //! ```text
-//!  | index | cleaner and heads | margin | capacity: live data, reservations, room |
-//!     60       48 (6 segments)    28.5                 about 883
+//!  | index | cleaner and heads | 1/32 kept free | capacity: live data, reservations, room |
+//!     60       48 (6 segments)        28.5                     about 883
 //! ```
 //!
-//! The other 4 MiB make no whole segment. *Room* is the part of the capacity that is still free.
+//! The remaining 4 MiB are less than a segment, and stay unused. *Room* is the part of the capacity that is
+//! still free. A write that adds more live bytes than the room is refused. Dead entries take no room, because
+//! the cleaner can free them.
+//!
+//! `store/engine/limits.rs` derives the limits of writers, replays and the cleaner from this account.
 //!
 //! # Invariants
 //! 1. Segments, index and the state of replays together stay within the budget.
 //! 2. Live data and the reservations of replays never fill the log. So the cleaner can always gain
 //!    space, and waiting writers always make progress.
 //! 3. `CLEANER_RESERVE` segments are reserved for the cleaner.
-//! 4. After cleaning, a removal never uses more memory than it frees.
+//! 4. A removal needs no room, because each object is charged at least the length of its future tombstone
+//!    ([`charged_len`]).
 
 use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
@@ -48,8 +54,9 @@ pub(crate) struct Account {
     pub(crate) payload: u64,
     /// Temporary memory outside log and index: tombstones and completions that replays remember.
     pub(crate) kept: u64,
-    /// Side memory (`store/engine/side_memory.rs`): the indexes of other logs, and the keys that replays measure.
+    /// Side memory (`store/engine/side_memory.rs`): a standby's indexes of other masters' logs.
     pub(crate) standby: u64,
+    /// Side memory too: the keys that replays hold while they measure a log (`store/replay/measure.rs`).
     pub(crate) measuring: u64,
     /// Memory reserved for all admitted replays.
     pub(crate) promised: MemoryNeed,
@@ -82,14 +89,16 @@ impl Account {
         usable.saturating_sub(log.usage.waste_with(segments, large, *small, next))
     }
 
-    /// By how much the capacity falls because objects of the sizes in `need` leave ends of segments unused.
+    /// The capacity that the objects of `need` would cost beyond their own bytes. An object cannot span two
+    /// segments, so larger objects leave more of each segment's end unused.
     pub(crate) fn further_ends(&self, log: &Log, index_bytes: u64, need: &MemoryNeed) -> u64 {
         let with_need = Self { promised: self.promised.and(need), ..*self };
         let index_bytes = index_bytes + self.promised.off_log;
         self.capacity(log, index_bytes, 0).saturating_sub(with_need.capacity(log, index_bytes, 0))
     }
 
-    /// How many results may be saved. Their completions fill three quarters of the free margin.
+    /// How many results of calls the master may save for retries. Their completion entries may fill three
+    /// quarters of the 1/32 that is kept free.
     pub(crate) fn results(&self) -> usize {
         let part = self.budget / FREE_MARGIN_DIVISOR * 3 / 4;
         usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
@@ -125,8 +134,9 @@ impl Account {
 pub(crate) struct MemoryNeed {
     /// Bytes of the log that stay in use.
     pub(crate) bytes: u64,
-    /// The large objects among these bytes; `small` is the length of the longest other object.
+    /// The sizes of the large objects among these bytes.
     pub(crate) large: LargeObjects,
+    /// The length of the longest object that is not large.
     pub(crate) small: u64,
     /// Bytes that may be unused at the ends of segments, if object sizes are unknown.
     pub(crate) ends: u64,

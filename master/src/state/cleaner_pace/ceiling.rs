@@ -1,36 +1,42 @@
-//! The length that a log stays below, however much memory is free.
+//! The *ceiling*: the length that a log stays below, however much memory is free.
 //!
-//! The cleaner begins at the limit of garbage. The *ceiling* lies above that by the margin that the cleaner aims
-//! at. So the pace of `margin.rs` holds between the two.
+//! The garbage limit (`garbage_limit.rs`) only starts the cleaner. Writers that outrun the cleaner could
+//! still grow the log until the memory is full. So the ceiling lies some segments above that limit, and
+//! `margin.rs` slows the writers as the log nears it. With a garbage limit of 50 segments, the ceiling is 74,
+//! and writers are throttled from about 62 segments on.
 //!
 //! # Invariants
-//! 1. The ceiling stops growth. It never asks a log to shrink, so writers do not pay for a mass expiry.
-//! 2. There is no ceiling while the cleaner frees nothing, whatever holds it up.
+//! 1. The ceiling only stops growth. If the garbage limit suddenly falls, as after a mass expiry, the ceiling
+//!    follows the log down as the cleaner shrinks it. So writers are not throttled for garbage that they did
+//!    not make.
+//! 2. The ceiling is lifted while the cleaner is stalled, whatever the cause. Otherwise writers would stop
+//!    although memory is free.
 
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-/// The segments between the limit of garbage and the ceiling. They cover the heads, and the cleaned segments that wait
-/// for a digest. A long log gets `1 / SPARE_DIVISOR` of its limit instead.
+/// The distance from the garbage limit to the ceiling, in segments. It leaves space for the heads, and for
+/// emptied sources that wait for a digest. A long log gets `1 / SPARE_DIVISOR` of its limit, if that is more.
 const SPARE_SEGMENTS: usize = 24;
 const SPARE_DIVISOR: usize = 12;
-/// A cleaner that has freed nothing for this long is held up.
+/// The cleaner counts as stalled if it has emptied no segment for this long while writers were throttled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct LogCeiling {
-    /// The most segments, while there is a ceiling.
+    /// The ceiling in segments. `None` while the log has no ceiling.
     pub(super) segments: Option<usize>,
-    /// The segments below the ceiling that the cleaner tries to keep unused.
+    /// The target of the margin to the ceiling, in segments.
     pub(super) spare: usize,
-    /// The bytes that the cleaner had emptied when writers began to wait, or when it last made progress.
+    /// The cleaner's total of emptied bytes, and the time from which a stall is measured: the cleaner's last
+    /// progress, or the last moment at which the ceiling throttled no writer.
     progress: (u64, Micros),
 }
 
 impl LogCeiling {
-    /// Sets the ceiling of a log with `length` segments. `limit` is its limit of garbage, if it has one. The
-    /// cleaner has `emptied` so many bytes in all.
+    /// Sets the ceiling of a log with `length` segments. `limit` is the garbage limit in segments, if one
+    /// applies. `emptied` is the total bytes of all sources that the cleaner has emptied.
     pub(super) fn update(
         &mut self,
         now: Micros,
@@ -53,7 +59,8 @@ impl LogCeiling {
 mod tests {
     use super::*;
 
-    /// The ceiling after each of these seconds: the log's length, the limit and the emptied bytes.
+    /// Runs one update a second, each with the log's length, the garbage limit and the emptied bytes. Returns
+    /// the ceiling after each update.
     fn ceilings<const N: usize>(seconds: [(usize, Option<usize>, u64); N]) -> [Option<usize>; N] {
         let mut ceiling = LogCeiling::default();
         let mut now = Micros(0);

@@ -1,25 +1,42 @@
 //! The margin between a log and the end of its memory.
 //!
-//! Cleaning takes memory before it frees any: a survivor exists long before its sources leave, because they wait for
-//! the backups' disks. So there are two figures. Say that clients may use 100 segments:
+//! Cleaning takes memory before it frees any. A survivor takes a segment at once, but its sources leave only
+//! after the backups have synced the survivor to disk. So the free space has two values:
+//!
+//! - *Writable* space is what clients can write right now.
+//! - *Expected* space is what will be free once the emptied sources have left.
+//!
+//! Say that clients may use 100 segments:
 //!
 //! ```text
-//!  in the log                                   *expected*   *writable*
+//!  in the log                                    expected     writable
 //!  96 segments; the head is half full            4.5          4.5
-//!  and two sealed survivors of three sources     5.5          4.5, because the cleaner's reserve lends two
+//!  and two sealed survivors of three sources     5.5          4.5, because the cleaner's reserve holds two
 //!  or four sealed survivors of five sources      5.5          2.5
 //! ```
 //!
-//! The pace follows the expected figure. That changes smoothly, and a slow sync does not make the cleaner copy more. But
-//! memory comes back in whole segments, and only after a sync. So a quarter of the cleaner's target stays out of the margin,
-//! for the gains that are on their way. The cleaner opens no survivor that would take the writers' part of the rest, on
-//! which they live while the disks work.
+//! The margin is normally the expected space. That value changes smoothly, and a slow sync does not lower it,
+//! so a slow sync does not make the cleaner copy more. But if the writable space is short, it becomes the
+//! margin, and the writers are throttled.
+//!
+//! Some of the expected space is always still in sources that wait for a sync. To allow for that, a quarter
+//! of the cleaner's target is subtracted from both the expected space and the target. The table shows the
+//! values before that subtraction.
+//!
+//! Writers need writable space to go on during a sync. So while sources are leaving, the cleaner opens
+//! another survivor only if the writers keep enough ([`FreeSpace::has_spare_segment`]).
 
 use super::margin::Margin;
 use crate::log::Log;
 
-/// The cleaner keeps `1 / FREE_DIVISOR` of the reclaimable segments free, at most `MAX_FREE`. In a
-/// full log it keeps twice that part, up to `STEADY_FREE`: with fewer, writers wait for a slow sync.
+/// Of the segments that live data does not fill, the cleaner tries to keep `1 / FREE_DIVISOR` free: at least
+/// one, and at most `MAX_FREE`. In a nearly full log that would be too few for the writers to outlast a slow
+/// sync. So the fraction doubles there, up to `STEADY_FREE` segments.
+///
+/// ```text
+///  segments without live data   8   16   32   64   128 or more
+///  segments to keep free        2    4    4    8    16
+/// ```
 const FREE_DIVISOR: usize = 8;
 const MAX_FREE: usize = 16;
 const STEADY_FREE: usize = 4;
@@ -27,19 +44,22 @@ const STEADY_FREE: usize = 4;
 /// The free bytes within a log's limit for clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FreeSpace {
-    /// Those that clients can write at once.
+    /// The bytes that clients can write right now.
     writable: u64,
-    /// Those that are free once the cleaned segments have left, less the part for gains on their way.
+    /// The bytes that will be free once the emptied sources have left, less a quarter of the cleaner's
+    /// target.
     expected: u64,
-    /// The whole segments that are free then.
+    /// The whole segments that will be free once the emptied sources have left.
     expected_segments: usize,
-    /// The expected bytes that the cleaner aims at. They are few, because an older segment has less to relocate.
+    /// The target for `expected`. It is small on purpose: the later a segment is cleaned, the fewer of its
+    /// entries are live and must be copied.
     target: u64,
     segment_size: u64,
 }
 
 impl FreeSpace {
-    /// For a log with `live` bytes, of which clients may use `limit` segments.
+    /// The free space of a log that has `live` bytes of live data, and in which clients may use `limit`
+    /// segments.
     pub(crate) fn of(log: &Log, live: u64, limit: usize) -> Self {
         let segment_size = log.segment_size() as u64;
         let dead = limit.saturating_sub((live / segment_size) as usize);
@@ -51,8 +71,9 @@ impl FreeSpace {
         };
         let leaving = log.leaving_sources();
         let staying = (limit + leaving).checked_sub(log.client_segment_count());
-        // The gain in the open survivor stays locked until that is sealed. If all of it counted, the cleaner
-        // would rest while writers run out of segments.
+        // The sources of the open survivor cannot leave until it is sealed. So at most one segment of their
+        // gain counts. If all of it counted, the cleaner would go idle without sealing, while writers run out
+        // of segments.
         let gaining = log.gain_of_open_survivor(leaving).min(segment_size);
         Self {
             writable: with_head((limit + log.lent_segments(true)).checked_sub(log.segment_count())),
@@ -68,12 +89,13 @@ impl FreeSpace {
         if writable.is_short() { writable } else { Margin { bytes: self.expected, ..writable } }
     }
 
-    /// Whether the cleaner may rest.
+    /// Whether enough memory is free, so that the cleaner need not run for lack of it.
     pub(crate) fn is_enough(self) -> bool {
         self.margin().bytes >= self.target && self.expected_segments > 0
     }
 
-    /// Whether a further survivor leaves the writers their part.
+    /// Whether the cleaner may take a segment for another survivor. The writers must keep half of the
+    /// cleaner's full target (two thirds of `self.target`), or the expected space if that is less.
     pub(crate) fn has_spare_segment(self) -> bool {
         self.writable >= self.segment_size + self.expected.min(self.target * 2 / 3)
     }

@@ -1,32 +1,33 @@
-//! The limit that keeps a log near its live data, however large its budget is. Backups hold the dead
-//! entries too, so each segment beyond the data costs its size several times.
+//! The *garbage limit*: how many dead bytes a log may hold before the cleaner begins, however much memory is
+//! free.
 //!
-//! Say that a master with 64 GiB of memory has 2,400 MiB of live data:
+//! Backups hold the dead entries too, so with two backups each dead byte takes RAM three times. But a lower
+//! limit means more copying. So the limit depends on the load. Say that a master with 64 GiB of memory has
+//! 2,400 MiB of live data:
 //!
 //! ```text
-//!  dead entries above   what happens
-//!    300 MiB            the cleaner works while writes pause
-//!    800 MiB            it works under writes too
+//!  writes     dead bytes per live byte   here        minimum for a small log
+//!  paused     1/8                          300 MiB   1 segment
+//!  ordinary   1/3                          800 MiB   32 MiB, or 16 segments if that is less
+//!  heavy      11/8                       3,300 MiB   96 MiB, or 48 segments if that is less
 //! ```
 //!
+//! Under heavy writes (`write_rate.rs`), copying costs more than RAM. The limit rises only as far as the
+//! backups have room for the longer log. Halving its minimum would save a sixth of the RAM, and cost about a
+//! twentieth of the throughput.
+//!
+//! Cleaning down to the limit for paused writes is called *packing*. Packing delays requests, so a short dip
+//! in the load must not start it. Writes count as paused after a second without any, or after a minute below
+//! 1/64 of a segment a second. An idle master packs five segments a second. While clients send requests, it
+//! packs one segment in two seconds.
+//!
+//! No garbage limit applies during replays and snapshots, or with `--prefault`.
+//!
 //! # Invariants
-//! 1. The limit only starts cleaning. No write is refused because of it. Writers that outrun the cleaner
-//!    slow down below the ceiling of `ceiling.rs`.
-//! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.
-//!
-//! # The limits
-//! The two limits are an eighth of the live bytes, and a third of them. They are at least one segment and 32 MiB. With
-//! segments below 2 MiB, the second minimum is 16 segments. The limits do not apply during replays and snapshots,
-//! or with `--prefault`.
-//!
-//! Under heavy writes, copying costs more than RAM. The second limit then rises to 11/8 of the live bytes, as far as
-//! the backups have room. Half of its minimum would save a sixth of the RAM, and cost about a twentieth of the
-//! throughput.
-//!
-//! Cleaning in a pause is called *packing*. It delays requests, so it must not begin whenever a
-//! load falls. Writes count as paused after a second without any, or after a minute below 1/64 of a
-//! segment a second. An idle master packs five segments a second, and one with clients a segment in
-//! two seconds.
+//! 1. The limit only starts cleaning, and never refuses a write. The ceiling (`ceiling.rs`) slows down
+//!    writers that outrun the cleaner.
+//! 2. The limit allows at least one segment of dead entries. So the cleaner can reach it, and does not copy
+//!    for ever.
 
 use std::time::Duration;
 
@@ -38,11 +39,11 @@ use crate::log::Log;
 const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, bytes: u64::MAX };
 /// The limit under writes. Uniform overwrites then copy about one byte per written byte.
 const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
-/// The same under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
+/// The limit under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
 const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (11, 8), segments: 48, bytes: 96 << 20 };
 
-/// The time in which the cleaner's limit falls back after heavy writes. In one step, the cleaning would
-/// slow clients down so much that their writes could not become heavy again.
+/// After heavy writes, the limit falls gradually to the ordinary one within this time. A sudden fall would
+/// start so much cleaning that the clients slow down, and their writes could not become heavy again.
 const HEAVY_LIMIT_FADES: Duration = Duration::from_secs(60);
 
 /// The dead bytes that a log may hold: the fraction `part` of its live bytes, but at least `segments`
@@ -55,7 +56,7 @@ struct GarbageLimit {
 }
 
 impl GarbageLimit {
-    /// The bytes that a log with `live` bytes may have.
+    /// The total bytes, live and dead, that a log with `live` bytes may have.
     fn log_bytes(self, log: &Log, live: u64) -> u64 {
         let (numerator, denominator) = self.part;
         let least = self.bytes.min(self.segments * log.segment_size() as u64);
@@ -66,7 +67,8 @@ impl GarbageLimit {
 /// Chooses between the usual limits and those for heavy writes.
 #[derive(Debug, Default)]
 pub(crate) struct GarbageLimits {
-    /// The bytes of log for which the backups have room, as the leader has said.
+    /// The length in bytes up to which the backups have room for this log. The leader sets it
+    /// (`coordinator/src/core/growth.rs`).
     pub(crate) log_room: u64,
     now: Micros,
     /// When writes were last heavy.
@@ -88,7 +90,7 @@ impl GarbageLimits {
 
     /// The segments that the log may have while clients write.
     pub(super) fn segments_under_writes(&self, log: &Log, live: u64) -> usize {
-        // The ceiling lies above this limit, and should fit the room too.
+        // An eighth of the room is left for the ceiling, which lies above this limit.
         let room = self.log_room / 8 * 7;
         let heavy = HEAVY_WRITING.log_bytes(log, live).min(room);
         let usual = WHILE_WRITING.log_bytes(log, live);

@@ -1,7 +1,8 @@
-//! The rule of the pace: how hard the cleaner works, and how much writers wait, for the distance between a log
-//! and its limit.
+//! Turns a margin into the cleaner's share of time and the writers' rate.
 //!
-//! That distance is the *margin*. Say that the cleaner aims at a margin of 8 MiB:
+//! The *margin* is the number of bytes by which a log can still grow, and the cleaner tries to keep it at a
+//! *target*. As the margin falls to half of the target, the cleaner's share grows to its whole thread. Below
+//! that half, the margin is *short*, and the writers are throttled too. Say that the target is 8 MiB:
 //!
 //! ```text
 //!  margin, MiB                  8     7     6     4     3     2     1    0.1
@@ -9,17 +10,20 @@
 //!  writers' limit, MiB/s        -     -     -     -    48    16   5.3   0.4
 //! ```
 //!
-//! Nothing measures the rate of writes, the cost of cleaning or the disks. Each of them shrinks the margin, until
-//! the cleaner frees as much as clients write. The margin then stays, and so does the pace.
+//! This is a feedback loop, which needs no measurement of the write rate, the cost of cleaning or the speed
+//! of the disks. Whatever makes the cleaner fall behind shrinks the margin. The cleaner then speeds up and
+//! the writers slow down, until the cleaner frees as much as clients write.
 
 use std::time::Duration;
 
 use crate::share::Share;
 
-/// Writers may use up a small margin in this time, which is longer than a slow sync. As the margin shrinks, so does
-/// their rate. So they slow down evenly, instead of running into the limit and stopping there.
+/// With a very short margin, the writers' rate is about the margin divided by this time, which is longer than
+/// a slow disk sync. The rate falls with the margin, so writers slow down gradually instead of hitting the
+/// limit and stopping.
 const HORIZON: Duration = Duration::from_millis(250);
-/// The writers' rate stops falling at this fraction of the margin at which they begin to wait.
+/// The writers' rate has a minimum. It is reached at `1 / MIN_MARGIN_DIVISOR` of the margin at which the
+/// throttle begins.
 const MIN_MARGIN_DIVISOR: u64 = 64;
 
 /// The bytes by which a log can still grow.
@@ -38,12 +42,15 @@ impl Margin {
         self.bytes < self.target / 2
     }
 
-    /// The least share of its thread that the cleaner needs.
+    /// The minimum share of its thread's time that the cleaner needs: the bytes missing from the target,
+    /// divided by half of the target. It is rounded up to a share of the form 1/n.
     pub(super) fn share(self) -> Share {
         Share::at_least(self.target.saturating_sub(self.bytes), self.target / 2)
     }
 
-    /// The time that the writers must take for `written` bytes.
+    /// The time that the writers must take for `written` bytes:
+    /// `HORIZON * (written / margin - written / half)`, where `half` is half of the target. The second term
+    /// makes the time start from zero when the margin becomes short.
     pub(super) fn time_for(self, written: u64) -> Duration {
         if !self.is_short() {
             return Duration::ZERO;

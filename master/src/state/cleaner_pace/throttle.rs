@@ -1,8 +1,22 @@
-//! Spaces out the writes of all connections while the log's margin is short.
+//! The write throttle: pauses the connections that write while the log's margin is short.
 //!
-//! Each turn of a connection costs the time that `margin.rs` gives for its bytes. The costs queue up, and a connection
-//! pauses until its own is paid. So connections take turns in the order in which they wrote. A turn that costs less than the
-//! average waits only for that part of the queue, so a client with a few small writes does not wait for a bulk load.
+//! A *turn* is one round in which a worker runs a connection's requests. The master does not delay the writes
+//! of a turn. It charges the connection afterwards, and the connection pauses before its next turn. The
+//! *cost* of a turn is the time that its bytes must take at the allowed rate (`margin.rs`).
+//!
+//! All costs join one queue, which drains in real time. A connection pauses until the queue has drained up to
+//! its own cost, except for the last 5 ms ([`BURST`]). So connections go on in the order in which they wrote.
+//! Say that the allowed rate is 16 MiB/s, and three connections each write 256 KiB at the same moment:
+//!
+//! ```text
+//!  connection   cost    queue   pause
+//!  A            16 ms   16 ms   11 ms
+//!  B            16 ms   32 ms   27 ms
+//!  C            16 ms   48 ms   43 ms
+//! ```
+//!
+//! A turn that costs less than the mean waits for only a fraction of the queue: its cost divided by the mean.
+//! So a client with a few small writes does not wait behind a bulk load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +24,7 @@ use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-/// Costs up to this cause no pause, because a light load comes in small bursts too.
+/// A queue up to this length causes no pause, because even a light load comes in small bursts.
 const BURST: Duration = Duration::from_millis(5);
 /// The longest pause. A connection carries reads too, and its client has a deadline.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -20,10 +34,11 @@ const MEAN_TURNS: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct WriteThrottle {
-    /// When the writes so far are paid for.
+    /// When the queue of costs will have drained.
     paid_at: Micros,
     mean_cost: Duration,
-    /// The appended bytes that are paid for, or were free.
+    /// How many of the log's appended bytes were charged, or were appended while the throttle was off. The
+    /// replays are charged for the rest (`Store::are_replays_paused`).
     pub(crate) paid_bytes: u64,
     replays_resume_at: Micros,
     /// Whether the margin is short. Paused connections read it without the writer's lock.
@@ -39,10 +54,10 @@ impl WriteThrottle {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Switching it off ends all pauses.
+    /// Switches the throttle on or off. Switching it off ends all pauses.
     #[inline]
     pub(super) fn switch(&mut self, is_on: bool) {
-        // A store would take the cache line from all workers.
+        // Write the flag only if it changes. Each write evicts its cache line from all workers that read it.
         if self.is_on() != is_on {
             self.is_on.store(is_on, Ordering::Relaxed);
             self.paid_at = Micros(0);
@@ -59,7 +74,8 @@ impl WriteThrottle {
         (self.is_on() && !pause.is_zero()).then(|| now + pause)
     }
 
-    /// Charges the replays, which share one pause. Returns whether that pause holds.
+    /// Charges `cost` to the replays (recoveries, takeovers and moves), which all share one pause. Returns
+    /// whether they are paused at `now`.
     pub(crate) fn pause_replays(&mut self, now: Micros, cost: Duration) -> bool {
         if !cost.is_zero() {
             self.replays_resume_at = self.charge(now, cost).unwrap_or(now);
@@ -67,7 +83,8 @@ impl WriteThrottle {
         now < self.replays_resume_at
     }
 
-    /// Records that `bytes` are about to be paid for, out of the `total` that the log has got.
+    /// Records that the caller is about to charge for `bytes` bytes. `total` is all bytes ever written to the
+    /// log. While the throttle is off, all of those count as paid.
     #[inline]
     pub(crate) fn record_paid(&mut self, bytes: u64, total: u64) {
         self.paid_bytes = if self.is_on() { self.paid_bytes + bytes } else { total };

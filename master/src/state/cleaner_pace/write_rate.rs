@@ -1,4 +1,15 @@
-//! Measures the log's growth. A busy master prepares memory ahead, and an idle one packs its log.
+//! Classifies the write load, for the decisions that depend on it.
+//!
+//! ```text
+//!  state    the log gets                              effect
+//!  paused   no writes for a second, or very few       the cleaner packs; no next head is prepared
+//!  quiet    paused, and less than a segment in 10 s   the cleaner also takes sparse segments
+//!  light    less than 512 KiB/s from clients          background work may take long pauses
+//!  fast     10 MiB/s or more from clients             background work runs without pauses
+//!  heavy    20 MiB/s of work or more                  the garbage limit rises
+//! ```
+//!
+//! Each state is measured over a period of its own, so several can hold at once.
 
 use std::time::Duration;
 
@@ -7,15 +18,17 @@ use ramkeep_wire::Micros;
 
 /// A master is quiet once less than a segment was written to it in this time.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
-/// Writes are *fast* from 10 MiB a second on. Work that pauses between slices keeps up with less.
+/// Writes are *fast* from 10 MiB a second on. Background work that pauses between its slices keeps up only
+/// with lower rates.
 const FAST_BYTES: u64 = 1 << 20;
 const FAST_PERIOD: Duration = Duration::from_millis(100);
-/// Writes are *light* below 512 KiB a second, which work with long pauses keeps up with.
+/// Writes are *light* below 512 KiB a second. Background work keeps up with that rate even with long pauses.
 const LIGHT_BYTES: u64 = 128 << 10;
 const LIGHT_PERIOD: Duration = Duration::from_millis(250);
-/// Writes are *heavy* from 20 MiB of work a second on, where cleaning takes a large part of a master and
-/// its backups. The cost of a small object hardly depends on its bytes, so each also counts as a fixed
-/// amount. That makes 17,000 writes of 100 bytes, or 160 of 128 KiB.
+/// Writes are *heavy* from 20 MiB of work a second on. At that rate, cleaning takes much of the time of a
+/// master and its backups. The *work* of a write is its bytes plus `WORK_PER_MUTATION`, because the cost of a
+/// small object hardly depends on its size. So 17,000 writes of 100 bytes a second are heavy, and so are 160
+/// writes of 128 KiB.
 const HEAVY_WORK: u64 = 10 << 20;
 const HEAVY_PERIOD: Duration = Duration::from_millis(500);
 const WORK_PER_MUTATION: u64 = 1 << 10;
@@ -43,7 +56,8 @@ impl PeriodStart {
 /// The growth of the log over periods of several lengths.
 #[derive(Debug, Default)]
 pub(crate) struct WriteRate {
-    /// Counts written bytes. The cleaner's do not count, because a quiet master cleans.
+    /// The period that decides `is_quiet`. It counts written bytes without the cleaner's copies, or cleaning
+    /// would end the quiet period that started it.
     long: Option<PeriodStart>,
     is_quiet: bool,
     activity: WriteActivity,
@@ -54,7 +68,7 @@ pub(crate) struct WriteRate {
     is_light: bool,
     work: PeriodStart,
     is_heavy: bool,
-    /// Counts filled segments, the cleaner's too.
+    /// The period that counts filled segments, including the cleaner's survivors.
     short: PeriodStart,
     /// The segments that were filled in the last short period.
     recently_filled: u64,

@@ -1,5 +1,7 @@
-//! Copies the segments that a snapshot still needs, so that they can leave the log when they are
-//! cleaned. The writer is not locked during the copy.
+//! Copies a source *aside*, to the heap, if a snapshot has not fetched it yet (`log/export.rs`).
+//!
+//! The snapshot then reads the copy, and the source can leave the log. Otherwise a slow snapshot would stop
+//! the cleaner from freeing memory. The copying does not hold the writer's lock.
 
 use ramkeep_wire::SegmentId;
 
@@ -19,7 +21,7 @@ impl SnapshotCopy {
         if !store.is_exporting() {
             return false;
         }
-        // Pin before querying the log, so that the slot stays readable.
+        // The guard comes first. A slot that the log names afterwards is not reused while the guard lives.
         let guard = store.pin();
         let Some(source) = store.writer().log().wanted_aside() else {
             return false;

@@ -1,11 +1,32 @@
-//! One batch of the cleaner. Entries are first parsed, and their buckets prefetched, without the
-//! writer's lock. Under the lock, the live ones are copied and updated in the index.
+//! Relocates one batch of a source's entries, and decides which of them are live.
+//!
+//! The cleaner first parses the entries and prefetches their buckets of the index, without the writer's lock.
+//! Under the lock, it copies the live entries into the survivor, and points the index at the copies.
+//!
+//! ```text
+//!  entry        is live while
+//!  object       the index points at this very entry
+//!  tombstone    the segment of the removed object, its *victim*, is in the log
+//!  completion   its client may still retry the call
+//! ```
+//!
+//! An object that overwrote another also acts as the old version's tombstone: its field `replaces` names the
+//! victim. Say that version 5 of `x` replaced version 4, which lies in segment 1:
+//!
+//! ```text
+//!  version 5 is   segment 1       the survivor gets
+//!  live           is in the log   the entry as it is
+//!  live           has left        the object without `replaces`
+//!  dead           is in the log   a tombstone for version 4
+//!  dead           has left        nothing
+//! ```
 //!
 //! # Invariants
-//! 1. No copy of an object that lost the race against a writer is in a survivor (rule `relocate-only-live-entries`).
-//! 2. A tombstone or completion is relocated only if a recovery may need it. Its tablet must be
-//!    served or replayed here, and it must follow the takeover. A tombstone lives while its object
-//!    is in the log, a completion while its client may retry.
+//! 1. The cleaner checks an object and copies it under one hold of the writer's lock. So a survivor never
+//!    gets an object that a client has just overwritten or removed (rule `relocate-only-live-entries`).
+//! 2. A tombstone or completion is relocated only if a recovery may need it. Its tablet must be served or
+//!    replayed here. It must also lie after the tablet's *takeover position*: the end of the log when this
+//!    master began to receive the tablet.
 
 use ramkeep_wire::entry::{self, Entry, NewEntry, OPTIONAL_LEN, Object, object_in_memory};
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId};
@@ -53,7 +74,7 @@ pub(super) struct RelocationBatch {
     candidates: Vec<LiveEntry>,
     /// How many candidates are done.
     done: usize,
-    /// The offset behind its last entry.
+    /// The offset in the source at which the next batch begins.
     next: usize,
 }
 
@@ -77,8 +98,8 @@ impl RelocationBatch {
             }
             at += len;
         }
-        // The link to an overflow bucket is in the first bucket, which has had time to arrive by
-        // now.
+        // The address of an overflow bucket is stored in the first bucket. So this second round of prefetches
+        // comes after the loop, when the first buckets have reached the cache.
         let index = store.index();
         let hashes = self.candidates.iter().map(|candidate| candidate.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
@@ -134,8 +155,7 @@ fn classify(hasher: &KeyHasher, entry: &Entry<'_>) -> Option<(KeyHash, LiveKind)
 }
 
 impl LiveEntry {
-    /// The entry to write to the survivor, if any. An object that also acts as a tombstone keeps
-    /// only the roles that are still needed.
+    /// The entry to write to the survivor, if any. The module's header has the cases.
     #[inline]
     fn entry_to_relocate<'e>(
         &self,
@@ -152,8 +172,9 @@ impl LiveEntry {
             // A segment is shorter than 16 MiB.
             let position = LogPosition::new(source.id, self.at as u32);
             planted::hook!(RELOCATE_OVER_TAKEOVER => return true);
-            // A recovery ignores entries from before the takeover. In a survivor, such an entry
-            // could land after it, and count again.
+            // A recovery ignores entries from before the takeover position, which are left from an earlier
+            // ownership of the tablet. A copy in a survivor could lie after that position, and a recovery
+            // would then apply it.
             takeover.is_some_and(|takeover| position >= takeover)
         };
         let kills = |table, victim| {
@@ -162,8 +183,8 @@ impl LiveEntry {
         };
         let counts = match self.what {
             LiveKind::Object(replaces) => {
-                // Entries have no mark of death. An object is live exactly if the index points at
-                // this copy.
+                // An entry has no flag that marks it as dead. An object is live exactly if the index points
+                // at this entry.
                 let is_shown = writer.index().has(self.hash, Reference::new(source.slot, self.at));
                 planted::hook!(RELOCATE_THE_DEAD => let is_shown = true);
                 planted::hook!(SHOW_COPIES_UNASKED => let is_shown = true);

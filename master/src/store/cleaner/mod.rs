@@ -1,9 +1,8 @@
-//! The cleaner: moves the live entries of mostly dead segments into survivors, while clients read
-//! and write (Rumble et al., FAST'14, section 3; without compaction, since replicas are in memory,
-//! too).
+//! The cleaner: frees the memory of dead entries, while clients read and write (`docs/design/cleaner.md`).
 //!
-//! An overwrite leaves a dead entry behind, but memory is reused only in whole segments. Say that three
-//! segments of 8 MiB are each a quarter live:
+//! An overwrite or a removal leaves a dead entry behind, but memory is reused only in whole segments. So the
+//! cleaner *relocates* the live entries of mostly dead segments, the *sources*, into a new segment, the
+//! *survivor*. Say that three segments of 8 MiB are each a quarter live:
 //!
 //! ```text
 //!  sources    |a...b...|  |..c....d|  |.e..f...|      24 MiB
@@ -15,23 +14,72 @@
 //! Copying 6 MiB has gained 18. At three quarters live, the same gain would take 54 MiB of copies, which all
 //! go to the backups too. So waiting saves copies, but dead entries take RAM here and on each backup.
 //!
-//! The cleaner works when free segments run short, or the log has too much garbage (`shrinking.rs`). Its pace
-//! is set in `state/cleaner_pace/`. `log/leaving.rs` tells how the sources are then freed.
+//! The method is from Rumble et al., FAST'14, section 3. That paper also compacts segments in the master's
+//! memory alone. This cleaner does not, because the replicas are in memory too, and would keep the dead
+//! entries.
+//!
+//! # When the cleaner runs, and what it picks
+//! Between two sources, [`Cleaner::begin`] takes the first row that applies:
+//!
+//! ```text
+//!  situation                                           next source
+//!  few segments are free, or backups lack frames       the segment with the best score
+//!  dead bytes exceed 1/3 of the live bytes (*)         the segment with the best score
+//!  writes pause, and dead bytes exceed 1/8             the same, but at most five a second (packing)
+//!  a segment has no live entry                         that segment, which needs no copying
+//!  the master is quiet, and two segments are sparse    both segments
+//!  otherwise                                           none: the cleaner is idle
+//!
+//!  (*) 11/8 under heavy writes. With `--prefault`, the second and third rows do not apply.
+//! ```
+//!
+//! During a replay or a snapshot, only the first row applies. A *sparse* segment is at most 7/16 live. A
+//! segment's *score* is gain times age, divided by cost (`score` in `log/leaving.rs`).
+//!
+//! # How fast it runs, and when writers wait
+//! The *margin* is the number of bytes by which the log can still grow. As the margin falls below its target,
+//! the cleaner gets more of its thread's time. Below half of the target, the master also throttles the
+//! writers. Writers never clean. `state/cleaner_pace/mod.rs` has an example with numbers.
+//!
+//! # When memory is freed
+//! An emptied source still takes memory, because a recovery would still replay it. The master first
+//! replicates the survivor, and then appends a digest (the list of the log's segments) without the source.
+//! When that digest is durable, the source *leaves* the log, and its memory is free.
+//!
+//! # Files
+//! ```text
+//!  mod.rs                                  the steps: choose, verify, relocate, seal
+//!  shrinking.rs                            chooses sources while memory is not short
+//!  batch.rs                                decides which entries are live, and copies them
+//!  aside.rs                                copies a source that a snapshot still needs
+//!  log/usage.rs                            counts the live bytes of each segment
+//!  log/leaving.rs                          scores segments, and frees the emptied sources
+//!  log/frames.rs                           stops the log's growth while backups lack frames
+//!  state/cleaner_pace/                     the garbage limit, the cleaner's share of time, the write throttle
+//!  state/memory.rs                         the account of memory, which keeps space free for cleaning
+//!  store/engine/limits.rs                  the limits of writers and cleaner that follow from the account
+//!  store/engine/maintenance.rs             returns the pages of free segments to the operating system
+//!  services/server/src/shell/cleaning.rs   the thread that calls the cleaner
+//! ```
 //!
 //! # Invariants
-//! 1. The cleaner verifies a whole segment before it relocates any entry, so corrupt memory never
-//!    gets a new certificate.
-//! 2. The writer's lock is held for [`batch::ENTRIES`] entries or [`batch::BYTES`] at a time.
-//! 3. A survivor has content only of segments with lower ids ([`crate::log`]).
+//! 1. The cleaner verifies the checksums of a whole segment before it relocates any entry. Otherwise corrupt
+//!    bytes would get a valid certificate as a part of the survivor.
+//! 2. The cleaner holds the writer's lock for at most one batch: [`batch::ENTRIES`] entries, or about
+//!    [`batch::BYTES`] bytes.
+//! 3. A survivor takes entries only from segments with lower ids. `log/leaving.rs` gives the reason.
 //! 4. A corrupt segment stays until a backup supplies an intact copy. The cleaner then relocates
 //!    from that copy.
-//! 5. A segment leaves unread only if it has no live object, tombstone or completion (rule `free-unread-only-if-dead`).
+//! 5. The cleaner frees a segment without reading it only if the segment has no live object, tombstone or
+//!    completion (rule `free-unread-only-if-dead`).
 //!
-//! The cleaner has no thread of its own: the shell or the simulator drives it.
+//! This module starts no thread. The server or the simulator calls [`Store::clean_and_shrink`] in a loop, and
+//! each call does one short step.
 //!
 //! # Limits
-//! - The cleaner copies x / (1 - x) bytes per written byte, where x is the live part of a source.
-//!   In theory, uniform writes give utilization = (1 - x) / -ln x. The measured cost is higher.
+//! - The cleaner copies x / (1 - x) bytes per written byte, where x is the live fraction of a source. In
+//!   theory, under uniform overwrites, the live fraction of the whole log is (1 - x) / -ln x. The measured
+//!   cost is higher.
 //! - Reads verify no checksum. A client can read corrupted memory until the master repairs it from
 //!   a replica. An object with a corrupted key seems absent. If a client then writes that key, the
 //!   repair restores the old object beside the new one.
@@ -39,9 +87,11 @@
 //!   useless. Its sources are still freed.
 //! - If all replicas of the last head are lost, the previous digest may name cleaned segments. The
 //!   operator must give them up, although their survivors exist.
-//! - The longest small object ever written reduces the capacity of each segment, by up to 1/64.
-//! - While four survivors wait for backups, the cleaner frees nothing. Under writes, a dead segment
-//!   that is newer than an open survivor stays until memory is short.
+//! - The master assumes that the end of each segment stays unused, by the length of the longest small object
+//!   ever written. That costs up to 1/64 of the capacity.
+//! - While four survivors wait for backups, the cleaner begins no further source.
+//! - While clients write, a dead segment with a higher id than the open survivor is not chosen (invariant 3).
+//!   It stays until that survivor is sealed, which may not happen before memory is short.
 
 mod aside;
 mod batch;
@@ -55,8 +105,8 @@ use aside::SnapshotCopy;
 use batch::{RelocationBatch, RelocationProgress};
 use shrinking::LogFingerprint;
 
-/// Number of emptied sources after which their survivor is sealed early. A larger log allows 1 /
-/// [`WAITING_DIVISOR`] of its segments.
+/// A source cannot leave while its survivor is open. So the cleaner seals a survivor early when too many
+/// sources wait for it: `1 / WAITING_DIVISOR` of the log's segments, within these two bounds.
 const MIN_WAITING_SOURCES: usize = 2;
 const WAITING_DIVISOR: usize = 16;
 const MAX_WAITING_SOURCES: usize = 16;
@@ -65,9 +115,11 @@ const MAX_WAITING_SOURCES: usize = 16;
 /// sources are freed.
 const MAX_UNREPLICATED: usize = 4;
 
-/// Bytes of a source that one step verifies. A whole segment takes milliseconds.
+/// Bytes of a source that one step verifies. Verifying a whole segment would take milliseconds, which is too
+/// long for one step.
 const VERIFIED_BYTES: usize = 32 << 10;
 
+/// The outcome of one step of the cleaner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleaned {
     /// There is more to do.
@@ -76,15 +128,16 @@ pub enum Cleaned {
     Sealed,
     /// The cleaner waits for answers from backups, or for a snapshot to be fetched.
     Waits,
-    /// Enough is free, or nothing can be gained.
+    /// Enough memory is free, or cleaning would free none.
     Idle,
 }
 
+/// What the caller of a step wants the cleaner to achieve.
 #[derive(Clone, Copy, Debug, Default)]
 struct CleanerGoal {
-    /// Number of segments to keep free for clients. `None` derives it from the log.
+    /// Number of segments to keep free for clients. With `None`, the target of `FreeSpace` applies.
     free: Option<usize>,
-    /// Whether to remove dead and sparse segments too.
+    /// Whether to clean dead and sparse segments even while enough memory is free.
     shrinks: bool,
 }
 
@@ -109,19 +162,21 @@ pub(crate) struct Cleaner {
     /// The next entries to relocate.
     batch: RelocationBatch,
     aside: SnapshotCopy,
-    /// The log's state when a search last found nothing to shrink.
+    /// The log's state when `choose_to_shrink` last found no source. The search is repeated only after a
+    /// change.
     searched: Option<LogFingerprint>,
-    /// Whether one more segment may be packed.
+    /// The permission to pack one segment, from [`Store::allow_packing`].
     may_pack: bool,
-    /// Whether a sparse segment was chosen that gains nothing without a second one.
+    /// Whether the last source was the first of two sparse segments. The second must follow, or cleaning the
+    /// first has gained nothing.
     wants_partner: bool,
 }
 
 impl Cleaner {
     fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         match self.source {
-            // A source that a snapshot needs keeps all later ones in the log, so its copy comes
-            // first.
+            // Sources leave in order, so a source that a snapshot still needs blocks all later sources.
+            // Copying it aside therefore comes before any other work.
             _ if self.aside.step(store) => Cleaned::Worked,
             None if self.copy.is_some() => self.begin_repairing(store),
             None => self.begin(store, goal),
@@ -132,21 +187,23 @@ impl Cleaner {
         }
     }
 
-    /// Chooses the next source, if the goal requires cleaning.
+    /// Chooses the next source and begins to clean it, if there is a reason to clean. The module's header
+    /// lists the reasons.
     fn begin(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         store.memory().reclaim();
         let mut writer = store.writer();
         writer.drop_cleaned();
         let clients = writer.client_segment_limit();
-        // If backups have few frames, half of the dead space is freed for other masters.
+        // While backups lack frames, the target rises to half of the segments that hold no live data. Each
+        // segment that leaves frees frames, which other masters need too.
         let live = writer.account().live as usize / writer.log().segment_size();
         let for_frames = (clients.saturating_sub(live) / 2).max(1);
         let is_enough = match goal.free.or(writer.log().frames.are_scarce().then_some(for_frames)) {
             Some(free) => writer.log().client_segment_count() + free <= clients,
             None => writer.free_space().is_enough(),
         };
-        // `Full` is the result of an earlier search. Only another search can find that there is
-        // garbage again.
+        // `Full` means that the last search found nothing to clean. Entries may have died since, and only
+        // another search can end that state.
         let is_needed = !is_enough || matches!(writer.log().frames, FrameBudget::Full { .. });
         let is_elastic = writer.pace().is_elastic;
         let may_shrink = (goal.shrinks || is_elastic)
@@ -155,15 +212,17 @@ impl Cleaner {
         if !is_needed && !may_shrink {
             return Cleaned::Idle;
         }
-        // If frames are scarce, the head has priority: no segment leaves until it is durable.
+        // While frames are scarce, a new head must get its frames before a survivor does. No source can leave
+        // until a digest in that head is durable.
         let head_waits = writer.log().frames.are_scarce() && writer.log().previous_head().is_some();
         let is_ahead = writer.log().unreplicated_survivors() >= MAX_UNREPLICATED;
         if head_waits || is_ahead || writer.log().waits_for_export() {
             return if is_needed { Cleaned::Waits } else { Cleaned::Idle };
         }
         let length = if is_elastic && !is_needed { writer.log().segment_count() } else { clients };
-        // Sources stay until their survivor is sealed. A low limit frees them sooner, but leaves
-        // more survivors half empty.
+        // Sources stay until their survivor is sealed. A low limit frees them sooner, but leaves more
+        // survivors half empty. An elastic log may be far below its budget, so its limit follows its actual
+        // length.
         let limit = (length / WAITING_DIVISOR).clamp(MIN_WAITING_SOURCES, MAX_WAITING_SOURCES);
         let choice = if is_needed {
             self.choose(&mut writer, limit)
@@ -173,7 +232,7 @@ impl Cleaner {
                 .unwrap_or_else(|| self.choose_to_shrink(&writer, limit))
         };
         match choice {
-            // Nothing is copied from it, so it needs no verification.
+            // A dead source needs no verification, because nothing is copied from it.
             CleanerChoice::Clean(source) if is_dead(&writer, &source) => {
                 let is_begun = writer.log_mut().begin_source(source.id);
                 debug_assert!(is_begun, "a segment that was chosen under this lock is not corrupt");
@@ -193,7 +252,8 @@ impl Cleaner {
         }
     }
 
-    /// Chooses an action when free segments are short. At most `limit` sources await a survivor.
+    /// Chooses an action when free segments are short. Seals the open survivor once `limit` sources wait for
+    /// it, or if no further source is worth cleaning.
     fn choose(&self, writer: &mut Writer, limit: usize) -> CleanerChoice {
         let held = writer.log().held_sources();
         let left = self.survivor.as_ref().map(OpenSegment::left);
@@ -234,8 +294,8 @@ impl Cleaner {
                 }
             }
         }
-        // A registered source must leave the log, so it is registered only when all of it has
-        // proved intact.
+        // `begin_source` cannot be undone: the segment must then leave the log. So it is called only after
+        // the whole segment is verified.
         if at < length {
             self.source = Some(source);
             self.verifying = Some(at);
@@ -251,7 +311,7 @@ impl Cleaner {
         let Some((id, contents)) = &self.copy else {
             return Cleaned::Worked;
         };
-        // The open survivor is too old for these entries (invariant 3).
+        // The open survivor's id is too low for this segment's entries (invariant 3).
         if self.survivor.as_ref().is_some_and(|survivor| survivor.id <= *id) {
             return self.seal(store);
         }
@@ -290,8 +350,8 @@ impl Cleaner {
             writer.emptied(source);
             self.source = None;
         }
-        // After an ordinary unlock, this thread could take the lock again before a sleeping worker
-        // wakes.
+        // A fair unlock hands the lock to a waiting worker. After an ordinary unlock, this thread could take
+        // the lock again before that worker wakes.
         parking_lot::MutexGuard::unlock_fair(writer);
         if let Some(survivor) = &mut self.survivor {
             survivor.hash_blocks(store.memory());
@@ -322,7 +382,7 @@ impl Cleaner {
     }
 }
 
-/// Whether nothing in a segment would be relocated.
+/// Whether a segment has no live entry, so that the cleaner has nothing to relocate.
 fn is_dead(writer: &Writer, source: &CleanableSegment) -> bool {
     let live = writer.live_bytes(source.slot);
     planted::hook!(UNREAD_WITH_TOMBSTONES => return live == writer.log().usage.tombstones(source.slot));
@@ -330,20 +390,21 @@ fn is_dead(writer: &Writer, source: &CleanableSegment) -> bool {
 }
 
 impl Store {
-    /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
-    /// target that suits the log.
+    /// Does one step of cleaning, unless `free` segments are free for clients. With `None`, the target is the
+    /// usual one (`state/cleaner_pace/free_space.rs`).
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
         self.cleaner.lock().step(self, CleanerGoal { free, shrinks: false })
     }
 
-    /// Like [`Self::clean`] with the default target, but also frees segments that are cheap to
-    /// clean.
+    /// Like [`Self::clean`] with the usual target, but also cleans dead and sparse segments while enough
+    /// memory is free.
     pub fn clean_and_shrink(&self) -> Cleaned {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
 
-    /// Lets the cleaner pack one more segment. So the caller sets the pace of packing. Returns whether
-    /// the last permission was used.
+    /// Lets the cleaner *pack* one more segment, which means to clean it while writes pause. The caller
+    /// limits the rate of packing by how often it calls. Returns whether the cleaner has used the previous
+    /// permission.
     pub fn allow_packing(&self) -> bool {
         !std::mem::replace(&mut self.cleaner.lock().may_pack, true)
     }

@@ -1,11 +1,17 @@
-//! Chooses sources while enough segments are free. Dead and sparse segments cost little or nothing to
-//! clean, and their memory is then reused before fresh pages are taken. A log above its garbage limit also
-//! gives up fuller segments.
+//! Chooses sources while memory is not short, so that the log does not take more RAM than it needs.
+//!
+//! There are two reasons to clean then:
+//!
+//! - The log exceeds its garbage limit (`state/cleaner_pace/garbage_limit.rs`). The cleaner then takes the
+//!   segments with the best score, as it does when memory is short.
+//! - A segment is cheap to clean. A *dead* segment has no live entry, and a *sparse* one is at most 7/16
+//!   live. The next head can then reuse its memory, instead of touching fresh pages.
 //!
 //! # Invariants
-//! 1. Within the garbage limit, only dead segments leave while clients write. That copies nothing.
-//! 2. A quiet master also cleans sparse segments, but only two or more together. Two fit one
-//!    survivor, so the log gets shorter and the cleaning ends.
+//! 1. While clients write and the log is within its garbage limit, the cleaner takes only dead segments. They
+//!    need no copying.
+//! 2. A quiet master (`WriteRate`) also cleans sparse segments, but only two or more together. Two sparse
+//!    segments fit in one survivor, so the log gets shorter, and the cleaning cannot go on for ever.
 
 use ramkeep_wire::{Micros, SegmentId};
 
@@ -14,7 +20,7 @@ use crate::log::{Log, OpenSegment};
 use crate::state::surplus_in_pause;
 use crate::store::engine::Writer;
 
-/// Maximum utilization of a sparse segment, in sixteenths.
+/// The largest live fraction of a sparse segment, in sixteenths.
 const SPARSE_SIXTEENTHS: u64 = 7;
 
 /// A summary of the log. While it is unchanged, another search for a source would find nothing.
@@ -32,7 +38,7 @@ fn sparse_bytes(log: &Log) -> u64 {
 }
 
 impl Cleaner {
-    /// The second of two sparse segments, if the first was chosen last (invariant 2).
+    /// Chooses the second of two sparse segments, if the last source was the first (invariant 2).
     pub(super) fn choose_partner(&mut self, writer: &Writer) -> Option<CleanerChoice> {
         if !std::mem::take(&mut self.wants_partner) {
             return None;
@@ -42,7 +48,8 @@ impl Cleaner {
         found.next().map(CleanerChoice::Clean)
     }
 
-    /// Chooses an action when enough segments are free. At most `limit` sources await a survivor.
+    /// Chooses a dead segment, or a sparse one if the master is quiet. Seals the open survivor if it keeps
+    /// `limit` later sources from leaving.
     pub(super) fn choose_to_shrink(&mut self, writer: &Writer, limit: usize) -> CleanerChoice {
         let log = writer.log();
         let quiet = writer.pace().write_rate.quiet_period();
@@ -57,7 +64,8 @@ impl Cleaner {
         if log.survivor_blocks(limit) {
             return CleanerChoice::Seal;
         }
-        // A search visits every segment under the writer's lock.
+        // A search visits every segment under the writer's lock, so it is skipped if the log has hardly
+        // changed since the last search failed.
         if self.searched == Some(outline) {
             return CleanerChoice::Idle(Cleaned::Idle);
         }
@@ -80,8 +88,8 @@ impl Cleaner {
         }
     }
 
-    /// Chooses the next action, if any, that keeps the log near its live data. While clients write,
-    /// at most `limit` sources wait for a survivor.
+    /// Chooses the next action that brings the log down to its garbage limit. `None` if the limit demands
+    /// nothing. While clients write, `limit` sources may wait for the open survivor.
     pub(super) fn choose_for_garbage_limit(
         &mut self,
         writer: &Writer,
@@ -91,7 +99,7 @@ impl Cleaner {
         if writer.pace().garbage.surplus_under_writes(writer.log(), live) > 0 {
             return self.choose_best(writer, limit);
         }
-        // Under writes, entries keep dying. Packing would copy what would soon be free anyway.
+        // No packing while clients write: it would copy entries that are about to be overwritten.
         if writer.pace().write_rate.is_writing() {
             return None;
         }
@@ -108,11 +116,14 @@ impl Cleaner {
         }
     }
 
+    /// Chooses the source with the best score. Seals the open survivor instead if about `limit` sources wait
+    /// for it, or if no source is worth cleaning.
     fn choose_best(&self, writer: &Writer, limit: usize) -> Option<CleanerChoice> {
         let log = writer.log();
         let held = log.held_sources();
         let left = self.survivor.as_ref().map_or(0, OpenSegment::left);
-        // A survivor's unused end counts as dead, so a nearly full one waits for more sources.
+        // Sealing a survivor early wastes its unused end, which then counts as garbage. So a survivor that is
+        // more than half full may wait for twice as many sources, to fill up.
         let limit = if left < log.segment_size() / 2 { 2 * limit } else { limit };
         if held >= limit || log.survivor_blocks(limit) {
             return Some(CleanerChoice::Seal);

@@ -1,4 +1,12 @@
-//! The limits that follow from the account: bytes for objects, and segments for the log.
+//! The limits that follow from the account of memory (`state/memory.rs`).
+//!
+//! A write must pass two limits:
+//!
+//! - **Room**, in bytes of live data. Cleaning makes no room, so a write that lacks room normally fails with
+//!   `OutOfMemory`. Clients get the least room ([`Writer::room`]), so that some is left for recoveries.
+//! - **Segments** of the log, with their dead entries. The cleaner frees segments, so a write that lacks one
+//!   gets `RetryLater`. Clients get [`CLEANER_RESERVE`] segments fewer than the cleaner, so that the cleaner
+//!   always has space to copy into.
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::TableId;
@@ -39,7 +47,7 @@ impl Writer {
         stats
     }
 
-    /// The sums of this master's account, for the leader. Adopted data counts as if it were copied.
+    /// The totals of this master's account, for the leader. Adopted data counts as if it were copied already.
     pub(crate) fn memory_account(&self) -> MemoryAccount {
         let stats = self.stats();
         let adopted = self.adoptions.served(&self.replays);
@@ -60,7 +68,8 @@ impl Writer {
         self.indexes.weight_of(table) + adopted.unwrap_or(0)
     }
 
-    /// The bytes by which the growth of the data is measured while a table may have to spread.
+    /// The bytes of live entries and sorted indexes. The master measures the growth of its data by this sum
+    /// while a table may have to spread.
     #[inline]
     pub(crate) fn entries_and_sort_keys(&self) -> u64 {
         self.account.live + self.indexes.bytes
@@ -90,8 +99,9 @@ impl Writer {
         RefusedOp(if is_temporary { Status::RetryLater } else { Status::OutOfMemory })
     }
 
-    /// The same for a replay, which must not wait for a move: none begins while a table is recovered, and a
-    /// master takes part in one at a time. After a failure, the leader chooses another master.
+    /// Like [`Self::no_memory`], for a replay. A replay must not wait for a move to free memory: no move
+    /// begins while a table is recovered, and a master takes part in only one move at a time. If the replay
+    /// fails, the leader chooses another master.
     #[cold]
     pub(crate) fn no_memory_for_replay(&mut self) -> RefusedOp {
         planted::hook!(REPLAY_AWAITS_MOVES => return self.no_memory());
@@ -157,14 +167,15 @@ impl Writer {
         self.log.frames.limit(segments.saturating_sub(CLEANER_RESERVE))
     }
 
-    /// The most segments with which the log takes `len` bytes of clients. It includes those that the cleaner lends.
+    /// The limit on segments for an append of `len` bytes. It includes the segments that clients may borrow
+    /// from the cleaner's reserve.
     #[inline]
     pub(super) fn segments_for_append(&self, len: usize) -> usize {
         self.client_segment_limit() + self.log.lent_segments(self.log.digest_fits_behind(len))
     }
 
-    /// The most segments with which the cleaner opens a survivor. While sources are leaving, it waits for their
-    /// memory instead of taking that of the writers.
+    /// The limit on segments for opening a survivor. It is 0 if sources are about to leave and the writers
+    /// need the free segments. The cleaner then waits for the memory of those sources.
     pub(crate) fn segments_for_survivor(&self) -> usize {
         let is_shared = self.log.leaving_sources() > 0 && !self.log.frames.are_scarce();
         planted::hook!(CLEANER_TAKES_THE_MARGIN => let is_shared = false);
@@ -202,8 +213,8 @@ impl Writer {
         if fits { Ok(()) } else { Err(self.over_quota(table)) }
     }
 
-    /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
-    /// With an allowance, [`Writer::call`] finds out whether it is.
+    /// The refusal by a quota. It is temporary while the objects of an abandoned replay still count against
+    /// the quota. If the table has an allowance, [`Writer::call`] decides whether the refusal is temporary.
     #[cold]
     fn over_quota(&self, table: TableId) -> RefusedOp {
         RefusedOp(if self.sweep.is_pending(&whole(&table)) && !self.quotas.has_allowance(table) {

@@ -28,12 +28,13 @@ impl Store {
         self.memory().populate_all();
     }
 
-    /// Faults in the memory that is needed next, given the segments that were `filled` lately.
-    /// Releases log memory that the index needs. After [`Self::make_memory_elastic`], it also releases all
-    /// that was not needed in the last moments before `now`.
+    /// Faults in the segments that the log will need next, so that no write waits for a page fault. `filled`
+    /// is the number of segments that were filled lately. Also returns free segments to the operating system
+    /// if the index needs their memory. After [`Self::make_memory_elastic`], it returns all free segments
+    /// that were not needed shortly before `now`.
     ///
-    /// Call from a background thread. Returns true if it populated or released a segment; there may
-    /// be more to do.
+    /// Call from a background thread. Returns true if it populated or released a segment; there may be more
+    /// to do.
     pub fn populate_ahead(&self, now: Micros, filled: usize) -> bool {
         self.index().populate_ahead();
         let mut writer = self.writer();
@@ -140,8 +141,9 @@ impl Store {
         Some(until)
     }
 
-    /// Whether recoveries, takeovers and moves must pause for the cleaner. They pay for all appended bytes that no
-    /// connection has paid for. Otherwise they would use up the margin, and the clients would all but stop.
+    /// Whether recoveries, takeovers and moves must pause for the cleaner. They are charged for all appended
+    /// bytes that no connection was charged for. Unthrottled, they would use up the margin, and the clients'
+    /// writes would almost stop.
     pub(crate) fn are_replays_paused(&self, now: Micros) -> bool {
         if !self.is_throttled() {
             return false;
@@ -153,7 +155,7 @@ impl Store {
         writer.pace.throttle.pause_replays(now, cost)
     }
 
-    /// Whether writers have outrun the cleaner. If not, their pauses are over.
+    /// Whether the write throttle is on. When it goes off, all pauses end at once.
     #[inline]
     pub fn is_throttled(&self) -> bool {
         self.is_throttled.load(Ordering::Relaxed)
@@ -173,7 +175,8 @@ impl Writer {
         self.pace.garbage.log_room = bytes;
     }
 
-    /// The least share of its thread that the cleaner needs. That thread also removes the overdue objects.
+    /// The minimum share of its thread's time that the cleaner needs. The same thread removes overdue
+    /// objects, so urgent expiry gets the whole thread too.
     pub fn share_of_cleaner(&self) -> Share {
         if self.deadlines.is_urgent {
             Share::ALL
@@ -209,8 +212,8 @@ impl Writer {
     /// Drops cleaned segments from the digest, and frees them once that is durable.
     pub(crate) fn drop_cleaned(&mut self) {
         let segments = self.cleaner_segment_limit();
-        // The first call makes way for the next digest. The second serves a log without backups,
-        // whose digest is durable at once.
+        // The log tracks one digest that omits sources at a time, so the previous one is completed first. The
+        // second `free_omitted` is for a log without backups, whose new digest is durable at once.
         self.log.free_omitted();
         self.log.omit_cleaned(segments);
         self.log.free_omitted();
