@@ -1,9 +1,12 @@
-//! The log's side of an adoption: its digests name the segments of a crashed master too.
+//! The log's side of an adoption (`state/adoption/`): each digest also names the segments that this master
+//! has adopted from a crashed master. If this master crashes too, its recovery then replays both logs.
 //!
 //! # Invariants
-//! 1. Adopted segments are not in this master's memory, and are neither replicated nor cleaned.
-//! 2. While they are named, [`SegmentId::ADOPTED`] counts as a segment of the log, with a slot that
-//!    has no memory. So the cleaner keeps the tombstones that name it (rule `keep-adopted-tombstones`).
+//! 1. Adopted segments are not in this master's memory, and this master neither replicates nor cleans them.
+//! 2. During an adoption, the id [`SegmentId::ADOPTED`] stands for all adopted segments. It counts as a
+//!    segment of the log, with a slot that has no memory. The cleaner keeps a tombstone while the segment
+//!    that it names is in the log. So tombstones for adopted objects stay until the adoption ends (rule
+//!    `keep-adopted-tombstones`).
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
@@ -13,7 +16,8 @@ use super::config::MIN_SEGMENTS;
 use super::{Log, segment_limit};
 
 impl Log {
-    /// Whether a digest can list `segments` adopted segments and their copies.
+    /// Whether a digest has space for `segments` adopted segments, and for as many own segments that will
+    /// hold the copies.
     pub(crate) fn can_adopt(&self, segments: usize) -> bool {
         let all = self.segment_count() + 2 * segments + MIN_SEGMENTS;
         self.is_replicated() && all <= segment_limit(self.segment_size())
@@ -27,23 +31,25 @@ impl Log {
         self.slots.insert(SegmentId::ADOPTED, Slot(self.memory.slots() as u32));
     }
 
-    /// Appends a digest without the adopted segments, and returns where it ends. `None`: it needs a
-    /// new head, which the log cannot have within `segments` yet.
+    /// Appends a digest without the adopted segments, and returns where it ends. Returns `None` if the digest
+    /// needs a new head that cannot open yet, for example because the log would exceed `segments` segments.
     pub(crate) fn disown(&mut self, segments: usize) -> Option<LogPosition> {
         let adopted = std::mem::take(&mut self.adopted);
         let Some(end) = self.append_digest(segments) else {
             self.adopted = adopted;
             return None;
         };
-        // Segments leave only by later digests, so no digest lacks a tombstone that it needs.
+        // From here on, the cleaner may drop the tombstones for adopted objects. That is safe: their segments
+        // can leave only with a later digest, which does not name the adopted segments either.
         if let Some(slot) = self.slots.remove(&SegmentId::ADOPTED) {
             self.usage.left(slot);
         }
         Some(end)
     }
 
-    /// Appends a digest, and returns where it ends. If the head has no room, a new head begins with
-    /// it. `None`: the log is rolling over, or cannot have that head within `segments`.
+    /// Appends a digest, and returns where it ends. If the head has no room, the log rolls over, and the new
+    /// head begins with the digest. Returns `None` if the previous roll over has not finished, or if the log
+    /// would exceed `segments` segments.
     pub(crate) fn append_digest(&mut self, segments: usize) -> Option<LogPosition> {
         if self.left_in_head() >= self.digest_len(self.segment_count()) {
             let items = self.digest();

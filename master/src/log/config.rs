@@ -21,7 +21,7 @@ const _: () = assert!((MAX_SEGMENTS_PER_LOG * SEGMENT_SIZE) as u64 <= VERSION_ST
 pub struct LogConfig {
     pub cluster: ClusterId,
     pub master: ServerId,
-    /// Certifies segments; none for a log without replicas.
+    /// The key for the certificates of segments. `None` for a log without backups.
     pub key: Option<CertificateKey>,
     /// Bytes of a segment, at most [`ramkeep_wire::limits::SEGMENT_SIZE`].
     pub segment_size: u32,

@@ -9,12 +9,17 @@
 //!                 synced            durable        appended
 //! ```
 //!
-//! An object that ends at 700 is shown at once, and one that ends at 950 waits. A miss has no entry to go
-//! by, so it waits for the newest removal of any key. Only transactions, snapshots and the like wait for disks.
+//! A read of an object that ends at 700 is answered at once. A read of an object that ends at 950 waits,
+//! because a crash could still lose that object.
+//!
+//! A *miss*, a read that finds no object, may be the effect of a removal that is not durable yet. The index
+//! keeps no trace of removed keys, so a miss waits for the newest removal of any key.
+//!
+//! Only transactions, snapshots, recoveries and the like wait for the synced position.
 //!
 //! # Invariants
-//! 1. A slot's durable length and the durable position only grow while the slot holds the same
-//!    segment; a slot changes its segment only while no reader can see it.
+//! 1. The durable position only grows, and so does a slot's durable length while the slot holds the same
+//!    segment. A slot gets another segment only while no reader can see the slot.
 //! 2. The durable position is in a head (rule `durable-position-in-head`); everything before it in the log is durable.
 //! 3. A [`Durable`] exists only for a position that was checked against the durable position.
 //!    Sending a reply requires one.
@@ -42,7 +47,7 @@ impl Durable {
         Self(())
     }
 
-    /// The planted fault of acknowledging early.
+    /// A false proof, for the planted faults that acknowledge too early.
     pub(crate) fn planted() -> Self {
         assert!(planted::is_any_planted(), "only a planted fault acknowledges unproved");
         Self(())
@@ -136,8 +141,9 @@ impl Durability {
     /// A power failure leaves the log complete at least up to here.
     #[inline]
     pub fn synced_position(&self) -> LogPosition {
-        // The writer enables disk syncs before it advances the durable position, so read that
-        // first.
+        // Read the durable position first. The writer calls `enable_disk_sync` before it advances that
+        // position. In the other order, this thread could see `NO_DISKS` and then a newer position, and
+        // report unsynced bytes as synced.
         let durable = self.position();
         durable.min(LogPosition(self.on_disks.load(Ordering::Acquire)))
     }
@@ -170,8 +176,8 @@ impl Durability {
         self.on_disks.load(Ordering::Relaxed) != NO_DISKS
     }
 
-    /// Records that a backup has a disk. The log counts as synced up to the durable position,
-    /// because that part was on no disk or is synced already.
+    /// Records that a backup has a disk. The log counts as synced up to the present durable position: until
+    /// now, no backup had a disk to wait for. Later calls change nothing.
     pub fn enable_disk_sync(&self) {
         if self.on_disks.load(Ordering::Relaxed) == NO_DISKS {
             self.on_disks.store(self.position().0, Ordering::Release);
@@ -189,15 +195,16 @@ impl Durability {
     pub fn entry(&self, slot: Slot, end: u32) -> Visibility {
         let state = &self.slots[slot.0 as usize];
         planted::hook!(SHOW_NOT_DURABLE => return Visibility::Now(Durable(())));
-        // The slot's length decides, and not the log's position: that needs no segment id, and
-        // holds for survivors too.
+        // Compare with the slot's durable length, and not with the log's durable position. That saves loading
+        // the segment's id. It also works for a survivor, whose entries are visible as soon as they are
+        // copied.
         if end <= state.length.load(Ordering::Acquire) {
             return Visibility::Now(Durable(()));
         }
         Visibility::After(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))
     }
 
-    /// Whether a miss that was seen before this call may be shown.
+    /// When the master may reply that a key is absent. Call it after the lookup.
     #[inline]
     pub fn miss(&self) -> Visibility {
         // The writer publishes a removal here before it changes the index. So a reader that missed
@@ -233,7 +240,7 @@ impl Durability {
     pub(super) fn set_head_durable(&self, slot: Slot, length: u32) {
         let state = &self.slots[slot.0 as usize];
         let position = LogPosition::new(SegmentId(state.segment.load(Ordering::Relaxed)), length);
-        // The writer alone stores, so no update can be lost between load and store.
+        // Only the writer stores these values, so no update can be lost between the load and the store.
         if length > state.length.load(Ordering::Relaxed) {
             state.length.store(length, Ordering::Release);
         }

@@ -1,9 +1,16 @@
-//! The segments of a snapshot's cut that the operator has not fetched yet.
+//! Keeps the segments that a snapshot still needs.
+//!
+//! A snapshot *cuts* the log at its present end. The segments up to that cut are the *export*, and the
+//! process that takes the snapshot fetches them one by one. Meanwhile the cleaner may empty one of them. It
+//! then copies that segment *aside*, to the heap, so that the segment can leave the log
+//! (`store/cleaner/aside.rs`).
 //!
 //! # Invariants
-//! 1. A cut has the segments that a digest would name, so it reads as the log would be recovered.
-//! 2. Such a segment keeps its slot until it is released or copied aside (rule `bound-snapshot-holds`).
-//! 3. At most one in [`SNAPSHOT_ASIDE_PART`] of the log's segments are copied aside at a time.
+//! 1. The export has the segments that a digest would name at the cut. So the snapshot has what a recovery at
+//!    that moment would find.
+//! 2. An exported segment keeps its slot until it is released or copied aside (rule `bound-snapshot-holds`).
+//! 3. The copies take at most `1 / SNAPSHOT_ASIDE_PART` of the log's maximum segments, or [`MIN_ASIDE`] if
+//!    that is more. Beyond that, the cleaner waits for the snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +22,13 @@ use ramkeep_wire::limits::SNAPSHOT_ASIDE_PART;
 use super::Log;
 use super::leaving::CleanableSegment;
 
-/// Lower bound on the limit of segments that are copied aside.
+/// Even a small log may copy this many segments aside.
 const MIN_ASIDE: usize = 2;
 
 /// The segments that a snapshot still needs. Empty without a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Export {
-    /// The segments with their bytes up to the cut.
+    /// The length of each segment at the cut.
     lengths: BTreeMap<SegmentId, u32>,
     /// Copies of the exported segments that the cleaner has begun to empty.
     aside: BTreeMap<SegmentId, Arc<Vec<u8>>>,
@@ -45,7 +52,7 @@ impl Export {
 impl Log {
     /// Cuts the log at its end. Replaces an earlier export.
     pub(crate) fn begin_export(&mut self) {
-        // The mark of a takeover outlasts its adoption, and is no segment.
+        // Adopted segments are not in this master's memory, so they are not exported.
         let named = self.digest().into_iter().filter(|item| !item.segment.is_adopted());
         let mut lengths: BTreeMap<_, _> = named.map(|item| (item.segment, item.length)).collect();
         // A digest lists its own head with length 0.
@@ -79,8 +86,9 @@ impl Log {
         self.export.aside.remove(&id)
     }
 
-    /// The segment to export first: one that waits to leave, then a copy, then the one that the
-    /// cleaner would choose.
+    /// The segment that the snapshot should fetch next, so that it delays the cleaner least. A source that
+    /// waits to leave comes first, then a segment that was copied aside, then the segment with the cleaner's
+    /// best score.
     pub(crate) fn next_exported(&self) -> Option<SegmentId> {
         let Export { lengths, aside } = &self.export;
         let score = |id: &SegmentId| {
@@ -101,7 +109,8 @@ impl Log {
         self.export.aside.len() < (self.max_segments() / SNAPSHOT_ASIDE_PART).max(MIN_ASIDE)
     }
 
-    /// Whether a cleaned segment can leave only after the operator has fetched something.
+    /// Whether the snapshot blocks the cleaner: it still needs a source, and no further segment may be copied
+    /// aside.
     pub(crate) fn waits_for_export(&self) -> bool {
         !self.may_copy_aside() && self.held_source().is_some()
     }

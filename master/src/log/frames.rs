@@ -1,26 +1,29 @@
-//! Stops the log's growth while backups are short of frames and cleaning can free some.
+//! Stops the log's growth while backups are short of frames, the slots in which they keep replicas.
+//!
+//! Each new segment takes a frame on each of its backups. Cleaning frees frames, but it first needs some for
+//! a survivor. If the log grew until all frames were taken, the cleaner could never free any.
 //!
 //! # Invariants
 //! 1. While frames are scarce, clients get no additional segments and wait for the cleaner.
-//! 2. If the cleaner finds nothing to clean, only mutations that do not grow the live data are
-//!    accepted. These create dead entries to clean, so the log grows by only one segment before the
-//!    cleaner checks again. Otherwise heads could take the frames that cleaning needs.
-//! 3. New heads may then use the frames that backups reserve for cleaning, because no segment
-//!    leaves the log before the head is durable.
+//! 2. If the cleaner finds nothing to clean, the master accepts only mutations that do not grow the live
+//!    data. Overwrites and removals create dead entries, so the log may grow by one segment before the
+//!    cleaner searches again. With more growth, heads could take the frames that cleaning needs.
+//! 3. While frames are scarce, a new head may use the frames that backups reserve for cleaning. The cleaner
+//!    depends on that head: a source leaves only when a digest in the head is durable.
 //!
 //! # Limits
-//! - A master learns of free frames only from acknowledgements, so it may refuse inserts longer
-//!   than necessary. An overwrite on that master ends this.
+//! - A master learns of free frames only from the acknowledgements of its writes. So it may refuse inserts
+//!   after frames have become free, until an overwrite on that master brings a new acknowledgement.
 
 /// The availability of frames on the backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FrameBudget {
     #[default]
     Enough,
-    /// Frames are scarce. Holds the segment limit for clients while the cleaner works.
+    /// Frames are scarce, and the cleaner works. Clients may not grow the log beyond this many segments.
     Few(usize),
-    /// Frames are scarce, and cleaning gained nothing when the log had `held` segments. A running
-    /// recovery may still free some.
+    /// Frames are scarce, and the cleaner found nothing to clean when the log had `held` segments.
+    /// `recovering` means that a running recovery may still free frames.
     Full { recovering: bool, held: usize },
 }
 

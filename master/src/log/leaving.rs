@@ -1,7 +1,8 @@
-//! The log's side of cleaning: survivors join the log, and their source segments leave it.
+//! The log's side of cleaning: which segment is cleaned next, how survivors join the log, and how their
+//! sources leave it. `store/cleaner/mod.rs` has the overview.
 //!
-//! Copying a segment's live entries does not free it yet. A recovery replays the segments that the last
-//! digest on the backups names, so at every moment these must hold all live entries.
+//! Copying a source's live entries does not free it yet. A recovery replays the segments that the last digest
+//! on the backups names. So at every moment, the segments of that digest must hold all live entries.
 //!
 //! Say that segments 1 and 65 each have 40 % live entries, and 129 is the head:
 //!
@@ -15,12 +16,17 @@
 //! ```
 //!
 //! Replication frees the replicas of 1 and 65 still later, when the digest is on the backups' disks
-//! (`replication/syncing.rs`). A power failure could otherwise bring back the earlier digest.
+//! (`replication/syncing.rs`). Otherwise a power failure could bring back the earlier digest, which names
+//! segments that no backup has.
+//!
+//! An emptied source is *held* while the survivor with its entries is still open. It is *leaving* once it
+//! needs no more work from the cleaner, and *ready* once the next digest may omit it.
 //!
 //! # Invariants
-//! 1. A survivor's id is above the ids of its sources and below the head's id. So a relocated entry
-//!    stays on its side of each position at which this master took a tablet
-//!    (rules `free-sources-after-digest` and `relocate-only-live-entries`).
+//! 1. A survivor's id is above the ids of its sources and below the head's id. The reason is a tablet's
+//!    *takeover position*: the end of the log when this master began to receive the tablet. A recovery
+//!    ignores the tablet's entries before that position. With these ids, a relocated entry never moves from
+//!    after that position to before it (rules `free-sources-after-digest` and `relocate-only-live-entries`).
 //! 2. Sources leave in the order in which their cleaning began. Each leaves with the first digest
 //!    after all survivors with its entries are closed on all their backups.
 //! 3. A digest that omits a segment takes effect when it is durable. Until then the segment keeps
@@ -75,10 +81,10 @@ pub(super) struct CleaningState {
     last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
     unreplicated: BTreeSet<SegmentId>,
-    /// Replicated survivors that a recovery may still ignore. Each has the end of the first digest
-    /// that lists it, once there is one.
+    /// Survivors that are replicated, but that no durable digest may name yet. The value is the end of the
+    /// first digest that names the survivor, once that digest is appended.
     unnamed: BTreeMap<SegmentId, Option<LogPosition>>,
-    /// Closed heads that the backups have not synced. They do not leave yet.
+    /// Closed heads that the backups have not synced to disk. Such a head cannot leave the log yet.
     unsynced: BTreeSet<SegmentId>,
     /// The sources, in the order in which their cleaning began.
     pub(super) sources: VecDeque<SourceSegment>,
@@ -89,8 +95,9 @@ pub(super) struct CleaningState {
     left_out: Option<(usize, LogPosition)>,
     /// Segments with corrupt memory, which must not be cleaned.
     corrupt: BTreeSet<SegmentId>,
-    /// Changes that replication has not taken yet: new survivors, and segments that have left.
+    /// Sealed survivors that replication has not been told of yet.
     new: Vec<SegmentId>,
+    /// Segments that have left the log, and that replication has not been told of yet.
     gone: Vec<SegmentId>,
     steps: CleanerSteps,
 }
@@ -111,8 +118,8 @@ impl CleaningState {
 
     /// Number of sources that are ready to leave the log.
     pub(super) fn ready(&self) -> usize {
-        // Survivors are filled in the order of their ids. So if a source's last survivor is below
-        // all unsafe ones, all its entries are safe.
+        // A survivor is *safe* once it is closed on all its backups. Survivors are filled in the order of
+        // their ids. So if a source's last survivor is below the first unsafe one, all its entries are safe.
         let not_safe = self.unreplicated.first().copied().into_iter().chain(self.filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
@@ -121,12 +128,14 @@ impl CleaningState {
             planted::hook!(LEAVE_BEFORE_SURVIVORS => let has_safe_survivors = true);
             source.is_empty && is_synced && has_safe_survivors
         };
-        // None may overtake: the cleaner has dropped the tombstones for objects of earlier sources,
-        // so those objects would come back if their segment stayed longer.
+        // No source may leave before an earlier one. Say that source 1 has a removed object, and source 65
+        // has its tombstone. The cleaner drops that tombstone, because it counts on 1 leaving first. If 65
+        // left first, a recovery would bring the object back.
         self.sources.iter().take_while(is_ready).count()
     }
 
-    /// Whether a digest that omits the first `left_out` sources names a closed segment.
+    /// Whether the next digest names the closed segment `id`, if that digest omits the first `left_out`
+    /// sources.
     pub(super) fn names(&self, id: SegmentId, left_out: usize) -> bool {
         // Sources are numbered from the start of the log's life, and `gone` of them have left the
         // queue.
@@ -161,6 +170,7 @@ impl CleaningState {
     }
 }
 
+/// A closed segment that the cleaner has chosen as a source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CleanableSegment {
     pub(crate) id: SegmentId,
@@ -191,8 +201,8 @@ impl Log {
             let _ = self.roll(0, segments);
             return None;
         }
-        // Without room for the next digest, no source could leave, and the log would stay full for
-        // good.
+        // If the head has no room for another digest, the last free segment is kept for a new head. Without a
+        // further digest no source could leave, and the log would stay full for ever.
         if free <= spare {
             return None;
         }
@@ -224,8 +234,8 @@ impl Log {
         }
     }
 
-    /// Lets readers see the survivor's entries. Their originals are durable and stay in the log
-    /// until the survivor is replicated.
+    /// Lets readers see the survivor's entries before the backups have them. That is safe, because the
+    /// originals are durable, and stay in the log until the survivor is replicated.
     #[inline]
     pub(crate) fn relocated(&self, survivor: &OpenSegment) {
         self.durability.relocated(survivor.slot(), survivor.length());
@@ -253,13 +263,16 @@ impl Log {
         self.leaving.steps
     }
 
-    /// Chooses the segment with the best ratio of gain times age to cost (FAST'14, section 3.1).
-    /// While a survivor with `left` free bytes is open, only lower ids qualify. `live_bytes` gives
-    /// the bytes that cleaning a slot would relocate.
+    /// Chooses the next source: the segment with the best [score](Self::score). Returns `None` if even
+    /// cleaning all segments would not free a whole one.
     ///
-    /// Falls back to the oldest segment if only several segments together free one, or only after
-    /// their tombstones die. Cleaning oldest first packs the segments, and removes dead objects
-    /// before their tombstones.
+    /// `left` is the free bytes of the open survivor. While a survivor is open, only segments with lower ids
+    /// qualify (invariant 1). `live_bytes` gives the bytes that cleaning a slot would relocate.
+    ///
+    /// The choice falls back to the oldest segment in two cases:
+    /// - No single segment gains anything, but several together do. Cleaning them in order packs them.
+    /// - The gain is in live tombstones. A tombstone is newer than its object, so cleaning the oldest
+    ///   segments first removes the objects, and their tombstones then die.
     pub(crate) fn choose_source(
         &self,
         left: usize,
@@ -272,7 +285,7 @@ impl Log {
         let mut all = left as u64;
         let mut tombstones = 0;
         let mut segments = 0;
-        // Tombstones for objects in a corrupt or adopted segment stay live.
+        // The cleaner cannot remove a corrupt or adopted segment. So tombstones for its objects stay live.
         let corrupt = self.leaving.corrupt.iter().chain([&SegmentId::ADOPTED]);
         let corrupt: Vec<Slot> = corrupt.filter_map(|id| self.slot_of(*id)).collect();
         for (id, closed) in &self.closed {
@@ -288,8 +301,8 @@ impl Log {
             tombstones += self.usage.tombstones(slot) - lasting.sum::<u64>();
             all += free;
             segments += 1;
-            // Such a segment counts towards the gain above, but only a later survivor may take its
-            // entries (invariant 1).
+            // A segment above the open survivor counts towards the total gain, but cannot be chosen: only a
+            // later survivor may take its entries (invariant 1).
             let is_too_high = *id >= below;
             planted::hook!(SURVIVOR_BELOW_SOURCE => let is_too_high = false);
             if is_too_high {
@@ -306,7 +319,8 @@ impl Log {
                 best = Some((score, choice));
             }
         }
-        // Each segment wastes space at its end, but only a few waste the maximum.
+        // Cleaning is worth it only if it frees a whole segment beyond the unused ends that the survivors
+        // will have.
         let kept = size + self.usage.waste(segments);
         match best {
             Some((_, best)) if all >= kept => Some(best),
@@ -328,12 +342,18 @@ impl Log {
             .filter(|segment| self.is_cleanable(segment.id))
     }
 
-    /// The ratio of gain times age to cost of a segment with `live` bytes.
+    /// How much a segment with `live` bytes is worth cleaning: gain times age, divided by cost (Rumble et
+    /// al., FAST'14, section 3.1).
+    ///
+    /// The gain is the bytes that cleaning frees. The cost is reading the segment and writing its live bytes.
+    /// Age counts because a young segment is still losing entries, so waiting makes it cheaper. Say that
+    /// segment A is 1/4 live at age 10, and B is 1/2 live at age 30. A scores 0.75 * 10 / 1.25 = 6, and B
+    /// scores 0.5 * 30 / 1.5 = 10. So B is cleaned first.
     pub(super) fn score(&self, id: SegmentId, slot: Slot, live: u64) -> u128 {
         let size = self.segment_size() as u64;
         let gain = size.saturating_sub(live + self.usage.waste_of(slot));
-        // Use the segment's age. The age of its contents causes 50 % more copying under uniform
-        // overwrites.
+        // The age is that of the segment, so a survivor starts young. Using the age of its entries instead
+        // causes 50 % more copying under uniform overwrites.
         let age = self.head.id.0.saturating_sub(id.0).max(1);
         match live {
             0 => u128::MAX,
@@ -354,7 +374,8 @@ impl Log {
         if can_be_repaired && self.leaving.corrupt.insert(id) {
             tracing::error!(segment = %id, "corrupt segment in memory; asking a backup for a copy");
         }
-        // A source may be under repair from a copy already. The corruption leaves the log with it.
+        // A corrupt source is not marked, because its cleaning has begun, perhaps from a backup's copy. The
+        // corrupt bytes are gone when the source leaves.
         (can_be_repaired || is_source) && self.is_replicated()
     }
 
@@ -418,7 +439,8 @@ impl Log {
         self.leaving.sources.len()
     }
 
-    /// Counts the sources that will leave without more work of the cleaner. They wait only for backups or a snapshot.
+    /// Counts the *leaving* sources, which need no more work from the cleaner. They wait only for backups or
+    /// a snapshot.
     pub(crate) fn leaving_sources(&self) -> usize {
         self.sealed_sources().count()
     }
@@ -429,7 +451,8 @@ impl Log {
         sources.iter().take_while(move |source| source.is_empty && !is_held(source))
     }
 
-    /// The bytes by which the sources behind the first `leaving` exceed their live entries.
+    /// The bytes that cleaning will gain from the sources that are not leaving yet: their size, less the
+    /// bytes that are or will be in the open survivor. `leaving` is [`Self::leaving_sources`].
     pub(crate) fn gain_of_open_survivor(&self, leaving: usize) -> u64 {
         let CleaningState { sources, filled, .. } = &self.leaving;
         let current = sources.back().filter(|source| !source.is_empty);
@@ -438,16 +461,20 @@ impl Log {
         (whole as u64).saturating_sub(uncopied + u64::from(*filled))
     }
 
-    /// The segments of the cleaner's reserve by which the log may exceed the limit for clients.
+    /// How many segments of the cleaner's reserve the log may use on top of the limit for clients (rule
+    /// `share-memory-with-cleaner`).
     ///
-    /// One is the open survivor. Another stands in for each source that is leaving, because the reserve is whole again
-    /// once that has left. The last segment of the reserve is kept for the digest that frees those sources. A growing index
-    /// can take that one, so a further one is kept unless the `digest_fits` the head
-    /// (rule `share-memory-with-cleaner`).
+    /// The open survivor counts as one. Each leaving source counts as another, because its memory will refill
+    /// the reserve without further cleaning.
+    ///
+    /// The last segment of the reserve is never lent: a new head may need it for the digest that frees those
+    /// sources. A growing index can take that segment's memory. So a second segment is kept, unless the
+    /// digest fits in the head (`digest_fits`).
     #[inline]
     pub(crate) fn lent_segments(&self, digest_fits: bool) -> usize {
         let filling = usize::from(self.leaving.is_filling());
-        // A leaving source keeps its frames.
+        // A leaving source still takes frames on the backups. While frames are scarce, the log must not grow
+        // in its place.
         if self.frames.are_scarce() {
             return filling;
         }
@@ -456,7 +483,7 @@ impl Log {
         filling + self.sealed_sources().take(most - filling).count()
     }
 
-    /// Whether the head, or a new one, has room for a digest behind a group of `len` bytes.
+    /// Whether a digest still fits after a group of `len` bytes, in the head that would take this group.
     #[inline]
     pub(crate) fn digest_fits_behind(&self, len: usize) -> bool {
         let segments = self.segment_count() + 1;
@@ -465,21 +492,22 @@ impl Log {
         left >= self.digest_len(segments)
     }
 
-    /// Counts the sources that wait for the open survivor.
+    /// Counts the *held* sources, which cannot leave until the open survivor is sealed.
     pub(crate) fn held_sources(&self) -> usize {
         let filling = self.leaving.filling;
         let is_held = |source: &&SourceSegment| filling.is_some() && source.within == filling;
         self.leaving.sources.iter().filter(is_held).count()
     }
 
-    /// Whether the open survivor has sources, and at least `others` more sources wait to leave.
+    /// Whether the open survivor holds at least one source, while at least `others` further sources wait to
+    /// leave. Sources leave in order, so a held source blocks all later ones.
     pub(crate) fn survivor_blocks(&self, others: usize) -> bool {
         let waiting = self.waiting_sources();
         waiting > others && (1..=waiting - others).contains(&self.held_sources())
     }
 
-    /// Whether `victim` stays in the log longer than the current source. If so, tombstones for its
-    /// objects must be relocated.
+    /// Whether the segment `victim` stays in the log longer than the current source. If so, the source's
+    /// tombstones for objects in `victim` must be relocated, or a recovery would bring those objects back.
     #[inline]
     pub(crate) fn outlives(&self, victim: SegmentId) -> bool {
         let leaving = &self.leaving;
@@ -498,8 +526,8 @@ impl Log {
 
     /// Appends a digest that omits the sources that can leave. Rolls over if the head has no room.
     pub(crate) fn omit_cleaned(&mut self, segments: usize) {
-        // Only one omitting digest is tracked. Appending another would postpone the freeing that
-        // waits for the first.
+        // The log tracks only the latest digest that omits sources. A second digest would replace the first,
+        // whose sources would then wait until the second is durable.
         if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
             return;
         }
@@ -547,8 +575,10 @@ impl Log {
         }
     }
 
-    /// The closed segments that a standby may index. A survivor is among them only once a durable digest
-    /// names it, because its copies hide their originals in that index (rule `standby-stays-behind-end`).
+    /// The closed segments that a standby may index. A survivor is listed only once a durable digest names it
+    /// (rule `standby-stays-behind-end`). In the standby's index, the survivor's copies replace their
+    /// originals. If the last digest lacked the survivor, the standby would not adopt it, and those objects
+    /// would seem absent.
     pub fn listed_segments(&self) -> impl Iterator<Item = SegmentId> {
         let durable = self.durability.position();
         let CleaningState { unreplicated, unnamed, .. } = &self.leaving;

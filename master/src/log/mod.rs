@@ -1,8 +1,13 @@
 //! The log: every byte this master owns, in write order.
 //!
-//! After a crash, only the copies on backups are left, and they are scattered over many servers. A
-//! recovery must tell from them alone which segments the log had, and which was the last. So each head
-//! lists all segments in a *digest*, and gets an *active mark* once its predecessor is closed.
+//! The log consists of *segments* of a fixed size. Writes go to the newest segment, the *head*. When the head
+//! is full, the log *rolls over* to a new head. The old head is then *sealed*: it takes no more appends, and
+//! its *certificate*, a keyed hash of its bytes, is final. It is *closed* once all its backups know that.
+//!
+//! After a crash, only the copies on backups are left, and they are scattered over many servers. A recovery
+//! must tell from them alone which segments the log had, and which was the last. So each head lists all
+//! segments in a *digest*, and gets an *active mark* once its predecessor is closed. Each head also records
+//! the *safe version*, the lowest version that a new key may get.
 //!
 //! ```text
 //!  segment 1, closed   | header | digest: 1    | safe version | active | objects ...           |
@@ -11,28 +16,42 @@
 //!
 //! Say that a write of 300 bytes finds 100 bytes left in head 1:
 //!
-//! 1. [`Log::roll`] seals segment 1 and opens head 65. The ids between are for the cleaner. The write
-//!    goes into 65 at once, and only its reply waits.
+//! 1. [`Log::roll`] seals segment 1 and opens head 65. The ids 2 to 64 are reserved for the cleaner's
+//!    survivors. The write goes into 65 at once, and only its reply waits.
 //! 2. Replication opens 65 on backups, and only then closes the replicas of 1. In that order, some head is
 //!    open on backups at every moment. So a recovery that finds none knows that the end is missing.
-//! 3. [`Log::predecessor_closed`] appends the active mark. When backups have that, the reply leaves.
+//! 3. [`Log::predecessor_closed`] appends the active mark. When the backups have the mark, the master sends
+//!    the reply.
 //!
-//! A recovery that finds both heads open, and no mark in 65, can end the log in 1: no client was told
-//! of anything in 65.
+//! A recovery that finds both heads open, and no mark in 65, can end the log in 1: no client was told of
+//! anything in 65.
+//!
+//! # Files
+//! ```text
+//!  mod.rs          appends, rolls over, and writes digests
+//!  segment.rs      one segment: its memory and its running hash
+//!  durability.rs   how much of the log the backups have, and so what clients may see
+//!  usage.rs        the live bytes of each segment
+//!  leaving.rs      chooses segments for the cleaner, and frees them afterwards
+//!  frames.rs       stops the log's growth while backups lack frames
+//!  export.rs       keeps the segments that a snapshot still needs
+//!  adopted.rs      names a crashed master's segments in the digests after a takeover
+//!  config.rs       the sizes, and the cleaner's reserve
+//! ```
 //!
 //! # Invariants
 //! 1. Exactly one segment takes appends: the head. It begins with its header, a digest that names
 //!    every segment of the log, and the safe version. The cleaner appends further digests that omit
 //!    cleaned segments (`leaving.rs`). The last digest counts.
-//! 2. At most one head before it is not durably closed. That one is sealed, and its certificate is
-//!    in the head's digest. While it is not durably closed, no third head opens (rule `open-new-head-first`).
-//! 3. The head gets its active mark when its predecessor is durably closed, and keeps the room for
-//!    it until then.
+//! 2. Only the previous head can be sealed without being closed on all its backups. Its certificate is in the
+//!    new head's digest. Until it is closed, no third head opens (rule `open-new-head-first`).
+//! 3. The head gets its active mark when its predecessor is closed on all its backups. Until then, the head
+//!    reserves space for the mark.
 //! 4. A group of entries lands in one segment, or not at all.
 //! 5. Segment ids grow in creation order; heads leave room between theirs for survivors.
 //!
-//! Replication decides which positions are durable. A log without a key has no replicas: it hashes
-//! nothing, and appended entries are durable at once.
+//! Replication decides which positions are durable. A master without backups has no key for certificates. Its
+//! log hashes nothing, and appended entries are durable at once.
 
 mod adopted;
 mod config;
@@ -92,7 +111,7 @@ pub enum AppendError {
     /// A new head is needed, and there is no memory for one.
     #[error("the log has no memory for another segment")]
     Full,
-    /// A new head is needed, and the last one's predecessor is not durably closed yet.
+    /// A new head is needed, but the previous roll over has not finished.
     #[error("the previous head is not closed on its backups yet")]
     Rolling,
     /// No segment can hold the group.
@@ -113,8 +132,9 @@ pub enum LogError {
     NoMemory,
 }
 
-/// The limit of the safe version. More versions remain above it than all masters ever use. Only a
-/// forged log claims a higher version, and it must not exhaust the versions of other keys.
+/// The upper bound of the safe version. It leaves more versions above it than all masters will ever use. Only
+/// a forged log can claim a higher version, and the bound keeps that log from exhausting the versions of
+/// other keys.
 const MAX_SAFE_VERSION: Version = Version(1 << 63);
 
 /// The log. Owned by the writer.
@@ -126,12 +146,14 @@ pub struct Log {
     head: OpenSegment,
     previous: Option<OpenSegment>,
     closed: BTreeMap<SegmentId, ClosedSegment>,
-    /// The slots of all segments, including the open survivor. Each overwrite does a lookup here.
+    /// The memory slot of each segment, including the open survivor. It is a hash map because each overwrite
+    /// does a lookup here.
     slots: HashMap<SegmentId, Slot, FixedState>,
-    /// The segments of a crashed master that digests name too, and then the mark of the takeover.
+    /// The adopted segments of a crashed master, which each digest names too (`adopted.rs`).
     adopted: Vec<DigestItem>,
     safe_version: Version,
-    /// The safe version that heads record. It includes those of replays that are not served yet.
+    /// A safe version that new heads must record, although new keys do not get it yet. It comes from replays
+    /// whose tablets are not served yet.
     recorded_version: Version,
     pub(crate) usage: Usage,
     leaving: CleaningState,
@@ -172,7 +194,7 @@ impl Log {
             adopted: Vec::new(),
             safe_version: Version(1),
             recorded_version: Version(1),
-            // One more slot stands for adopted segments.
+            // The extra slot stands for all adopted segments (`adopted.rs`).
             usage: Usage::new(slots + 1, size),
             leaving: CleaningState::new(first),
             export: Export::default(),
@@ -183,8 +205,9 @@ impl Log {
         Ok(log)
     }
 
-    /// Appends a group of 1 to `MAX_GROUP_ENTRIES` entries to the head, whole, opening a new head
-    /// if the log then has at most `budget` segments. Does not guarantee that it is durable.
+    /// Appends a group of 1 to `MAX_GROUP_ENTRIES` entries to the head, completely or not at all. Opens a new
+    /// head if necessary, provided that the log then has at most `budget` segments. The group is not durable
+    /// yet when this returns.
     ///
     /// # Errors
     /// If the group fits in no segment, or needs a new head that cannot open yet.
@@ -204,7 +227,7 @@ impl Log {
         }
         let slot = self.head.slot();
         let last = self.head.append(group, len);
-        // No acknowledgement will ever come, so the entries are as durable as they can get.
+        // Without backups there is no acknowledgement to wait for, so the entries count as durable at once.
         if !self.is_replicated() {
             self.durability.set_head_durable(slot, self.head.length());
         }
@@ -292,8 +315,8 @@ impl Log {
         (head.length(), certificate)
     }
 
-    /// The running hash of the head. Lock it before the writer is unlocked, or a roll over may
-    /// hash further.
+    /// The running hash of the head. The caller must lock it before it releases the writer's lock. Otherwise
+    /// a roll over could hash bytes beyond the length that the caller wants to certify.
     pub(crate) fn head_certifier(&self) -> Option<Arc<Mutex<Certifier>>> {
         self.head.certifier.clone()
     }
@@ -313,8 +336,8 @@ impl Log {
         let Some(previous) = self.previous.take_if(|previous| previous.id == id) else {
             return;
         };
-        // `set_durable` ignores closed segments, so this is the last chance to show its end to
-        // readers.
+        // `set_durable` ignores closed segments. So the segment's last bytes must be marked as durable here,
+        // or readers would never see them.
         self.durability.set_head_durable(previous.slot(), previous.length());
         let (id, closed) = previous.close();
         self.closed.insert(id, closed);
@@ -376,8 +399,8 @@ impl Log {
     /// Bytes that can be appended to the head.
     #[inline]
     pub(crate) fn left_in_head(&self) -> usize {
-        // Writers must not fill the head before the mark is in it, or none of their replies could
-        // leave.
+        // Space is reserved for the active mark. If writers filled the head first, the mark would not fit,
+        // and none of their replies could be sent.
         let kept = if self.head.active_end.is_none() { ACTIVE_LEN } else { 0 };
         self.head.left().saturating_sub(kept)
     }
@@ -412,8 +435,9 @@ impl Log {
 
     /// Bytes that may be unused at the ends of the segments that hold `objects` bytes of objects.
     pub(crate) fn unused_ends(&self, objects: u64) -> u64 {
-        // The unused ends need segments too, which have unused ends in turn. Each round adds segments, and the
-        // ends of large objects are at most as long as those objects.
+        // The unused ends take further segments, which have unused ends too. So repeat until the number of
+        // segments stops growing. It does stop, because an unused end is shorter than the object that did not
+        // fit in it.
         let segments_for = |bytes: u64| (bytes as usize / self.segment_size()) + 1;
         let mut segments = segments_for(objects);
         loop {
@@ -472,7 +496,7 @@ impl Log {
     #[cold]
     pub(crate) fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
         let segments = self.segment_count() + 1;
-        // The lasting refusals come first, so that no client retries a group that can never fit.
+        // The permanent errors are checked first, so that no client retries a group that can never fit.
         if len + fixed_len(SEGMENTS_OF_A_ROLL) > self.segment_size() {
             return Err(AppendError::TooLarge);
         }
@@ -525,15 +549,16 @@ impl Log {
         let entries = [
             header,
             NewEntry::Digest(&items),
-            // The cleaner drops tombstones. Without this, a removed key could reuse a version after
-            // a crash.
+            // The cleaner drops tombstones, and with them the last version of a removed key. Without this
+            // entry, that key could get the same version again after a crash.
             NewEntry::SafeVersion(self.safe_version.max(self.recorded_version)),
         ];
         self.append_own(&entries);
         self.record_digest();
     }
 
-    /// Lists all segments except unreplicated survivors and sources that can leave.
+    /// The contents of the next digest: all segments, except survivors that are not replicated yet and
+    /// sources that are ready to leave.
     fn digest(&self) -> Vec<DigestItem> {
         let left_out = self.leaving.ready();
         let named = self.closed.iter();

@@ -20,26 +20,26 @@ pub struct SegmentInfo {
     pub slot: Slot,
     /// Bytes appended.
     pub length: u32,
-    /// Its closed certificate once nothing more will be appended. [`Certificate::NONE`] in a log
-    /// without a key.
+    /// The final certificate, once the segment is sealed. [`Certificate::NONE`] in a log without a key.
     pub sealed: Option<Certificate>,
 }
 
-/// A segment that takes appends, or may still be the log's end: the head, the head before it until
-/// that is durably closed, and the survivor that is being filled.
+/// A segment that is not closed: the head, the previous head until all its backups have closed it, or the
+/// survivor that the cleaner is filling.
 #[derive(Debug)]
 pub(crate) struct OpenSegment {
     pub(crate) id: SegmentId,
     kind: SegmentKind,
     appender: Appender,
-    /// None in a log without a key. It has its own lock, so that appends go on during hashing.
+    /// The running hash; `None` in a log without a key. It has its own lock, so that appends go on during
+    /// hashing.
     pub(super) certifier: Option<Arc<Mutex<Certifier>>>,
     pub(super) sealed: Option<Certificate>,
     /// Where its active mark ends, once it is appended.
     pub(super) active_end: Option<u32>,
 }
 
-/// A segment that nothing is appended to and that can't be the log's end.
+/// A segment that never changes again, and at which a recovery cannot end the log.
 #[derive(Debug)]
 pub(super) struct ClosedSegment {
     pub(super) kind: SegmentKind,

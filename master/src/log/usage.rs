@@ -4,8 +4,10 @@
 //! 1. An object is live in the segment that the index points to. A tombstone is live while its
 //!    object's segment is in the log, unless both are in the same segment.
 //! 2. Live completions are counted in `state/completions.rs`.
-//! 3. The table of tombstones is quadratic in the slots. Only cells that count a tombstone are ever
-//!    written, so its other pages take no RAM.
+//! 3. The table of tombstones has a cell for each pair of slots: the tombstone's slot, and the slot of the
+//!    removed object, its *victim*. When a victim's segment leaves, its column shows which tombstones have
+//!    died. The table is large, but only cells that count a tombstone are ever written, so its other pages
+//!    take no RAM.
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::large::{LargeObjects, SizeClasses};
@@ -159,15 +161,17 @@ impl Usage {
         u64::from(self.tombstones[self.row(slot).start + victim.0 as usize])
     }
 
-    /// The likely unused bytes at the end of a survivor for this slot: the mean size of the slot's
-    /// large objects, or the longest small object.
+    /// Estimates the bytes that stay unused at the end of a survivor with this slot's objects, because the
+    /// next object does not fit. The estimate is the mean size of the slot's large objects, or the longest
+    /// small object.
     pub(super) fn waste_of(&self, slot: Slot) -> u64 {
         let usage = &self.slots[slot.0 as usize];
         let usual = usage.large.checked_div(usage.large_count);
         usual.unwrap_or_default().max(self.small)
     }
 
-    /// Bounds the unused bytes at the ends of `segments` segments that hold all live objects.
+    /// An upper bound of the unused bytes at the ends of `segments` segments that hold all live objects. An
+    /// object cannot span two segments, so each segment can waste almost the size of one object.
     pub(crate) fn waste(&self, segments: usize) -> u64 {
         self.waste_with(segments, &LargeObjects::default(), 0, 0)
     }

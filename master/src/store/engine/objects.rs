@@ -37,7 +37,9 @@ use crate::state::{
     RefusedOp, WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
 };
 
-/// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
+/// A commit in one phase must fit in one segment, and takes at most `1 / COMMIT_DIVISOR` of it. If the commit
+/// does not fit in the head, the log rolls over, so this also bounds the bytes that stay unused in the old
+/// head.
 const COMMIT_DIVISOR: usize = 4;
 
 /// An object that is about to be appended.
@@ -111,7 +113,8 @@ impl Writer {
         self.entries(guard).find(self.index.index(), owned).map(|found| CurrentObject::of(&found))
     }
 
-    /// The object of a key, after copying it if it is adopted, and removing it if it is overdue.
+    /// The object that a mutation of this key must work on. An adopted object is first copied into the log.
+    /// An object past its deadline is removed, and the result is then `None`.
     #[inline]
     pub(crate) fn live_object(
         &mut self,
@@ -119,14 +122,15 @@ impl Writer {
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<Option<CurrentObject>, RefusedOp> {
-        // Conditions and versions are checked against the log's own index, so the object must be
-        // there.
+        // Mutations check their conditions and versions only against this master's own index. So an adopted
+        // object must be copied there first.
         if self.adoptions.is_active() {
             copy_if_adopted(self, guard, owned, false)?;
         }
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
-                // A transaction has voted on this version, and may have committed already.
+                // A locked object must not expire. The transaction that holds the lock has validated this
+                // version, and may have committed already.
                 let is_locked = self.transactions.records.is_locked(owned.location());
                 planted::hook!(LOCKED_KEY_EXPIRES => let is_locked = false);
                 if is_locked {
@@ -164,8 +168,8 @@ impl Writer {
         let key_len = owned.key().len();
         let value_len = new.value_len;
         let replaces = object.object().is_some_and(|object| object.replaces.is_some());
-        // The field `replaces` counts as a tombstone: the cleaner drops it once the old segment has
-        // left.
+        // The account counts the field `replaces` as tombstone bytes, and not as a part of the object. The
+        // cleaner drops the field once the old version's segment has left the log.
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| charged_len(key_len, old.len));
         // The object is last in its group, so the whole group is durable when the object is.
@@ -228,8 +232,9 @@ impl Writer {
         len.is_some()
     }
 
-    /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
-    /// nor get a new checksum. An entry that can't be repaired is used as it is.
+    /// Verifies an entry's checksum. If the entry is corrupt, requests a repair from a backup, and refuses
+    /// the operation with `RetryLater`. Otherwise a flipped bit could remove an object, or be copied under a
+    /// new, valid checksum. An entry that cannot be repaired is used as it is.
     pub(crate) fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
         if !self.has_valid_checksum(guard, at) && self.mark_corrupt(at) {
             return Err(RefusedOp(Status::RetryLater));
@@ -289,10 +294,11 @@ impl Writer {
         old: &CurrentObject,
     ) -> Result<LogPosition, RefusedOp> {
         let appended = self.append_tombstone(call, owned, old)?;
-        // The index forgets the key. If it returns, it starts at the safe version, so no version
-        // repeats.
+        // The index forgets the key and its version. If a client writes the key again, it starts at the safe
+        // version. So the safe version must exceed the removed version, or a version could repeat.
         self.log.raise_safe_version(old.version.next());
-        // Clients do not read records, so no miss needs to wait for this removal.
+        // A shadow table holds the locks and commit records of transactions. Clients cannot read it, so no
+        // miss needs to wait for this removal.
         if !owned.table().is_shadow() {
             self.log.durability().removed(appended.end);
         }
@@ -338,8 +344,11 @@ impl Writer {
         observers::notify(self, old.table, owned.hash(), Some(owned), source, removed, None);
     }
 
-    /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
-    /// `takes` live bytes. The dead entry still acts as the tombstone of its own previous version.
+    /// Updates the live bytes after the object `old` has left the index. Its tombstone is at `tombstone_at`,
+    /// and has `takes` live bytes.
+    ///
+    /// If `old` had replaced an earlier version whose segment is still in the log, the cleaner will have to
+    /// write a tombstone for that version. So the bytes of that tombstone stay live in `old`'s segment.
     #[inline]
     fn account_removal(
         &mut self,
@@ -371,7 +380,7 @@ impl Writer {
         observers::notify(self, old.table, hash, None, ChangeSource::Transfer, removed, None);
     }
 
-    /// The mistake of the planted faults that lose a tombstone.
+    /// Removes an object without a tombstone. This is a deliberate bug, which only planted faults call.
     pub(crate) fn remove_unlogged(&mut self, owned: Owned<'_>, old: &CurrentObject) -> Visibility {
         self.discard_object(owned.hash(), owned.key().len(), old);
         self.ack_visibility(self.log.appended_position())
@@ -399,8 +408,8 @@ impl Writer {
             return Err(self.no_memory());
         }
         let segments = self.segments_for_append(group.iter().map(NewEntry::encoded_len).sum());
-        // The limit falls when the index grows. Writers then wait for the cleaner even if the head
-        // has space.
+        // A growing index lowers the limit on segments, so the log can be above it. Writers then wait for the
+        // cleaner even if the head has space.
         let appended = if self.log.segment_count() > segments && !self.is_head_reserved {
             Err(AppendError::Full)
         } else {
@@ -415,8 +424,11 @@ impl Writer {
         appended.map_err(refusal)
     }
 
-    /// Makes sure that `len` bytes of a commit fit the head. Only a roll over is worth waiting for: with
-    /// two phases, a commit also fits a log that has no further segment.
+    /// Makes sure that the head has space for a one-phase commit of `len` bytes, and rolls over if necessary.
+    ///
+    /// If the previous roll over has not finished, the client retries. After any other failure, the client
+    /// commits in two phases. Those append their entries one by one, so they may succeed without a new
+    /// segment.
     pub(crate) fn reserve_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
         let segments = self.segments_for_append(len);
         let is_full = self.log.segment_count() > segments;
@@ -456,8 +468,8 @@ impl Writer {
         self.log.durability().visibility(end)
     }
 
-    /// Repeats a split or merge of buckets up to `steps` times within one budget. Returns false once
-    /// `step` does.
+    /// Runs `step`, a split or merge of buckets, up to `steps` times, or until the budget of work is spent.
+    /// Returns false if `step` has returned false.
     pub(super) fn resize_index(
         &mut self,
         guard: &Guard,

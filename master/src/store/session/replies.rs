@@ -1,9 +1,9 @@
-//! Replies on their way out: sent at once with a [`Durable`], or held until there is one.
+//! Sends each reply at once, or holds it until the data that it reveals is durable.
 //!
-//! A write is in the index before backups have it. If a client learned of it then and the master crashed,
-//! the client would have seen a value that no recovery finds. Blocking the worker until the backups answer
-//! would stall all its connections. So the operation ends at once, and only its encoded reply waits, for
-//! the log position that it reveals.
+//! A write is in the index before backups have it. If a client learned of it then and the master crashed, the
+//! client would have seen a value that no recovery finds. Blocking the worker until the backups answer would
+//! stall all its connections. So the operation ends at once, and only its encoded reply waits, until the log
+//! is durable up to the entry that the reply reveals.
 //!
 //! Say that the log is durable up to byte 900, and one batch has these operations:
 //!
@@ -15,11 +15,16 @@
 //!  read a      1,000               held, behind the run
 //! ```
 //!
-//! When the backups have acknowledged byte 1,100, [`HeldReplies::release`] sends all three.
+//! When the backups have acknowledged byte 1,100, [`HeldReplies::release`] sends the three held replies. A
+//! *run* is a series of replies to writes that share one place in the queue.
+//!
+//! [`ReplySink`] takes the result of each operation. It passes the reply to [`Replies`], which builds the
+//! envelopes (network messages) in the connection's output, or to [`HeldReplies`], the queue.
 //!
 //! # Invariants
-//! 1. Every reply needs a [`Durable`]. The reply to a read also needs the master lease, unless it
-//!    hands out departures.
+//! 1. Every reply needs a [`Durable`], the proof that the backups have its data. The reply to a read also
+//!    needs the master's lease, which proves that no other master has replaced this one. Only a reply that
+//!    hands out departures (expired and evicted keys) needs no lease.
 //! 2. Held replies go out in the order in which they were held.
 //! 3. Held replies are bounded: [`ReplySink::is_full`] is checked before each operation.
 
@@ -40,8 +45,8 @@ use crate::log::{Durability, Durable, Visibility};
 /// Number of sent bytes from which the buffer is compacted.
 const COMPACT_AT: usize = 64 << 10;
 
-/// Capacity that the empty buffer keeps. It is small, because no limit counts it, and each of
-/// thousands of connections has such a buffer.
+/// Capacity that the empty buffer keeps. It is small, because a server may have thousands of connections, and
+/// no memory limit counts their empty buffers.
 const RETAINED_CAPACITY: usize = 32 << 10;
 
 /// Callbacks for sending a large value directly from segment memory.
@@ -49,7 +54,7 @@ const RETAINED_CAPACITY: usize = 32 << 10;
 pub struct DirectReplies<'s> {
     /// Returns the state of the master lease. It must read the clock on each call.
     pub lease: &'s dyn Fn() -> MasterLease,
-    /// Sends the output and then the value. Leaves in the output what was not sent.
+    /// Sends the output and then the value. Bytes that could not be sent are left in the output.
     pub send: &'s dyn Fn(&mut Vec<u8>, &[u8]),
 }
 
@@ -84,8 +89,8 @@ impl<'o> Replies<'o> {
         let len = item.encoded_len();
         self.open_envelope(header, len);
         if len > RESPONSE_SPLIT {
-            // A large item fills its own envelope. Doubling the buffer would waste memory on slow
-            // readers.
+            // A large item fills its own envelope. Reserve exactly its size: the usual doubling of the buffer
+            // would waste memory for as long as a slow client takes to read it.
             self.out.reserve_exact(len);
         }
         item.write(self.out);
@@ -159,12 +164,14 @@ struct HeldReply {
 /// The kind of a reply, which decides whether it needs the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HeldReplyKind {
-    /// A read. It needs the lease, and the client is redirected if the lease is gone.
+    /// A read. It needs the lease, and waits for a renewal if the lease has expired. If the lease stays
+    /// expired for too long, the reply becomes `WrongServer`, so that the client asks another server.
     Read,
     /// A mutation that backups acknowledge. It needs no lease.
     Replicated,
-    /// A mutation without backups (k = 0), perhaps mixed with reads. It waits for the lease without
-    /// limit: the mutation has run, so the client must not be redirected.
+    /// A mutation on a master without backups, perhaps in the same envelopes as reads. It waits for the lease
+    /// without a timeout. The mutation has run, so `WrongServer` could make the client run it again
+    /// elsewhere.
     Unreplicated,
 }
 
@@ -176,7 +183,8 @@ pub(super) struct HeldReplies {
     /// Bytes before this are sent.
     sent: usize,
     count: usize,
-    /// Whether the last run may grow. It ends with its batch, so later writes never delay it.
+    /// Whether further replies may join the last run. A run ends with its batch, so the writes of later
+    /// batches never delay it.
     is_running: bool,
     /// Whether the replies wait until the log is synced, and not only durable.
     awaits_disks: bool,
@@ -250,7 +258,8 @@ impl HeldReplies {
         });
     }
 
-    /// Takes whole envelopes back from the output, from `start` on.
+    /// Moves the envelopes from the offset `start` of the output into this queue, where they wait for the
+    /// lease.
     fn take_back(&mut self, out: &mut Vec<u8>, start: usize, kind: HeldReplyKind) {
         if start < out.len() {
             let position = LogPosition::ZERO;
@@ -374,8 +383,9 @@ impl<'s> ReplySink<'s> {
         }
     }
 
-    /// Sends an item that needs no lease. It overtakes the answers from `start` on, whose lease is
-    /// not checked yet. Returns where those begin then.
+    /// Sends an item that needs no lease. The output from the offset `start` on has replies whose lease is
+    /// not checked yet, and which may still be held. So the item is inserted before them. Returns their new
+    /// offset.
     #[cold]
     pub(super) fn put_without_lease(
         &mut self,
@@ -394,8 +404,8 @@ impl<'s> ReplySink<'s> {
         start
     }
 
-    /// Sends the output, and an envelope with one large item. Without the lease, does nothing and
-    /// returns false.
+    /// Sends the output, and then one large item directly from segment memory, without copying its value.
+    /// Without the lease, does nothing and returns false.
     #[inline(never)]
     pub(super) fn send(
         &mut self,
@@ -417,7 +427,8 @@ impl<'s> ReplySink<'s> {
         let before = out.len() + item.value.len();
         (direct.send)(out, item.value);
         self.has_sent = true;
-        // Sent bytes still count, or a fast reader could make one batch very long.
+        // The sent bytes count against the batch's limit on output. Otherwise a client that reads fast could
+        // keep the worker in one batch for very long.
         self.max_output_bytes = self.max_output_bytes.saturating_sub(before - out.len());
         true
     }
