@@ -1,11 +1,17 @@
-//! A master finds a standby, and keeps it informed of its log.
+//! The master's side: finds a standby, and decides when to send it the next *listing* of the log's closed
+//! segments.
+//!
+//! A listing is also the request to stand by: the server that accepts one is the standby. The search has two
+//! rounds. In the first, only servers that stand by for no other master accept. In the second, servers may
+//! stand by for several masters. If both rounds fail, the master waits, and begins again.
 //!
 //! # Invariants
 //! 1. One listing is in flight at a time, and each gets exactly one answer, which is `None` if it
 //!    was lost.
-//! 2. A master keeps its standby as long as it can, because another needs a copy of the whole log.
+//! 2. A master keeps its standby as long as it can, because a new standby needs a copy of the whole log.
 //! 3. Servers that stand by for nobody are asked first, so that each holds about as many replicas.
-//! 4. After a crash of the standby, the master waits for its successor, which has all replicas.
+//! 4. After a crash of the standby, the master first waits for that server to restart. The restarted server,
+//!    its *successor*, has a new id, but still has all the replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,14 +24,14 @@ use crate::log::CleanerSteps;
 
 /// Interval between listings while the log changes, or the standby is behind.
 const MIN_LIST_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of segments that add one [`MIN_LIST_INTERVAL`] to the interval. A listing names every
-/// segment, and both sides handle it under locks that writes need.
+/// The interval grows by one [`MIN_LIST_INTERVAL`] for each this many segments. A listing names every
+/// segment, and both sides handle it under locks that writes need. So a long log is listed less often.
 const SEGMENTS_PER_INTERVAL: usize = 2_048;
 const MAX_LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// A standby that answers no listing for this long is replaced.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The backoff after all servers have refused. It doubles whenever a standby resigns, because
-/// each appointment relocates replicas.
+/// The backoff before a new search. It doubles each time the master loses a standby that has refused or
+/// stopped answering, because each new standby needs replicas moved to it.
 const BACKOFF: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(600) };
 /// Maximum stored length of a refusal's reason, in characters.
 const MAX_REASON: usize = 200;
@@ -49,10 +55,10 @@ pub(crate) struct Appointer {
     answered: Micros,
     /// How long to wait for the successor of a crashed standby.
     pub(crate) restart_grace: Duration,
-    /// The standby that has crashed, and the end of that wait.
+    /// The standby that has crashed, and the time until which the master waits for its successor.
     crashed: Option<(ServerId, Micros)>,
     is_in_flight: bool,
-    /// When the last listing left, and the log at that time.
+    /// When the last listing was sent, and the log's outline at that time.
     sent: (Micros, LogOutline),
     /// How many segments that listing named.
     pub(crate) listed: usize,
@@ -121,7 +127,7 @@ impl Appointer {
         if let Some(next) = all.iter().find(|server| !self.refused.contains_key(server)) {
             return Some((*next, self.may_share));
         }
-        // The second round has failed too, in which servers may stand by for several masters.
+        // Every candidate has refused. If this was the second round, the search has failed.
         if self.may_share {
             self.obstacle = Some(match self.refused.first_key_value() {
                 Some((server, why)) => format!("no server accepts; server {server}: {why}"),

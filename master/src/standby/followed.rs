@@ -1,12 +1,18 @@
-//! The masters that this server stands by for. A worker takes their listings, and a background thread
-//! has their followers index the replicas.
+//! The standby's side, while its masters live: accepts their listings, and runs a *follower* for each master
+//! (`store/follower.rs`).
+//!
+//! A worker thread handles each listing. It borrows the listed replicas from this server's backup. Such a
+//! *loan* keeps the backup from reusing the replica's frame. A background thread then lets the follower index
+//! the borrowed replicas. After a crash, [`FollowedMasters::take`] hands the follower to the failover.
 //!
 //! # Invariants
 //! 1. The worker never waits for a follower, except to hand it to a failover.
-//! 2. A follower that is invalidated, or that has found a damaged replica, is replaced.
-//! 3. Each loan is renewed periodically. A master may have replaced the replica, and the old frame,
-//!    which is often damaged, would stay pinned (rule `reuse-frame-after-loans`).
-//! 4. A follower's indexes lie in memory that the master could use and does not.
+//! 2. A follower is only a cache. If it is invalidated, or finds a damaged replica, a new follower replaces
+//!    it.
+//! 3. Each loan is renewed periodically. The master may have replaced the replica, often because it was
+//!    damaged. Without a renewal, the old frame would stay pinned (rule `reuse-frame-after-loans`).
+//! 4. A follower's indexes use the part of this master's memory that its own data leaves free
+//!    (`store/engine/side_memory.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +32,10 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 const LISTINGS_PER_SWEEP: u64 = 16;
 /// Number of listings between renewals of a loan.
 const LISTINGS_PER_LOAN: u64 = 16;
-/// The steps of one follower in a turn.
+/// Steps that one follower does before the next follower gets its turn.
 const STEPS: usize = 2;
 
+/// The state of one master that this server stands by for.
 #[derive(Debug, Default)]
 struct Followed {
     last_listing: Micros,
@@ -39,7 +46,8 @@ struct Followed {
     has_work: bool,
     /// How many listed segments the follower has indexed.
     indexed: usize,
-    /// Bytes of the follower's sorted indexes. The master's own may be smaller, if one has given way.
+    /// Bytes of the follower's sorted indexes. The followed master may report fewer, if it has evicted an
+    /// index for lack of memory.
     sorted: u64,
     /// A damaged replica that is not yet reported to the master.
     damaged: Option<SegmentId>,
@@ -51,9 +59,12 @@ impl Followed {
         self.log.segments.len().saturating_sub(self.indexed)
     }
 
+    /// Whether this server could take over now, and whether the data would fit. `None` if it could not take
+    /// over.
     fn readiness(&self, store: &Store) -> Option<Readiness> {
         let listed = self.log.segments.len();
-        // Below half, a scattered recovery would be faster than replaying the remainder here.
+        // With less than half of the segments indexed, a scattered recovery would be faster than replaying
+        // the rest on this one server.
         if self.indexed == 0 || 2 * self.indexed < listed {
             return None;
         }
@@ -76,8 +87,9 @@ pub(crate) struct FollowedMasters {
 }
 
 impl FollowedMasters {
-    /// Refuses `master` if this server follows one of its `neighbours`, because it could take over from
-    /// only one of them. If it follows both, it keeps the older one.
+    /// Refuses `master` if this server already follows one of its `neighbours`, the masters of the same
+    /// failure domain. They may crash together, and a server can adopt only one log at a time. If this server
+    /// follows both already, it keeps the master with the lower id.
     pub(crate) fn check_neighbours(
         &self,
         master: ServerId,
@@ -99,7 +111,8 @@ impl FollowedMasters {
     /// The segments of a listing whose replicas the backup should lend.
     ///
     /// # Errors
-    /// Why this server does not stand by for that master. It no longer does then.
+    /// The reason why this server does not stand by for that master. If it has followed that master, it
+    /// stops.
     pub(crate) fn wanted(
         &self,
         store: &Store,
@@ -125,7 +138,8 @@ impl FollowedMasters {
         let is_wanted = |position: u64, id: SegmentId| {
             known.is_none_or(|known| {
                 let is_held = matches!(known.log.segments.get(&id), Some(Some(_)));
-                // The position spreads the renewals over the listings.
+                // Adding the segment's position spreads the renewals, so that each listing renews only a few
+                // loans.
                 let is_due = (position + known.listings).is_multiple_of(LISTINGS_PER_LOAN);
                 known.damaged != Some(id) && (!is_held || is_due)
             })
@@ -187,7 +201,7 @@ impl FollowedMasters {
         self.masters.lock().values().map(Followed::unindexed_segments).max().unwrap_or(0)
     }
 
-    /// The masters that this server could take over from.
+    /// The masters that this server could take over from. The heartbeats carry these *claims* to the leader.
     pub(crate) fn claims(&self, store: &Store) -> Vec<(ServerId, Readiness)> {
         let masters = self.masters.lock();
         masters
@@ -200,7 +214,7 @@ impl FollowedMasters {
     pub(crate) fn take(&self, master: ServerId) -> Option<Follower> {
         let followed = self.masters.lock().remove(&master)?;
         let mut follower = followed.follower.lock().take()?;
-        // The thread may have taken the last listing without applying it yet.
+        // The background thread may not have passed the last listing to the follower yet.
         follower.follow(followed.log);
         Some(follower)
     }

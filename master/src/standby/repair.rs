@@ -1,5 +1,9 @@
 //! Fetches another replica of an adopted segment whose local replica is damaged.
 //!
+//! The standby asks one backup after another for the segment, in parts. It verifies the whole segment against
+//! its certificate, and then reads from the fetched copy instead of the damaged frame
+//! (`Store::repair_adopted`). Operations on the damaged entries get `RetryLater` meanwhile.
+//!
 //! # Invariants
 //! 1. One request is in flight at a time, and it gets exactly one answer, which is `None` if it was
 //!    lost.
@@ -36,7 +40,7 @@ pub(crate) struct Repair {
     pub(crate) last: SegmentId,
     /// The backup that is asked, or that was asked last.
     from: ServerId,
-    /// The bytes received from that backup; `None` once its turn is over.
+    /// The bytes received from that backup. `None` if the next request goes to the next backup.
     contents: Option<Vec<u8>>,
     waits: u32,
     is_in_flight: bool,

@@ -1,23 +1,28 @@
-//! Copies the live objects of the adopted segments into the log, while clients use them.
+//! The absorber: copies the live objects of the adopted segments into this master's log, while clients use
+//! them. These are steps 8 and 9 of the takeover in `standby/mod.rs`.
 //!
 //! Adopted segments cannot be cleaned, and a master can adopt only one log at a time. So the adoption must
-//! end, but clients are served already and need not wait for that.
+//! end. The tablets are served already, so the copying runs in the background:
 //!
-//! ```text
-//!  wait for a restart -> wait for memory -> grow the index -> copy, 64 objects at a time -> digest
-//! ```
+//! 1. Wait for the crashed server to restart. If it does, the tablets move back to it straight from the
+//!    replicas, and copying them here would have been wasted.
+//! 2. Reserve memory for all remaining objects.
+//! 3. Grow the hash index for them.
+//! 4. Copy the segments, 64 objects at a time. Skip objects that are dead, or in the log already.
+//! 5. Append a digest without the adopted segments, which ends the adoption on this master.
 //!
-//! Say that 6 GiB are adopted, and 4 GiB are free. The absorber reports an *excess* of 2 GiB and a margin.
-//! The leader moves that much to other masters, and then the copying begins.
+//! Say that 6 GiB are adopted, and 4 GiB are free. In step 2, the absorber reports an *excess* of 2 GiB, plus
+//! some headroom for clients. The leader moves that much data to other masters, and then the copying begins.
 //!
 //! # Invariants
-//! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved.
-//!    Until then the leader moves ranges away (rule `check-room-before-replay`). If it does not, sorted indexes are
-//!    evicted.
-//! 2. Copying pauses during an outgoing move, because a frozen range must not change (rule `stay-frozen-until-abort`).
+//! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved (rule
+//!    `check-room-before-replay`). Until then the leader moves ranges away. If no move begins within
+//!    [`MOVE_TIMEOUT`], the master may evict sorted indexes to make room.
+//! 2. Copying pauses during an outgoing move, because a range that is frozen for a move must not change (rule
+//!    `stay-frozen-until-abort`).
 //! 3. A segment counts as copied only if each of its entries was verified.
-//! 4. At first, copying and relief wait for a restart of the crashed server, unless writes, a snapshot or
-//!    an index need them.
+//! 4. No excess is reported and nothing is absorbed during the wait for a restart. That wait ends early if
+//!    memory runs short, or if a snapshot or a sorted index needs the copies.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -44,7 +49,7 @@ const GRACE_HEADROOM_DIVISOR: u64 = 6;
 pub(crate) struct Absorber {
     /// A replay without tablets, which holds the reserved memory.
     reservation: Replay,
-    /// The segments that are left. The first is copied up to `at`.
+    /// The slots of the segments that remain to be copied. The first is copied up to the offset `at`.
     slots: VecDeque<Slot>,
     at: usize,
     lead: ReplayLead,
@@ -67,7 +72,8 @@ impl Absorber {
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
         let since = adoption.awaits_move.unwrap_or(now);
-        // A move is preferred at first, because an evicted index fails all its ranges.
+        // At first the excess counts the sorted indexes as memory in use, so that a move makes the room.
+        // Evicting an index is the last resort, because all range queries on it then fail.
         let excess = if now.since(since) < MOVE_TIMEOUT {
             excess_with_indexes(&writer, &adoption.remainder)
         } else {
@@ -95,8 +101,8 @@ impl Absorber {
     /// Copies a batch. Returns false if it must wait.
     fn step(&mut self, now: Micros, store: &Store) -> bool {
         let appended = || store.writer().log().appended_position();
-        // The copies share the head with the writes of clients, which wait behind them for the
-        // backups.
+        // The copies go into the same head as the writes of clients, and are replicated in order. So the
+        // absorber must not run far ahead of the backups, or it would delay those writes.
         if self.lead.must_wait(now, store.durability().position(), appended)
             || store.are_replays_paused(now)
         {
@@ -214,7 +220,7 @@ pub enum StandbyStep {
     Followed,
     /// Adopted objects were copied, and need replication. There is more to do.
     Absorbed {
-        /// Whether ranges wait for the end of the copying.
+        /// Whether range queries on a sorted index wait for the end of the copying.
         is_urgent: bool,
     },
     /// The copying waits for backups, a move or a repair.

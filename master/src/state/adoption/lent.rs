@@ -1,7 +1,8 @@
-//! The only reader of lent replicas. It copies an entry out of its frame, and verifies the copy.
+//! Reads the replicas that this server's backup has *lent* to its master. No other file reads their bytes.
 //!
-//! A page of a frame becomes zeros when the disk cannot read it, at any moment. Say that a value is
-//! verified in its frame, and then appended to the log:
+//! A replica lies in a frame, which is a part of a mapped file. If the disk fails to read a page of that
+//! file, the page becomes zeros, and that can happen at any moment. So verifying an entry in its frame proves
+//! nothing about the next read. Say that the master appends an adopted value to its log:
 //!
 //! ```text
 //!  in place   verify the frame   the page fails   append the frame    the log has zeros
@@ -25,7 +26,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A closed replica that this server's backup has lent. Its frame is not reused while this lives.
 #[derive(Clone, Debug)]
 pub struct LentReplica {
-    /// The certificate that its master has sent.
+    /// The certificate that the segment's master sent with the replica.
     pub certificate: Certificate,
     contents: Arc<dyn LentBytes>,
 }

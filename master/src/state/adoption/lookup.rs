@@ -12,8 +12,9 @@ use crate::state::answer::RefusedOp;
 use crate::state::quotas::Quotas;
 use crate::state::tablets::Owned;
 
-/// The refusal that makes a failover fail. Waiting for a repair could take for ever, because the
-/// other backups may have freed the damaged segment.
+/// The refusal for a damaged replica during a failover. It makes the failover fail, and the leader falls back
+/// to a scattered recovery. Waiting for a repair could take for ever, because the other backups may have
+/// freed the damaged segment.
 pub(crate) const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
 
 /// A verified copy of an object in an adopted segment.
@@ -41,7 +42,8 @@ impl AdoptedObject {
     }
 }
 
-/// An adopted object that a removal must kill too.
+/// The adopted object of a key that is being removed. It needs a tombstone of its own, or a recovery of this
+/// master would bring it back.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AdoptedVictim(Reference);
 
@@ -94,8 +96,9 @@ impl Adoptions {
         })
     }
 
-    /// Whether the replicas show that a replayed object is dead or already adopted. Entries in
-    /// freed segments still show that it is dead.
+    /// Whether a failover can skip an object of an unindexed segment, because the replicas show that the
+    /// object is dead or already adopted. A newer entry proves it dead even if that entry's segment is not
+    /// adopted.
     pub(crate) fn outdates(
         &mut self,
         owned: Owned<'_>,
@@ -103,8 +106,8 @@ impl Adoptions {
     ) -> Result<bool, RefusedOp> {
         let outdates = self.query(|adoption| {
             Ok(adoption.newest(owned)?.map(|known| {
-                // At the same version, the replayed object is a copy. It is needed if the original
-                // lies in a segment that is not adopted.
+                // Two objects of the same version are an original and the cleaner's copy. The replayed object
+                // is needed if the indexed one lies in a segment that is not adopted.
                 let stays = known.is_tombstone || adoption.is_adopted(&known);
                 known.version > version || (known.version == version && stays)
             }))
@@ -128,7 +131,7 @@ impl Adoptions {
         }
     }
 
-    /// Counts a tombstone of `len` bytes, and forgets its victim.
+    /// Counts a tombstone of `len` bytes, and removes its victim from the index of the replicas.
     pub(crate) fn record_tombstone(
         &mut self,
         hash: KeyHash,

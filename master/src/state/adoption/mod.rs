@@ -1,30 +1,49 @@
-//! The segments that this master has adopted from a crashed one, from the failover until its own log
-//! has all their live objects.
-//!
-//! Replaying a log takes time in proportion to its size. But a standby has a replica of each segment in
-//! its backup's RAM, and has indexed them while their master lived. So it can serve from those replicas
-//! at once, and copy them later.
+//! The state of an *adoption*: the time in which a standby serves a crashed master's tablets from its
+//! replicas of that master's segments. It lasts from the failover until this master's own log has all their
+//! live objects. `standby/mod.rs` tells the whole takeover.
 //!
 //! Say that a master crashes with 1,000 segments, of which its standby has indexed 998:
 //!
 //! ```text
-//!  state                      what happens                                    until
-//!  active, replay running     2 segments are replayed; a digest names 998     the leader gives it the tablets
-//!  active, served             reads use the replicas; a thread copies them    a digest omits the 998
-//!  ended                      the crashed master's replicas still exist       the coordinators record the end
+//!  state                     what happens                                    until
+//!  active, replay running    2 segments are replayed; a digest names 998     the standby gets the tablets
+//!  active, served            reads use the replicas; a thread copies them    a digest omits the 998
+//!  ended                     the crashed master's replicas still exist       the coordinators record the end
 //! ```
 //!
-//! Clients wait only for the first line. If the standby crashes during the second, its own digest names
-//! the 998 segments, so its recovery replays both logs as one. The copying first gives the crashed server
-//! `RESTART_GRACE` to return.
+//! Clients wait only in the first state. If the standby crashes in the second, its own digest names the 998
+//! segments, so its recovery replays both logs as one.
+//!
+//! During an adoption the master has two hash indexes: its own, and the follower's index of the replicas. Say
+//! that `x` is adopted at version 4:
+//!
+//! ```text
+//!  operation   own log and index                               index of the replicas
+//!  read x      has no x                                        answers with version 4
+//!  write x     gets a copy of version 4, and then version 5    still has version 4
+//!  read x      answers with version 5                          is not asked
+//!  remove x    gets tombstones for its own and the adopted x   forgets x
+//! ```
+//!
+//! # Files
+//! ```text
+//!  mod.rs         begins and ends the adoption, and tracks its tablets
+//!  replicas.rs    the index of the replicas, which the follower has built
+//!  lent.rs        copies an entry out of a replica, and verifies the copy
+//!  lookup.rs      finds a key's adopted object
+//!  sort_keys.rs   the sorted indexes of the adopted objects
+//!  remainder.rs   estimates the data that is not copied yet
+//! ```
+//!
+//! `store/engine/adoption.rs` connects this state with the log, the account and the quotas.
 //!
 //! # Invariants
-//! 1. A key of an adopted tablet has the object of the master's own index, or else that of the
-//!    adopted segments. An adopted object is copied into the log before anything changes it
-//!    (`store/engine/copying.rs`).
-//! 2. Each digest names the adopted segments until all their live objects are earlier in the log. So
-//!    every prefix of the log is complete (rule `keep-adopted-until-synced`).
-//! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
+//! 1. For a key of an adopted tablet, an object in the master's own index wins over an adopted object. An
+//!    adopted object is copied into the log before anything changes it (`store/engine/copying.rs`).
+//! 2. Each digest names the adopted segments until all their live objects are copied to earlier positions of
+//!    the log. So wherever a crash ends the log, a recovery finds each object in the log or in an adopted
+//!    segment (rule `keep-adopted-until-synced`).
+//! 3. A master has one adoption at a time. It begins no other until the coordinators have recorded the end.
 
 mod lent;
 mod lookup;
@@ -54,10 +73,11 @@ pub use replicas::DamagedLoan;
 pub(crate) use replicas::{IndexedReplica, NewKeyEntry, ReplicaIndex};
 pub(crate) use sort_keys::{adopted_set, forget_adopted_sort_key};
 
+/// This master's running adoption, and the one that has just ended.
 #[derive(Debug, Default)]
 pub(crate) struct Adoptions {
     pub(crate) active: Option<Box<Adoption>>,
-    /// The last ended adoption, kept until nothing of its master is needed.
+    /// The last ended adoption. It is kept until the coordinators count the crashed master as recovered.
     ended: Option<EndedAdoption>,
     /// How long the copying waits for a crashed server to restart.
     pub(crate) restart_grace: Duration,
@@ -68,7 +88,7 @@ pub(crate) struct Adoptions {
 pub struct EndedAdoption {
     /// The crashed master.
     pub master: ServerId,
-    /// The takeover of its tablets, if they were ever served.
+    /// The takeover position of the adopted tablets in this master's log, if they were ever served.
     pub takeover: Option<LogPosition>,
     /// Where the first digest without its segments ends.
     pub end: LogPosition,
@@ -81,26 +101,26 @@ pub(crate) struct Adoption {
     pub(crate) key: CertificateKey,
     /// The replay that takes the tablets over. It is registered until they are served.
     pub(crate) replay: ReplayId,
-    /// The takeover of the tablets, once that replay has finished.
+    /// The takeover position of the tablets in this master's log, once that replay has finished.
     takeover: Option<LogPosition>,
     /// Whether a tablet was ever served.
     was_served: bool,
-    /// The adopted ranges that have not left.
+    /// The adopted ranges, without those that have since been moved away or dropped.
     pub(crate) tablets: Tablets,
     pub(crate) replicas: ReplicaIndex,
-    /// The adopted segments, by their original ids. Until the replay ends, the index has others
-    /// too.
+    /// The adopted segments, by their ids in the crashed master's log. Until the replay ends, `replicas` may
+    /// also hold segments that the crashed master's cleaner had freed, and that are not adopted.
     pub(crate) segments: BTreeSet<SegmentId>,
     /// Whether the failover has appended a digest that lists the adopted segments.
     pub(crate) is_named: bool,
     pub(crate) remainder: Remainder,
-    /// Bytes of the tombstones that stay live until the end.
+    /// Bytes of the tombstones for adopted objects. The cleaner must keep them until the adoption ends.
     pub(super) tombstones: u64,
     /// The segments that wait for an intact replica.
     pub(crate) damaged: BTreeSet<SegmentId>,
     /// The memory that is reserved for the copies, once they fit.
     pub(crate) reservation: Option<ReplayId>,
-    /// The bytes that must move to other masters.
+    /// The bytes that must move to other masters before the rest fits in this master's memory.
     pub(crate) excess: u64,
     /// When the wait for the next outgoing move began.
     pub(crate) awaits_move: Option<Micros>,
@@ -197,7 +217,7 @@ impl Adoptions {
         self.active = Some(Box::new(adoption));
     }
 
-    /// Records the takeover of a finished replay, and whether one of its tablets `is_served`.
+    /// Records the takeover position `at` of a finished replay, and whether one of its tablets `is_served`.
     pub(crate) fn record_takeover(&mut self, id: ReplayId, at: LogPosition, is_served: bool) {
         if let Some(adoption) = self.active.as_mut().filter(|adoption| adoption.replay == id) {
             adoption.takeover = Some(at);
@@ -205,7 +225,7 @@ impl Adoptions {
         }
     }
 
-    /// The adoption, once all its tablets are served or given up.
+    /// The running adoption, if its replay is over, so that each of its tablets is either served or given up.
     pub(crate) fn served(&self, replays: &Replays) -> Option<&Adoption> {
         self.active.as_deref().filter(|adoption| !replays.has(adoption.replay))
     }
@@ -215,7 +235,8 @@ impl Adoptions {
         self.active.as_ref().is_some_and(|adoption| adoption.overlaps(&whole(&table)))
     }
 
-    /// Whether the crashed server still has time to restart, and to get its tablets back.
+    /// Whether the copying still waits for the crashed server to restart and get its tablets back. The first
+    /// call starts the wait.
     pub(crate) fn awaits_restart(&mut self, now: Micros) -> bool {
         let until = now + self.restart_grace;
         self.active
@@ -223,7 +244,7 @@ impl Adoptions {
             .is_some_and(|adoption| now < *adoption.grace_until.get_or_insert(until))
     }
 
-    /// Ends that wait, because something needs the copies.
+    /// Ends the wait for a restart, so that the copying can begin.
     pub(crate) fn end_grace(&mut self) {
         if let Some(adoption) = &mut self.active {
             adoption.grace_until = Some(Micros(0));
@@ -250,8 +271,8 @@ impl Adoptions {
         }
     }
 
-    /// Ends the adoption at the digest that ends at `end`. Returns it with the replay that holds its
-    /// reserved memory.
+    /// Ends the adoption. `end` is where the first digest without its segments ends. Returns the replay that
+    /// holds the reserved memory, which the caller must end, and the adoption.
     pub(crate) fn end(
         &mut self,
         quotas: &mut Quotas,
@@ -288,6 +309,7 @@ impl Adoptions {
         self.ended
     }
 
+    /// The next damaged segment after `last`. Wraps around, so that each gets its turn.
     pub(crate) fn next_damaged(&self, last: SegmentId) -> Option<DamagedSegment> {
         let adoption = self.active.as_ref()?;
         let later = adoption.damaged.iter().find(|id| **id > last);
@@ -297,11 +319,12 @@ impl Adoptions {
         Some(DamagedSegment { master: adoption.master, segment, length })
     }
 
-    /// Forgets the ended adoption if its master `is_over`.
+    /// Forgets the ended adoption if `is_over` says that its crashed master is recovered.
     pub(crate) fn forget(&mut self, is_over: impl Fn(ServerId) -> bool) {
         self.ended.take_if(|ended| is_over(ended.master));
     }
 
+    /// Corrupts an adopted replica for tests.
     pub(crate) fn flip(&mut self, segment: SegmentId, offset: usize) -> Option<()> {
         self.active.as_mut()?.replicas.slots.flip(segment, offset)
     }

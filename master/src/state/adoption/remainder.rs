@@ -56,7 +56,8 @@ impl Remainder {
         remainder
     }
 
-    /// Scales a table down to `kept` of `all` hashes. Returns the payload bytes removed.
+    /// Scales a table's estimate down to `kept` of its `all` key hashes, assuming that the data is spread
+    /// evenly over the hashes. Returns the bytes of keys and values by which the estimate has fallen.
     pub(super) fn keep_part(&mut self, table: TableId, kept: u128, all: u128) -> u64 {
         if kept >= all && kept > 0 {
             return 0;
@@ -91,12 +92,13 @@ impl Remainder {
         self.tables.iter().map(|(table, bytes)| (*table, *bytes))
     }
 
-    /// Estimates the keys of a table from its bytes. The other counts are zero.
+    /// Estimates a table's remaining keys and expiring keys from its remaining bytes. The other counts are
+    /// zero.
     pub(crate) fn keys_of(&self, table: TableId) -> TableCounts {
         TableCounts { parts: 0, ..self.objects_of(table) }
     }
 
-    /// The same, with the parts of large values.
+    /// Like [`Self::keys_of`], but also estimates the parts of large values.
     pub(crate) fn objects_of(&self, table: TableId) -> TableCounts {
         let all = self.reported.get(&table).copied().unwrap_or_default();
         let left = u128::from(self.tables.get(&table).copied().unwrap_or(0));
@@ -133,7 +135,7 @@ impl Remainder {
         }
     }
 
-    /// Counts the data as the master's own.
+    /// Adds the remaining data to the master's statistics, as if it were copied already.
     pub(crate) fn add_to(&self, stats: &mut MasterStats) {
         stats.live = stats.live.saturating_add(self.live);
         stats.objects = stats.objects.saturating_add(self.objects);

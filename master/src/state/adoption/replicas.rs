@@ -1,4 +1,8 @@
-//! An index over replicas of another master's log, which stay in this server's frames.
+//! A hash index over replicas of another master's log, which stay in this server's frames.
+//!
+//! The follower builds this index while that master lives, and the adoption uses it after the crash. Unlike a
+//! master's own index, it also holds tombstones. Segments can arrive late, and a tombstone keeps a removed
+//! object in such a segment from coming back.
 //!
 //! # Invariants
 //! 1. The index names at most one entry of a key: that of the highest version. At equal versions a
@@ -78,7 +82,7 @@ pub(crate) struct NewKeyEntry<'a> {
     pub(crate) entry: Entry<'a>,
     pub(crate) hash: KeyHash,
     pub(crate) reference: Reference,
-    /// The slot in which the index has its key's last entry, if the caller knows that.
+    /// The slot of the replica that has the key's previous entry, if the caller knows it.
     pub(crate) last_in: Option<Slot>,
 }
 
@@ -180,8 +184,9 @@ impl ReplicaSlots {
 }
 
 impl EntryHashes for ReplicaSlots {
-    /// The index refuses only a hash of another bucket. A damaged key that hashes to the same bucket
-    /// would get a wrong tag, and be absent even after the repair. So the whole entry is verified.
+    /// Verifies the whole entry before it hashes the key. The index notices a wrong hash only if that hash
+    /// belongs to another bucket. A damaged key that hashes to the same bucket would get a wrong tag, and the
+    /// key would seem absent even after the repair.
     fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
         Some(self.entry(reference).ok()??.hash(&self.hasher))
     }
@@ -305,9 +310,12 @@ impl ReplicaIndex {
         Ok(true)
     }
 
-    /// The last entry of `new`'s key, if the index alone shows it: no other entry in its slot has the same tag. That
-    /// entry lies anywhere in the frames, so reading it would take most of a standby's time
-    /// (rule `replace-unread-only-if-unique`).
+    /// Finds the entry that `new` replaces, without reading it (rule `replace-unread-only-if-unique`).
+    ///
+    /// The index stores a *tag*, a few bits of the key's hash, with each reference. If exactly one reference
+    /// into the slot `new.last_in` has the key's tag, it must be the key's previous entry. Comparing the keys
+    /// instead would mean a random read in the frames for each overwrite, which would take most of a
+    /// standby's time.
     fn only_candidate(&self, new: &NewKeyEntry<'_>) -> Option<Reference> {
         let slot = new.last_in?;
         let mut first = None;

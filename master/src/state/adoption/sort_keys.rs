@@ -1,9 +1,11 @@
 //! The sorted indexes of adopted segments. The standby has built them while it followed their master.
 //!
 //! # Invariants
-//! 1. A built index has the sort key of each adopted object that is not in the log. A range reads
-//!    it together with the master's own index, or waits until the copying ends (rule `include-adopted-segments`).
-//! 2. It may have stale sort keys. A range checks each against its object, and removes stale ones.
+//! 1. A fully built index has the sort key of each adopted object that is not in the log. A range query reads
+//!    it together with the master's own index. If the index was not complete at the crash, the query waits
+//!    until the copying ends (rule `include-adopted-segments`).
+//! 2. The index may have stale sort keys. A range query checks each sort key against its object, and removes
+//!    the stale ones.
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::data::Status;
@@ -14,7 +16,7 @@ use crate::state::answer::RefusedOp;
 use crate::state::sorted::{BuildState, SortedIndex, SortedIndexes, SortedSet};
 
 impl Adoptions {
-    /// Whether the ranges of some index wait until the adopted objects are copied.
+    /// Whether the range queries on some sorted index must wait until the adopted objects are copied.
     pub(crate) fn ranges_await_copies(&self, own: &SortedIndexes) -> bool {
         own.tables.iter().any(|(table, all)| {
             all.iter().any(|index| adopted_set(self, *table, &index.by).is_err())

@@ -1,9 +1,10 @@
 //! One batch of a replay. Entries are parsed and prefetched without the writer's lock, then looked
 //! up and appended under it.
 //!
-//! A batch that is interrupted goes on where it stopped. It cannot begin again, because the tombstone of
-//! a transaction's record is not remembered. Each try would append and remove such records anew, and a
-//! batch that needs two heads would never end.
+//! A batch that must wait, for example for a new head, later resumes where it stopped. Starting it again
+//! could cause a livelock, because the replay does not remember the tombstones of transactions' locks and
+//! commit records. Each try would append and remove those records again, and a batch that needs two heads
+//! would never end.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -35,9 +36,9 @@ pub(super) struct ReplayBatch {
     /// The offset of the next batch.
     pub(super) end: usize,
     entries: Vec<WantedEntry>,
-    /// The objects among the entries before this one are applied.
+    /// The index in `entries` at which applying objects resumes.
     next_object: usize,
-    /// The same for tombstones.
+    /// The index in `entries` at which applying tombstones resumes.
     next_tombstone: usize,
 }
 
@@ -47,7 +48,7 @@ struct WantedEntry {
     len: u32,
     hash: KeyHash,
     is_object: bool,
-    /// Whether it is a tombstone after which no entry of its key can come.
+    /// Whether this is a tombstone that need not be remembered, because no other segment has its object.
     is_last: bool,
 }
 
@@ -55,7 +56,7 @@ struct WantedEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchProgress {
     Applied,
-    /// The budget of one hold is spent.
+    /// The batch has used up the work that is allowed under one hold of the writer's lock.
     Unfinished,
     /// The batch must wait for backups or the cleaner.
     Waits,
@@ -81,8 +82,8 @@ impl Replay {
                 batch.end = at;
                 return;
             }
-            // A record is written once. So nothing is left of it after a tombstone that follows it
-            // in its segment.
+            // A transaction's lock or commit record is written only once. If its tombstone names this same
+            // segment, no other segment has the record.
             let is_last = matches!(&entry, Entry::Tombstone(dead)
                 if dead.table.is_shadow() && dead.segment == id);
             let removed = match &entry {
@@ -154,11 +155,13 @@ impl Replay {
         let outcome = self.apply_under(store, &guard, &mut writer, contents);
         let kept = self.tombstones.bytes() + self.calls.len() as u64 * calls::CALL_BYTES;
         let grows = writer.set_kept(self.id, kept);
-        // Sort keys or tombstones may have taken memory that is reserved.
+        // New sort keys or remembered tombstones may have taken memory that is reserved for replays. If so,
+        // evict sorted indexes to get it back.
         make_room(&mut writer, 1, 0);
         // Over budget, wait for the cleaner before the next batch.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
-        // A sweep may free less than hoped, so check the fit again on every wait.
+        // The replay may be waiting for a sweep that frees less than expected. So check on every wait that
+        // the live data still fits.
         let remembers = self.tombstones.bytes() > 0;
         let may_wait = remembers && (waits_for_cleaner || outcome.is_err());
         let fits = !(grows || may_wait) || writer.live_data_fits(self.id);
@@ -262,7 +265,7 @@ fn replay_object(
         return Ok(false);
     }
     planted::hook!(REPLAY_FORGETS_EXPIRY => let entry = without_expiry(entry));
-    // A replay has more room than the append would allow a client.
+    // The room is checked here, because a replay may also use the memory that clients must leave free.
     let key_len = object.key.len();
     let takes = charged_len(key_len, entry.encoded_len());
     let frees = current.map_or(0, |old| charged_len(key_len, old.len));
@@ -292,7 +295,8 @@ fn replay_tombstone(
         Some(dead) => {
             planted::hook!(REPLAY_LEAVES_NO_TOMBSTONE => { _ = writer.remove_unlogged(owned, &dead); return Ok(true) });
             let appended = match writer.append_tombstone(None, owned, &dead) {
-                // A client would wait for the repair of an adopted replica, but a failover cannot.
+                // A client would wait for the repair of a damaged adopted replica. A failover fails instead,
+                // because that wait might never end (see `DAMAGED`).
                 Err(_) if writer.adoptions.victim(owned, dead.version).is_err() => Err(DAMAGED),
                 appended => appended,
             }?;

@@ -12,8 +12,8 @@ const APPEND_BATCH: usize = 256;
 /// Bytes of memory for one collected completion.
 pub(super) const CALL_BYTES: u64 = 64;
 
-/// Keeps the completion at `at` if its client may still retry the call here. Its ack id is applied
-/// in any case.
+/// Keeps the completion at `at` if its call belongs to a replayed tablet, and its client may still retry the
+/// call. In any case, drops the earlier completions whose replies this one acknowledges.
 #[inline]
 pub(super) fn record(
     calls: &mut Completions,

@@ -1,9 +1,30 @@
-//! The replay of a standby. It adopts the segments that its follower has indexed, and replays only
-//! the *unindexed* ones.
+//! The replay of a standby after its master's crash: steps 4 and 5 of the takeover in `standby/mod.rs`.
+//!
+//! The standby adopts the segments that its follower has indexed, and replays only the *unindexed* ones: the
+//! last head, and any closed segments that the follower had not reached.
+//!
+//! 1. [`Replay::adopt`] divides the crashed master's digest into the two groups, and begins the adoption.
+//! 2. For each unindexed segment, [`Replay::keep_tombstones`] logs which adopted objects the segment removes
+//!    or overwrites. [`Replay::step`] then copies the segment's live objects into this master's log.
+//! 3. [`Replay::finish`] copies the saved results of calls and the records of transactions, and appends a
+//!    digest that names the adopted segments.
+//!
+//! Say that segment 1 is adopted and has `x`, `y` and `z`, all at version 4. The head is unindexed:
+//!
+//! ```text
+//!  the crashed master's head     the standby appends to its own log         a read finds
+//!  x, version 5                  a tombstone for x, 4; then x, version 5    x in the standby's log
+//!  tombstone of y, version 4     a tombstone for y, 4                       no y
+//!  nothing about z               nothing                                    z in segment 1
+//! ```
+//!
+//! The tombstones are for a second crash. The standby's digest names segment 1, but not the crashed master's
+//! head. So a recovery of the standby would find `y` in segment 1, and without the tombstone it would bring
+//! `y` back.
 //!
 //! # Invariants
-//! 1. After a second crash, only the adopted segments of that log are replayed. So each unindexed entry
-//!    that may kill an adopted object leaves a tombstone in this master's log (rule `keep-adopted-tombstones`).
+//! 1. Each unindexed entry that may remove or overwrite an adopted object leaves a tombstone in this master's
+//!    log (rule `keep-adopted-tombstones`).
 //! 2. An unindexed object is copied only if the index of the replicas has nothing newer.
 
 use ramkeep_wire::data::Status;
@@ -21,8 +42,11 @@ use crate::store::follower::Follower;
 const BATCH_ENTRIES: usize = 256;
 
 impl Replay {
-    /// Adopts the segments of `digest` that `follower` has indexed. Admits the replay of the others
-    /// and of `end` further bytes, and returns the others. `None` if the whole log must be replayed.
+    /// Adopts the segments of `digest` that `follower` has indexed, and returns the unindexed ones, which the
+    /// caller must replay. Reserves memory for those segments, and for the `end` bytes of the last head.
+    /// `last` is the crashed master's last report of its size.
+    ///
+    /// Returns `None` if this master cannot adopt. The caller must then replay the whole log.
     pub fn adopt(
         &mut self,
         store: &Store,
@@ -62,7 +86,8 @@ impl Replay {
         self.adopts
     }
 
-    /// Logs tombstones for the adopted objects that an unindexed segment's entries from `offset` remove.
+    /// Appends a tombstone for each adopted object that an unindexed segment removes or overwrites. Handles
+    /// one batch of the segment's entries, from `offset` on.
     ///
     /// # Errors
     /// If memory runs out, or the replay was ended.
@@ -108,13 +133,15 @@ fn tombstone_for_adopted<'e>(
 ) -> Option<Tombstone<'e>> {
     planted::hook!(TAIL_BURIES_NOTHING => return None);
     match entry {
-        // A record is written once, so one that died in its own segment is in no other.
+        // A transaction's lock or commit record is written only once. If its tombstone names this same
+        // segment, no adopted segment has the record.
         Entry::Tombstone(dead)
             if dead.table.is_shadow() && dead.segment == segment.claim().segment =>
         {
             None
         }
-        // A tombstone may name a survivor that no digest lists, while the original is adopted.
+        // Every other tombstone is kept, even if the segment that it names is not adopted. It may name a
+        // survivor that no digest lists yet, while the survivor's source is adopted and has the same object.
         Entry::Tombstone(dead) => {
             planted::hook!(TAIL_TRUSTS_VICTIM if !adoptions.has_segment(dead.segment) => return None);
             Some(*dead)

@@ -8,8 +8,8 @@ use ramkeep_wire::{LogPosition, Micros, TransferWindow};
 /// Lower bound for RTT samples, so that shorter delays do not shrink the window.
 const RTT_FLOOR: Duration = Duration::from_millis(20);
 
-/// The bounds of the bytes that are replayed and not durable. The writes of clients wait
-/// behind them.
+/// The bounds of the *window*: the bytes that may be replayed but not durable yet. The writes of clients wait
+/// behind those bytes.
 const MIN_WINDOW: usize = 256 << 10;
 const MAX_WINDOW: usize = 2 << 20;
 
@@ -57,7 +57,8 @@ impl ReplayLead {
             self.has_waited = true;
             return true;
         }
-        // Only a replay that has waited knows when the half became durable.
+        // The window adapts to the time that a half takes to become durable. That time is known only if the
+        // replay had to wait for it.
         if std::mem::take(&mut self.has_waited) {
             self.window.answered(limit / 2, limit, now.since(self.ended_at).max(RTT_FLOOR));
         }

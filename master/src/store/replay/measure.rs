@@ -1,9 +1,17 @@
-//! Measures a replay before its first append. The live data may fit in memory even if the whole log
-//! does not.
+//! *Admits* a replay: reserves its memory before its first append, so that it does not fail halfway.
+//!
+//! A recovery tries three ways, from the cheapest to the most exact:
+//!
+//! 1. [`Replay::admit_all`] reserves enough for the whole log, as if no entry were dead.
+//! 2. [`Replay::admit_estimate`] reserves the leader's estimate of the live data.
+//! 3. [`Replay::measure`] reads the whole log an extra time, to find the newest version of each key.
+//!    [`Replay::admit`] then reserves exactly the memory for those objects.
+//!
+//! So a log of 900 MiB with 400 MiB of live data can be replayed into 500 MiB of free memory.
 //!
 //! # Invariants
-//! 1. After admission only the winning version of each key is appended, once. So the replay uses no
-//!    more than was measured.
+//! 1. After measuring, only the newest version of each key is appended, once. So the replay uses no more
+//!    memory than was measured.
 //! 2. Keys are compared by keyed 128-bit hashes. Clients cannot craft collisions, because the hash
 //!    uses the crashed master's secret certificate key.
 
@@ -41,7 +49,8 @@ impl MemoryNeed {
             objects: more(last.objects),
             unused: more(last.unused),
         });
-        // A tombstone is at most by a third longer than its object's entry.
+        // An object is charged at least the length of its future tombstone, which is at most a third longer
+        // than the object's entry.
         let tombstones = last.reserved.min(bytes / 3);
         let objects = last.objects.min(bytes / MIN_OBJECT_LEN);
         Self {
@@ -54,8 +63,8 @@ impl MemoryNeed {
 }
 
 impl Replay {
-    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with a
-    /// margin. No index is evicted for a worst case.
+    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with headroom
+    /// for clients. No sorted index is evicted for this, because the real need is probably smaller.
     pub(crate) fn admit_all(
         &mut self,
         store: &Store,

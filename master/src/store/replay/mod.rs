@@ -1,7 +1,9 @@
-//! Replay: copies a crashed master's entries from verified segments into this master's log.
+//! Replay: copies a crashed master's entries from verified segments into this master's log. `recovery/`
+//! fetches and verifies the segments. Moves and a standby's takeover use the same replay.
 //!
-//! Segments arrive from many backups in any order, and waiting for the oldest would waste that parallelism.
-//! So versions decide. Say that `x` was written twice and then removed:
+//! Segments arrive from many backups in parallel, in any order. Replaying them in the order of the log would
+//! mean waiting for the slowest backup. So the versions decide, and not the order. Say that `x` was written
+//! twice and then removed:
 //!
 //! ```text
 //!  arrives               the replay
@@ -11,30 +13,48 @@
 //! ```
 //!
 //! # Invariants
-//! 1. For each key the highest version wins; at equal versions the tombstone wins. So the result
-//!    does not depend on the order of segments, nor on repeats.
-//! 2. Objects from an earlier attempt or ownership are swept before the first entry is replayed.
-//!    The log position at that time is the takeover. A later recovery ignores entries before it
+//! 1. For each key the highest version wins; at equal versions the tombstone wins. So the result does not
+//!    depend on the order of segments, nor on repeats.
+//! 2. Before the first entry is replayed, the index is *purged* of the tablets' objects from an earlier
+//!    attempt or ownership. The end of the log at that time is the tablets' *takeover position*. The old
+//!    entries are still in the log, but a later recovery ignores the tablets' entries before that position
 //!    (rule `ignore-entries-before-takeover`).
-//! 3. Every object of its own that a replay supersedes gets a tombstone that names this log's
-//!    segment (rule `replay-writes-own-tombstones`).
-//! 4. Versions of new keys will be above every version seen removed, and at least every safe
-//!    version of the dead master's log.
+//! 3. If the replay has appended an object and then finds it overwritten or removed, it appends a new
+//!    tombstone. The crashed master's tombstone would not do, because it names a segment of the other log
+//!    (rule `replay-writes-own-tombstones`).
+//! 4. Afterwards, a new key gets a version above every removed version that the replay has seen, and at least
+//!    the crashed master's safe version. So no version of a key repeats.
 //! 5. Memory reserved at admission stays available to the replay, whatever clients write
 //!    (rule `check-room-before-replay`). Sort keys have no reservation: an index that lacks memory is
 //!    evicted.
-//! 6. The writer's lock is held for one batch or a few buckets at a time, within one budget.
+//! 6. The replay holds the writer's lock for one batch or a few buckets at a time, within one budget of work.
 //!
 //! Clients see nothing of a replay until the master takes its tablets.
 //!
-//! Completions stay outside the log until the end, because later ack ids make most of them
-//! obsolete. The rest are appended and saved before the replay finishes.
+//! A completion is the saved result of a call. Each completion also tells which earlier replies its client
+//! has received, which makes most completions obsolete. So the replay collects them outside the log, and
+//! appends only the remaining ones at the end.
+//!
+//! # Files
+//! In the order in which a replay uses them:
+//!
+//! ```text
+//!  scope.rs        which entries belong to the replayed tablets
+//!  failover.rs     a standby adopts most segments instead of replaying them
+//!  measure.rs      *admits* the replay: reserves its memory, after measuring the live data if necessary
+//!  winners.rs      the newest entry of each key, while the log is measured
+//!  growth.rs       grows the hash index in advance
+//!  apply.rs        applies one batch of entries
+//!  tombstones.rs   the removals that the replay remembers
+//!  calls.rs        the completions
+//!  lead.rs         keeps the replay from running far ahead of the backups
+//! ```
 //!
 //! # Limits
 //! - After a recovery, a restore can repeat a version whose tombstone was already cleaned.
 //! - One thread verifies and replays. The entries of a failed attempt stay until they are cleaned.
-//! - A replay fails if its remembered tombstones exceed the memory. If the whole log fits, the next
-//!   attempt does not measure either.
+//! - A replay fails if its remembered tombstones exceed the memory. Measuring first would avoid that, but a
+//!   replay does not measure if the whole log fits. So the next attempt may fail in the same way.
 
 mod apply;
 mod calls;
@@ -80,7 +100,7 @@ pub enum ReplayStep {
 /// The log positions of a replay that has appended all its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinishedReplay {
-    /// The log's end when the replay began: the takeover of all its tablets.
+    /// The log's end when the replay began: the takeover position of all its tablets.
     pub takeover: LogPosition,
     /// The log must be durable up to here before the tablets count as recovered.
     pub end: LogPosition,
@@ -91,14 +111,14 @@ pub struct FinishedReplay {
 pub struct Replay {
     id: ReplayId,
     scope: Scope,
-    /// Whether it has adopted most of the log (`failover.rs`).
+    /// Whether this is a standby's replay that has adopted most of the log (`failover.rs`).
     adopts: bool,
     tombstones: Tombstones,
     /// Versions of new keys must be at least this.
     safe: Version,
-    /// Whether a part of the log was given up.
+    /// Whether an operator has accepted the loss of a part of the log.
     has_lost: bool,
-    /// The highest tombstone of each table.
+    /// The highest removed version of each table.
     removals: Removals,
     batch: ReplayBatch,
     /// Results of calls that clients may still retry.
@@ -205,8 +225,9 @@ impl Replay {
             self.safe
         };
         planted::hook!(REPLAY_FORGETS_SAFE_VERSION => safe = Version(1));
-        // A power failure must not lose this entry after a client has seen such a version. So they
-        // are given out only with the tablets, when the replay is synced.
+        // The new safe version is only recorded here. Keys get it when the tablets are served, by which time
+        // this entry is synced. Otherwise a client could see such a version, and a power failure could then
+        // lose the entry that keeps the version from being used again.
         planted::hook!(VERSIONS_BEFORE_SYNC => writer.log_mut().raise_safe_version(safe));
         let entry = NewEntry::SafeVersion(writer.log_mut().record_safe_version(safe));
         let end = match writer.append(&[entry], 0, 0) {
@@ -247,7 +268,8 @@ impl Store {
         })
     }
 
-    /// Reserves memory by a replay that has no tablets, and that never finishes.
+    /// Reserves memory for the absorber. Only replays can hold reservations, so this creates a replay that
+    /// has no tablets and never finishes.
     pub(crate) fn reserve(&self, need: MemoryNeed) -> Result<Replay, ReplayError> {
         let replay = self.begin_replay(&[])?;
         let mut writer = self.writer();

@@ -1,4 +1,11 @@
-//! Selects the entries of a crashed master's log that a replay applies (rule `ignore-entries-before-takeover`).
+//! Selects the entries of a crashed master's log that a replay applies (rule
+//! `ignore-entries-before-takeover`).
+//!
+//! An entry counts if its key is in a replayed tablet, and it lies at or after that tablet's *takeover
+//! position*: the end of the log when the crashed master began to receive the tablet. Say that a tablet moves
+//! from M to N, `x` is removed on N, and the tablet moves back. M's log may still have `x` from the first
+//! time, without a tombstone. That entry lies before the new takeover position, so a recovery of M ignores
+//! it.
 
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::AdoptedLog;
@@ -6,13 +13,14 @@ use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
 
 use crate::state::{ReplayError, Tablets};
 
-/// The tablets of a replay, with the takeovers of the masters that wrote their entries.
+/// The tablets of a replay, with their takeover positions in the logs that are replayed.
 #[derive(Debug)]
 pub(super) struct Scope {
-    /// The replayed tablets, with the crashed master's takeovers.
+    /// The replayed tablets, with their takeover positions in the crashed master's log.
     pub(super) tablets: Tablets,
-    /// The tablets that it had adopted, with the takeovers of their earlier master, and its own
-    /// takeover of them.
+    /// Set if the crashed master was a standby in the middle of an adoption. Has the adopted tablets with
+    /// their takeover positions in the adopted log, and the position in its own log at which it took them
+    /// over.
     adopted: Option<(Tablets, LogPosition)>,
 }
 

@@ -1,7 +1,8 @@
 //! The newest entry of each key in a crashed master's log, and the objects chosen for replay.
 //!
-//! The keys may not fit in memory. A *pass* over the log then covers only a range of their fingerprints, and
-//! the next pass goes on from its end.
+//! A key is represented by its *fingerprint*, a keyed hash of 128 bits. Even the fingerprints may not fit in
+//! memory. One *pass* over the log then covers only a range of fingerprints, and the next pass covers the
+//! next range. With memory for a third of the keys, the log is read about three times.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -81,13 +82,13 @@ impl Winners {
         (self.keys.len() + self.copies.len()) as u64 * KEY_BYTES
     }
 
-    /// Leaves the highest fingerprints to a later pass, until this one has about `max_bytes`.
+    /// Postpones the highest fingerprints to a later pass, until this pass takes about `max_bytes` of memory.
     pub(super) fn shrink_to(&mut self, max_bytes: u64) {
         let Some(covered) = self.covered.clone().filter(|_| self.bytes() > max_bytes) else {
             return;
         };
         let mut last = *covered.end();
-        // The copies go with their keys.
+        // Dropping a key drops its duplicates too, so the keys shrink in proportion to all bytes.
         let kept = u128::from(max_bytes) * self.keys.len() as u128 / u128::from(self.bytes());
         while self.keys.len() as u64 > MIN_KEYS.max(kept as u64)
             && let Some((dropped, _)) = self.keys.pop_last()
@@ -123,9 +124,10 @@ impl Winners {
         self.covered.is_some()
     }
 
-    /// The memory for the winners of all finished passes, and for so many results of calls.
+    /// The memory for the winners of all finished passes, and for `calls` saved results.
     pub(super) fn need(&self, calls: u64) -> MemoryNeed {
-        // Completions go into the log's free margin, as they did on the crashed master.
+        // Completions need no room in the log. They use the part of the memory that is kept free
+        // (`Account::results`), as they did on the crashed master.
         let off_log = calls * calls::CALL_BYTES + index::bytes_for(self.chosen.count);
         MemoryNeed { off_log, ..self.need }
     }
