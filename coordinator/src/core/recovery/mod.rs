@@ -2,8 +2,11 @@
 //! orders replays until all are done.
 //!
 //! The leader, the backups and the recovery masters can all crash during a recovery. So the coordinators
-//! decide only what must not change: the end of the log, who replays which tablets, and who serves them.
-//! A new leader finds out everything else by asking again.
+//! agree by Paxos only on what must not change: the end of the log, which master replays which tablets, and
+//! which master serves them. A new leader finds out everything else by asking again.
+//!
+//! A *partition* is a part of the crashed master's tablets. A *recovery master* is a live master that replays
+//! one partition, and each try to do so is an *attempt*.
 //!
 //! Say that master 3 crashes with 400 MiB of data, and has no standby:
 //!
@@ -19,15 +22,39 @@
 //! ```
 //!
 //! # Invariants
-//! 1. This state is not replicated. A new leader rebuilds it from the decisions in the replicated
-//!    state.
-//! 2. The leader asks backups only after all backups from before the crash know of it, and so
-//!    refuse the master (rules `fence-before-listing` and `active-head-ends-log`). A backup that enlisted
-//!    later is asked once it knows too, and delays the search by at most
-//!    [`NEW_BACKUP_TIMEOUT`](crate::limits::NEW_BACKUP_TIMEOUT).
+//! 1. The state in this module is not replicated. A new leader rebuilds it from the decisions in the
+//!    replicated state.
+//! 2. The leader asks backups for their replicas only after the master is *fenced*: all backups from before
+//!    the crash know of the crash, and refuse the master's messages. Otherwise a master that still runs could
+//!    extend its log after the leader has chosen the end (rules `fence-before-listing` and
+//!    `active-head-ends-log`). A backup that enlisted later is asked once it knows of the crash too. It
+//!    delays the search by at most [`NEW_BACKUP_TIMEOUT`](crate::limits::NEW_BACKUP_TIMEOUT).
 //! 3. A log with a decided end is searched again only when a replay fails. If no backup holds that
 //!    end any more, and another end is verified, the plan is abandoned.
 //! 4. The numbers of searches and queries in flight are bounded.
+//!
+//! # Files
+//! ```text
+//!  a recovery
+//!    steps.rs        drives one recovery through the steps above
+//!    progress.rs     the leader's state of one recovery
+//!    search/         asks the backups for their replicas
+//!    end/            finds the end of the log among those replicas
+//!    standby.rs      decides whether a standby takes over
+//!    admission.rs    waits for enough memory and frames, and proposes the plan
+//!    partitions.rs   chooses recovery masters, and divides the tablets
+//!    securing.rs     copies the chosen end to the backups' disks, if there are several partitions
+//!    replay.rs       handles the replies of recovery masters
+//!  what recoveries share
+//!    view.rs, queries.rs   the view of the cluster, and the requests in flight
+//!    budget.rs, frames.rs  the memory and frames that they will take
+//!    recording.rs          records the masters' sizes for a later leader
+//!    diverged.rs           holds them back after a rescue of the coordinators
+//!  for operators
+//!    report.rs, text.rs         what `status` shows of recoveries
+//!    forecast.rs, capacity.rs   whether the cluster has room to survive a crash
+//!    headroom.rs, projection.rs how much more data leaves that room
+//! ```
 
 mod admission;
 mod budget;
@@ -98,8 +125,9 @@ impl Recoveries {
         *self = Self { queries: self.queries.cleared(), ..Self::default() };
     }
 
-    /// Starts and ends recoveries to match the replicated state. `crashed` has the last heartbeats of
-    /// newly crashed servers, which give the size of their data.
+    /// Starts and ends recoveries to match the replicated state: a master is being recovered while it owns
+    /// tablets that are down or recovering. `crashed` has the last heartbeats of newly crashed servers, which
+    /// give the size of their data.
     pub(super) fn follow(&mut self, now: Micros, state: &State, crashed: Vec<Heartbeat>) {
         self.reports.extend(crashed.into_iter().map(|report| (report.server, report)));
         let mut counts: BTreeMap<ServerId, (usize, usize)> = BTreeMap::new();
@@ -128,7 +156,7 @@ impl Recoveries {
             let progress = self.active.entry(master).or_insert_with(|| RecoveryProgress::new(now));
             progress.count(down, lost);
             if let Some(Obstacle::Stuck(_)) = progress.obstacle {
-                // A backup or a master may have joined.
+                // Retry at once: the state has changed, so the missing backup or master may have joined.
                 progress.next_step = progress.next_step.min(now);
             }
             progress.follow(now, master, state);
@@ -146,7 +174,9 @@ impl Recoveries {
         Some(LastReport { reserved: stats.reserved, objects: stats.objects, unused: stats.unused })
     }
 
-    /// The order for an attempt, if the attempt is current. It carries the next page of ended client leases.
+    /// The order that tells the recovery master `by` to run an attempt. `None` if the attempt is not current.
+    /// The order also carries the next page of the clients whose leases have ended, because the recovery
+    /// master must refuse their calls.
     pub(super) fn order(&self, state: &State, by: ServerId, id: AttemptId) -> Option<OrderCommand> {
         let AttemptId { master, attempt } = id;
         let record = state.recoveries().by_master(master)?;
@@ -166,7 +196,9 @@ impl Recoveries {
             unused: 0,
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
-        // A standby adopts a log whole or not at all, and gets only the first attempt.
+        // Only the first attempt may be a takeover, and only if no segment was given up, because a standby
+        // adopts a log whole or not at all. A recovery master that is not the standby treats `TakeOver` as an
+        // ordinary replay.
         let takes_over = record.is_first_attempt() && order.given_up.is_none();
         Some(match (estimate.copied(), state.adopted_by(master)) {
             (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
@@ -237,7 +269,8 @@ impl Recoveries {
         let dead = steps::crashed_log(state, master)?;
         let SearchPhase::Searching(search) = &mut progress.phase else { return None };
         search.answered(now, &dead, &mut progress.finder, server, token, answer);
-        // The search may have run only to get these bytes for a backup that lacks them.
+        // `securing` may be waiting for the bytes of the last head, to copy them to a backup that lacks them.
+        // If the search ran only to fetch those bytes, it ends here.
         if let Some(head) = progress.finder.decided_head.take()
             && let Some(securing) = &mut progress.securing
         {
@@ -253,7 +286,8 @@ impl Recoveries {
     /// Resumes a recovery after its command was decided or lost. Returns whether it is active.
     pub(super) fn decided(&mut self, now: Micros, master: ServerId, refused: bool) -> bool {
         let Some(progress) = self.active.get_mut(&master) else { return false };
-        // The command may be older than this progress, which each new leadership makes anew.
+        // The count may be 0 already: the command may date from an earlier leadership, and each new
+        // leadership starts with a new `RecoveryProgress`.
         progress.proposed = progress.proposed.saturating_sub(1);
         // Without a delay, the same command would be proposed and refused in a busy loop.
         if refused {

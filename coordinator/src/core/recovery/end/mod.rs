@@ -1,13 +1,27 @@
-//! Finds where a crashed master's log ends, from the replicas that backups list ("The end of the log" in `docs/safety.md`).
+//! Finds where a crashed master's log ends, from the replicas that backups list ("The end of the log" in
+//! `docs/safety.md`).
 //!
-//! The coordinators are not told of each new head, and the master cannot be asked. Backups hold replicas
-//! of different ages, some of them left behind long ago. Ending the log too early loses acknowledged
-//! writes. Ending it late is harmless, because a write without a reply may or may not have happened.
+//! The coordinators are not told of each new head, and the master cannot be asked. Backups hold replicas of
+//! different ages, some of them left behind long ago. Ending the log too early loses acknowledged writes.
+//! Ending it late is harmless, because a write without a reply may or may not have happened.
 //!
-//! Say that the coordinators have recorded epoch 2 for segment 65, and the backups list these replicas:
+//! A master closes a head before it acknowledges any write in the next one. So an open replica marks the end
+//! of the log, unless the replica is stale. Three facts tell which open replicas matter:
+//!
+//! - The *epoch* of a head grows when the master replaces one of the head's backups. The coordinators record
+//!   the new epoch. An open replica with a lower epoch may have missed writes.
+//! - The *recovery floor*, or *floor*, is a segment and an epoch that the coordinators record for each
+//!   master. The master raises it as its log grows. Recovery ignores open replicas below the floor, such as
+//!   an old head on a backup that was away for an hour (rule `ignore-heads-below-floor`).
+//! - The master appends the *active mark* to a head when the previous head is closed on all its backups.
+//!   Nothing in a head was acknowledged before that.
+//!
+//! Say that the coordinators have recorded epoch 2 for segment 65, and a floor at segment 65. The backups
+//! list these replicas:
 //!
 //! ```text
 //!  backup   segment   state    epoch   bytes   verdict
+//!  A        1         open     1         500   ignored: it is below the floor
 //!  B        1         closed           2 MiB   needed, because the digest in 65 names it
 //!  C        65        open     1         800   ignored: C was replaced, and has missed writes
 //!  B        65        open     2       1,200   counts
@@ -15,25 +29,36 @@
 //!  D        129       open     1         200   no active mark, so nothing in it was acknowledged
 //! ```
 //!
-//! [`EndFinder::step`] does no IO. It names the next replica whose bytes it needs, and the caller asks
-//! again after reading that, until the end is found or something is missing.
+//! [`EndFinder::step`] does no IO. It names the next replica whose bytes it needs. The caller (`search/`)
+//! fetches that replica and calls again, until the end is found or something is missing.
+//!
+//! # Files
+//! ```text
+//!  mod.rs        chooses the last head, and checks that all segments of its digest exist
+//!  prefix.rs     finds a shorter, complete log after a power failure
+//!  suspects.rs   tracks the segments that a recovery master could not verify
+//!  explain.rs    tells the operator why no end was found
+//! ```
 //!
 //! # Invariants
-//! 1. An open replica counts as evidence if it is a head, has at least the recorded epoch, is not
-//!    below the floor, and was written since its machine booted. A later head holds acknowledged
-//!    writes only if it carries its active mark.
+//! 1. An open replica *counts* as evidence of the end if it is a head, has at least the recorded epoch, is
+//!    not below the floor, and was written since its machine booted. Of several heads that count, a later one
+//!    is the end only if it has its active mark, or if a closed head proves the earlier ones stale.
 //! 2. A replica's contents are trusted only if they match its certificate.
-//! 3. An end is valid only if backups hold every segment of its digest, closed and as described. If
-//!    a recovery master failed to verify a segment, the leader must verify a copy itself
-//!    (rule `leader-verifies-damage`).
-//! 4. The end is the longest replica of the last head, open or closed. So an outdated replica loses
-//!    no data while an honest one exists. Every honest replica has all acknowledged writes, so
-//!    another may become the end while the longest is absent, until a partition is recovered.
-//! 5. The only exception is a loss that an operator accepted. It must cover all that is missing. If
-//!    no head counts, it must also assert that every backup that may have one is dead (rule `accept-loss-by-name`).
-//! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
-//!    it, the search is stuck, and offers no loss.
-//! 7. If a power failure explains what is missing, the loss is only a tail: `prefix.rs`.
+//! 3. An end is valid only if backups hold every segment of its digest, closed, and with the length and
+//!    certificate that the digest gives. If a recovery master failed to verify a segment, the leader must
+//!    verify a copy itself (rule `leader-verifies-damage`).
+//! 4. The end is the longest replica of the last head, open or closed. So a backup that offers an outdated
+//!    replica causes no loss while a correct replica exists. Every correct replica has all acknowledged
+//!    writes. So if the longest replica disappears, a shorter one may become the end, but only until the
+//!    first partition is recovered.
+//! 5. The only exception to these rules is a loss that an operator has accepted. The accepted loss must cover
+//!    all that is missing. If no head counts, it must also assert that every backup that may have one is dead
+//!    (rule `accept-loss-by-name`).
+//! 6. A replica in the format of a newer release is neither damaged nor missing. If the search must read it,
+//!    the search is stuck, and offers no loss to accept.
+//! 7. If a power failure explains what is missing, only the latest writes, the *tail*, are lost
+//!    (`prefix.rs`).
 
 mod explain;
 mod prefix;
@@ -64,7 +89,7 @@ pub(super) struct CrashedLog {
     pub(super) keys: LogKeys,
     /// The number of copies of each segment.
     pub(super) replicas: u8,
-    /// The log's floor. Open replicas below it are ignored.
+    /// The recovery floor: open replicas below this segment and epoch are ignored.
     pub(super) floor: Option<(SegmentId, ReplicationEpoch)>,
     /// The recorded epochs, by segment.
     pub(super) epochs: BTreeMap<SegmentId, ReplicationEpoch>,
@@ -72,7 +97,8 @@ pub(super) struct CrashedLog {
     pub(super) accepted: Option<Loss>,
     /// The decided end, if any. It stays valid while a backup holds it.
     pub(super) decided: Option<LogEnd>,
-    /// Whether tablets were recovered with the decided end. Any other end is then a loss.
+    /// Whether some tablets were already recovered with the decided end. Choosing another end for the rest
+    /// then counts as a loss.
     pub(super) is_partly_recovered: bool,
 }
 
@@ -80,7 +106,7 @@ pub(super) struct CrashedLog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HeldReplica {
     pub(super) by: ServerId,
-    /// The boot of that backup's machine.
+    /// The id of the present boot of that backup's machine.
     pub(super) boot: BootId,
     pub(super) replica: ReplicaInfo,
 }
@@ -131,7 +157,7 @@ pub(super) struct FoundEnd {
     pub(super) bytes: u64,
 }
 
-/// The facts from a verified head.
+/// What a verified head contains: whether it has the active mark, and its last digest.
 #[derive(Debug, Default)]
 struct HeadFacts {
     active: bool,
@@ -153,7 +179,8 @@ pub(super) struct EndFinder {
     pub(super) decided_head: Option<Vec<u8>>,
 }
 
-/// The fields of a claim that differ within one log, and the certificate's hash.
+/// Identifies one state of a replica within a log: its segment, epoch and length, and the hash of its
+/// certificate.
 type HeadClaim = (SegmentId, ReplicationEpoch, u32, [u8; 32]);
 
 fn head_claim(replica: &ReplicaInfo) -> HeadClaim {
@@ -161,24 +188,28 @@ fn head_claim(replica: &ReplicaInfo) -> HeadClaim {
     (replica.segment, replica.epoch, replica.length, hash)
 }
 
-/// Knowledge about crashed backups.
+/// What the leader knows about crashed backups, which may hold replicas that the search cannot see.
 #[derive(Debug, Default)]
 pub(super) struct CrashedBackups {
     /// Segments that a backup listed before it crashed.
     pub(super) held: BTreeMap<SegmentId, ServerId>,
     /// Crashed backups whose frames have not come back.
     pub(super) backups: Vec<ServerId>,
-    /// For each of their directories, the server list that first showed its last owner as crashed.
+    /// For each data directory of those backups, the version of the server list that first showed the
+    /// directory's last owner as crashed.
     pub(super) crashed_in: Vec<ListVersion>,
     /// A backup that may hold the log has come back with its frames after a reboot.
     pub(super) has_rebooted: bool,
-    /// All backups of a head that had fewer than k may be among the absent ones.
+    /// Whether a head was written with fewer than k backups, all of which may be absent. No live backup would
+    /// then know of that head.
     pub(super) may_hold_short_head: bool,
 }
 
 impl CrashedLog {
-    /// Whether the accepted loss covers `loss`. If the tail is not lost, the fence is complete, and
-    /// later crashes of backups do not matter.
+    /// Whether the loss that the operator has accepted covers `loss`.
+    ///
+    /// The list of dead backups matters only if the tail is lost, because an absent backup could then have a
+    /// later head. Otherwise the end is certain, and further crashes of backups change nothing.
     fn has_given_up(&self, loss: &Loss) -> bool {
         let Some(accepted) = &self.accepted else {
             return false;
@@ -193,8 +224,9 @@ impl CrashedLog {
             && loss.segments.iter().all(|segment| accepted.segments.contains(segment))
     }
 
-    /// Turns any other end than the decided one into a loss that an operator must name
-    /// (rule `one-end-for-all-partitions`).
+    /// Turns any end other than the decided one into a loss that an operator must accept by name. Partitions
+    /// with different ends could each have a different part of one transaction (rule
+    /// `one-end-for-all-partitions`).
     fn keep_decided_end(&self, step: FinderStep, gone: &CrashedBackups) -> FinderStep {
         const WHY: &str = "some tablets were recovered with writes that no live backup has \
                            any more, so a transaction may be torn";
@@ -231,6 +263,7 @@ impl CrashedLog {
         accepted.is_some_and(|loss| loss.segments.contains(&segment))
     }
 
+    /// Whether a replica is evidence of the log's end (invariant 1).
     fn counts(&self, held: &HeldReplica) -> bool {
         let replica = &held.replica;
         is_certified_head(replica)
@@ -240,7 +273,7 @@ impl CrashedLog {
             && !held.is_from_before_boot()
     }
 
-    /// Whether no later set of backups is recorded for a replica's segment.
+    /// Whether a replica has at least the recorded epoch of its segment, and is not below the recovery floor.
     fn has_current_epoch(&self, replica: &ReplicaInfo) -> bool {
         let recorded = self.epochs.get(&replica.segment);
         planted::hook!(END_IGNORES_EPOCH => let recorded = None);
@@ -283,7 +316,7 @@ impl EndFinder {
         inventory: &[HeldReplica],
         gone: &CrashedBackups,
     ) -> FinderStep {
-        // An earlier decision stands while it can: partitions with different ends could split a
+        // A decided end is kept as long as a backup holds it: partitions with different ends could split a
         // transaction.
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, inventory, gone));
@@ -327,7 +360,8 @@ impl EndFinder {
             return self.without_head(dead, inventory, gone);
         };
         let mut last = oldest;
-        // With one open head there is nothing to choose.
+        // Look for the newest head with an active mark. The oldest open head is the fallback, so its mark
+        // need not be read.
         for (&segment, replicas) in heads.iter().skip(1).rev() {
             let Some(longest) = longest(replicas.iter().copied()) else {
                 continue;
@@ -343,7 +377,8 @@ impl EndFinder {
                 Some(_) => {}
             }
         }
-        // At most two heads are open at once. So an open replica is stale if a later head was closed.
+        // Heads close in order. If a closed head lies between `last` and a later open head, then the open
+        // replica of `last` is stale, and the log reaches that later head.
         let overtaking = inventory.iter().filter_map(|held| {
             let replica = &held.replica;
             let is_later = replica.segment > last && replica.closed && is_certified_head(replica);
@@ -353,7 +388,7 @@ impl EndFinder {
         let overtaking = overtaking.max_by_key(|(next, _)| *next);
         planted::hook!(END_AT_OVERTAKEN_HEAD => let overtaking = None);
         if let Some((next, closed)) = overtaking {
-            // A backup could invent a closed head, so it must match its certificate first.
+            // A faulty backup could list a closed head that never existed, so the head is verified first.
             if self.facts_of(closed).is_none() {
                 return FinderStep::Read(*closed);
             }
@@ -466,8 +501,8 @@ impl EndFinder {
         !self.is_quarantined(held) && self.may_have_digest(&held.replica)
     }
 
-    /// False if a replica is known to lack a digest. Such a replica is no evidence, because a head
-    /// has its digest on all its backups before anything depends on it.
+    /// False if a replica was read and has no digest. Such a replica is no evidence of the end: nothing in a
+    /// head is acknowledged before all its backups have the digest at its start.
     fn may_have_digest(&self, replica: &ReplicaInfo) -> bool {
         let facts = self.facts.get(&head_claim(replica));
         facts.is_none_or(|facts| facts.digest.is_some())
@@ -501,7 +536,7 @@ impl EndFinder {
             None => FinderStep::Read(*held),
             Some(facts) => {
                 match self.complete(dead, Some((&held.replica, facts)), inventory, gone, None) {
-                    // This copy may be longer.
+                    // This replica may be longer than the decided end, which stays as it is.
                     FinderStep::Found(FoundEnd { bytes, .. }) => {
                         FinderStep::Found(FoundEnd { end: *end, bytes })
                     }
@@ -511,8 +546,9 @@ impl EndFinder {
         })
     }
 
-    /// No head counts, so the latest writes are lost unless a backup returns. The remaining log
-    /// ends with the newest head, open or closed, that can be verified.
+    /// Handles a log in which no open head counts. Its latest writes are lost, unless a backup returns. The
+    /// loss that is offered to the operator ends the log with the newest head, open or closed, that can be
+    /// verified.
     fn without_head(
         &self,
         dead: &CrashedLog,
@@ -534,8 +570,9 @@ impl EndFinder {
         self.complete(dead, last, inventory, gone, Some(why))
     }
 
-    /// Checks that every segment in the last head's digest is available or given up. `no_end` says
-    /// why that head may not be the last; the tail must then be given up too.
+    /// Checks that every segment in the digest of the head `last` is available, or given up by an operator.
+    /// `no_end` is set if `last` may not be the true last head, and gives the reason. The operator must then
+    /// give up the tail too.
     fn complete(
         &self,
         dead: &CrashedLog,
@@ -593,7 +630,7 @@ impl EndFinder {
         } else if !gone.backups.is_empty() {
             reasons.push(describe_holders(gone));
         }
-        // The accepted loss must fit one command.
+        // A loss can be offered only if its lists fit in one command of the coordinators.
         let can_be_named =
             loss.segments.len() <= MAX_GIVEN_UP && loss.dead.len() <= MAX_ASSERTED_DEAD;
         FinderStep::Stuck(UnknownEnd {

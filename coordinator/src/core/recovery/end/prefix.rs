@@ -1,7 +1,9 @@
 //! The end of a log that a power failure has cut short (rule `power-loses-only-tail`).
 //!
-//! Each backup then has what it had synced. So the newest heads may be missing, and a head may be
-//! there without the one before it. The log is complete up to the master's synced position.
+//! After a power failure, each backup has only what it had synced to disk. So the newest heads may be
+//! missing, and a head may be there although the previous head is incomplete. The log is still complete up to
+//! the master's synced position. This file finds the longest complete *prefix* of the log, which the operator
+//! can accept as its end.
 //!
 //! ```text
 //!  head   on the disks        its digest needs   verdict
@@ -13,17 +15,19 @@
 //! # Invariants
 //! 1. The prefix ends with the longest replica of the newest head whose digest is complete. Epochs
 //!    do not matter, because all replicas of a head begin with the same bytes.
-//! 2. The floor is never above the synced position. A prefix that ends below the floor lacks more
-//!    than a power failure explains, and is not offered.
-//! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
-//!    is here, and a backup of each head has fenced the master. For a head with a short set of
-//!    backups, the size of that set counts instead of k (rule `record-degraded-head`).
-//! 4. Adopted segments were synced, and have other backups. So no power failure explains that one is
-//!    missing, and an earlier head would lack the adopted tablets altogether (rule `keep-adopted-until-synced`).
+//! 2. The recovery floor (`mod.rs`) is never above the synced position. So a prefix that ends below the floor
+//!    lacks synced writes. No power failure explains that, and the prefix is not offered.
+//! 3. A prefix is offered only if fewer than k of the backups that may hold the log are absent. Each segment
+//!    has k replicas, so a live backup then has each synced byte, and a backup of each head has fenced the
+//!    master. For a head that was written with fewer than k backups, their number counts instead of k (rule
+//!    `record-degraded-head`).
+//! 4. No prefix is offered if an adopted segment is missing. Adopted segments were synced before the
+//!    takeover, so a power failure does not explain that. Ending the log at an earlier head would silently
+//!    lose all data of the adopted tablets (rule `keep-adopted-until-synced`).
 //!
 //! # Limits
-//! - An old copy of a directory with final checkpoints is mistaken for the current one, unless
-//!   recovery sees a longer replica.
+//! - If an operator puts back an old copy of a cleanly stopped data directory, recovery takes it for the
+//!   current one, unless it sees a longer replica elsewhere.
 //! - The reported time of a loss comes from a backup's clock. It is unknown if the master has
 //!   changed its backups since their last sync.
 //! - A server that loses power between its first enlistment and its first sync counts as absent
@@ -60,7 +64,8 @@ impl EndFinder {
             return None;
         }
         let list = marks().map(|mark| mark.list).max().unwrap_or_default();
-        // A backup that was declared crashed before the master's last known write has no later one.
+        // A backup that was declared crashed before the master's last known write cannot have a later write.
+        // So it does not count as absent.
         let away = gone.crashed_in.iter().filter(|crashed| **crashed > list);
         let away = away.count();
         // All backups of a later head could be among the absent ones.
@@ -90,7 +95,8 @@ impl EndFinder {
                 FinderStep::Stuck(stuck) => stuck.missing,
                 step => return Some(step),
             };
-            // A loss that is too large to be named may have adopted segments too.
+            // `None` is a loss that is too large to list. If the log has adopted segments, assume that they
+            // are among the missing ones.
             let lacks_adopted = loss.as_ref().map_or(dead.keys.adopted.is_some(), |loss| {
                 loss.segments.iter().any(|segment| segment.is_adopted())
             });
@@ -115,9 +121,12 @@ impl EndFinder {
     }
 }
 
-/// The earliest time of the longest replicas that have one. A copy that healed a closed head has
-/// none, because later heads were written before it. Nor has a replica of an outdated epoch: the master
-/// may have gone on without its backup before that received the bytes.
+/// The time up to which all acknowledged writes are kept: when the longest replica of the head received its
+/// last synced bytes. Among equally long replicas, the earliest time counts.
+///
+/// Two kinds of replica give no time. A replica that replaced a lost copy of a closed head was written after
+/// later heads. A replica of an outdated epoch may have received its bytes after the master had gone on
+/// without its backup.
 fn kept_until(dead: &CrashedLog, replicas: &[&HeldReplica]) -> Option<WallTime> {
     let marks = replicas.iter().filter(|held| dead.has_current_epoch(&held.replica));
     let times =

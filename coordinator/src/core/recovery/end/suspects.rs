@@ -6,8 +6,9 @@ use ramkeep_wire::{SegmentId, ServerId};
 
 use super::{HeadClaim, HeldReplica, head_claim};
 
-/// Segments that a recovery master could not verify. A copy of such a segment counts only after
-/// the leader has read and verified it. Each search reads the copies again: they may be whole now.
+/// Segments that a recovery master could not verify. A replica of such a segment counts only after the leader
+/// has read and verified it. Each search reads the replicas again, because the damage may have been
+/// temporary.
 #[derive(Debug, Default)]
 pub(in crate::core::recovery) struct Suspects {
     segments: BTreeSet<SegmentId>,

@@ -29,7 +29,7 @@ const S2: u64 = 7;
 /// M's log.
 const LOG: Log = Log { cluster: CLUSTER, master: M, key: KEY, boot: BOOT };
 
-/// Says that the segment before was closed everywhere.
+/// The active mark, which says that the previous head was closed on all its backups.
 fn active(previous: u64) -> NewEntry<'static> {
     NewEntry::Active(SegmentId(previous))
 }
@@ -220,7 +220,7 @@ fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_
 
 #[test]
 fn an_open_head_is_the_end_while_the_next_is_not_active() {
-    // 11: S2 is open on all its backups, S1 is not closed on A.
+    // S2 is open on all its backups, but S1 is not closed on A.
     let (s0, s1, s2) = log();
     let open = open_at(&s1, A, 1, 0);
     let stored = [
@@ -243,7 +243,7 @@ fn a_head_is_the_end_once_the_one_before_is_closed_everywhere() {
 
 #[test]
 fn an_active_head_beats_every_older_open_one() {
-    // 12: one stale frame of S1 must not cut the log off at S1.
+    // One stale frame of S1 must not cut the log off at S1.
     let (s0, s1, s2) = log();
     let s2 = s2.and(&active(S1)).with(5);
     let open = open_at(&s2, C, 1, 0);
@@ -277,7 +277,7 @@ fn one_replica_with_the_active_mark_is_enough() {
 
 #[test]
 fn a_segment_of_the_digest_must_be_there_closed_as_named() {
-    // 12: every other segment, closed, with the length and certificate that the digest names.
+    // Every other segment needs a closed replica with the length and certificate that the digest names.
     let (s0, s1, s2) = log();
     let s2 = s2.and(&active(S1)).with(1);
     let head = open_at(&s2, C, 1, 0);
@@ -316,7 +316,7 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
 
 #[test]
 fn a_replica_of_an_epoch_below_the_recorded_one_does_not_count() {
-    // 3: A was replaced by C in epoch 2 and has less than was acknowledged since.
+    // A was replaced by C in epoch 2, and lacks the writes that were acknowledged since.
     let (s0, s1, _) = log();
     let stored =
         [open_at(&s1, A, 1, 3), open_at(&s1, B, 2, 0), open_at(&s1, C, 2, 1), closed_at(&s0, B)];
@@ -332,7 +332,7 @@ fn a_replica_of_an_epoch_below_the_recorded_one_does_not_count() {
 
 #[test]
 fn an_open_replica_below_the_floor_does_not_count() {
-    // 13: the floor stands for epochs that are not kept any more.
+    // The coordinators keep no epochs below the recovery floor, so the floor alone must exclude this replica.
     let (s0, s1, s2) = log();
     let dead = CrashedLog { floor: Some((SegmentId(S2), ReplicationEpoch(1))), ..dead() };
     let open = open_at(&s2, C, 1, 0);
@@ -344,7 +344,7 @@ fn an_open_replica_below_the_floor_does_not_count() {
 
 #[test]
 fn what_was_written_before_a_reboot_is_no_evidence_for_the_end() {
-    // 14: old pages may have come back from a disk.
+    // After a reboot, the disk may return pages that are older than the acknowledged writes.
     let (s0, s1, _) = log();
     let stale = open_at(&s1, A, 1, 3).inherited(true);
     let open = open_at(&s1, B, 1, 0);
@@ -361,7 +361,7 @@ fn what_was_written_before_a_reboot_is_no_evidence_for_the_end() {
 
 #[test]
 fn a_replica_whose_certificate_does_not_fit_is_set_aside() {
-    // 16: the next copy is read.
+    // If a replica fails verification, the next one is read.
     let (s0, s1, _) = log();
     let bad = open_at(&s1, A, 1, 0).damaged();
     let good = open_at(&s1, B, 1, 2);
