@@ -24,7 +24,7 @@
 
 use std::time::Duration;
 
-use ramkeep_memory::{RecentPeak, WriteActivity, slack_under_writes};
+use ramkeep_memory::{RecentPeak, WriteActivity, spare_under_writes};
 use ramkeep_wire::Micros;
 
 use crate::core::Backup;
@@ -87,8 +87,8 @@ impl FrameDemand {
         let peak = self.resident.record(now.since(Micros(0)), used + wanted);
         let size = backup.segment_size().into();
         let is_writing = self.writes.record(now.since(Micros(0)), backup.replicas.appended(), size);
-        let slack = if is_writing { slack_under_writes(used) } else { 0 };
-        SpareTarget { wanted, kept: (peak - used).max(wanted + slack) }
+        let spare = if is_writing { spare_under_writes(used) } else { 0 };
+        SpareTarget { wanted, kept: (peak - used).max(wanted + spare) }
     }
 }
 

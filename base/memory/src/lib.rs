@@ -48,7 +48,7 @@ pub use guard::Guard;
 pub use heap::{release_free_heap, release_large_buffers_on_free, reserve_huge};
 pub use lent::LentBytes;
 pub use mapping::prefetch_start;
-pub use peak::{RecentPeak, slack_under_writes};
+pub use peak::{RecentPeak, spare_under_writes};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-/// Under writes, `1 / SLACK_DIVISOR` more segments than are needed stay resident, within these bounds.
-const SLACK_DIVISOR: usize = 8;
-const MIN_SLACK: usize = 12;
-const MAX_SLACK: usize = 48;
+/// Under writes, `1 / SPARE_DIVISOR` more segments than are needed stay resident, within these bounds.
+const SPARE_DIVISOR: usize = 8;
+const MIN_SPARE: usize = 12;
+const MAX_SPARE: usize = 48;
 
 /// How many segments or frames may stay resident beyond the `needed` ones while clients write. A log
 /// grows and shrinks by about that much in each cycle of its cleaner, however slow the writes are.
 #[must_use]
-pub fn slack_under_writes(needed: usize) -> usize {
-    (needed / SLACK_DIVISOR).clamp(MIN_SLACK, MAX_SLACK)
+pub fn spare_under_writes(needed: usize) -> usize {
+    (needed / SPARE_DIVISOR).clamp(MIN_SPARE, MAX_SPARE)
 }
 
 const PERIOD: Duration = Duration::from_secs(1);

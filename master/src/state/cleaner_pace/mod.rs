@@ -52,7 +52,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use ramkeep_memory::{RecentPeak, slack_under_writes};
+use ramkeep_memory::{RecentPeak, spare_under_writes};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::CleaningStats;
 
@@ -174,9 +174,9 @@ impl CleanerPace {
     /// peak, or some spare segments more than needed while clients write. Memory that is released too early
     /// costs page faults when the log grows again.
     pub(crate) fn resident_limit(&mut self, now: Micros, needed: usize) -> usize {
-        let slack = if self.write_rate.is_writing() { slack_under_writes(needed) } else { 0 };
+        let spare = if self.write_rate.is_writing() { spare_under_writes(needed) } else { 0 };
         if self.is_elastic {
-            self.resident.record(now.since(Micros(0)), needed).max(needed + slack)
+            self.resident.record(now.since(Micros(0)), needed).max(needed + spare)
         } else {
             usize::MAX
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::{LogPosition, Micros, TransferWindow};
 
 /// Lower bound for RTT samples, so that shorter delays do not shrink the window.
-const RTT_FLOOR: Duration = Duration::from_millis(20);
+const MIN_RTT: Duration = Duration::from_millis(20);
 
 /// The bounds of the *window*: the bytes that may be replayed but not durable yet. The writes of clients wait
 /// behind those bytes.
@@ -60,7 +60,7 @@ impl ReplayLead {
         // The window adapts to the time that a half takes to become durable. That time is known only if the
         // replay had to wait for it.
         if std::mem::take(&mut self.has_waited) {
-            self.window.answered(limit / 2, limit, now.since(self.ended_at).max(RTT_FLOOR));
+            self.window.answered(limit / 2, limit, now.since(self.ended_at).max(MIN_RTT));
         }
         self.bytes = 0;
         self.end = appended();
